@@ -22,7 +22,8 @@ from connserver.encodings import Encoding
 from connserver.errors import ClusterError
 from tests.failures.network import possible
 from tests.failures.nodes import GATEWAY_PORT, START_S, World, new_world
-from tests.integration.cluster import PATIENT, free_ports, wait_for
+from tests.integration.cluster import PATIENT, wait_for
+from tests.ports import free_port
 
 pytestmark = pytest.mark.integration
 
@@ -125,7 +126,7 @@ def test_a_gateway_without_a_link_to_a_worker_leaves_its_clients_to_others(world
 def test_sessions_survive_while_gateways_come_and_go(world: World) -> None:
     """One gateway joins from a machine that has only the cluster's secret, another is added to a host."""
     node = world.nodes["n1"]
-    (port,) = free_ports(1)
+    port = free_port()
     joined, added = f"127.0.0.1:{port}", f"{node.address}:{GATEWAY_PORT + 1}"
     program = [sys.executable, "-P", "-m", "connserver.cli"]
     on_host = [*node.inside, *program, "--cluster", str(node.file), "--state-dir", str(node.state)]

@@ -13,7 +13,6 @@ import re
 import select
 import shutil
 import signal
-import socket
 import subprocess
 import sys
 import tempfile
@@ -37,6 +36,7 @@ from connserver.storage.embedded import PORT, USER
 from connserver.storage.lock import is_locked
 from connserver.supervisor.forkserver import PR_SET_PDEATHSIG, process_control
 from tests.integration.forked import Forked, run_command, start_command
+from tests.ports import free_ports
 from tests.shared import give_database
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -65,15 +65,6 @@ def is_ready(row: dict[str, Any]) -> bool:
     with contextlib.suppress(psutil.NoSuchProcess):
         return row["state"] == "ready" and psutil.Process(row["pid"]).status() != psutil.STATUS_ZOMBIE
     return False
-
-
-def free_ports(count: int) -> list[int]:
-    """Unused ports of the loopback address."""
-    with contextlib.ExitStack() as stack:
-        sockets = [stack.enter_context(socket.socket()) for _ in range(count)]
-        for one in sockets:
-            one.bind(("127.0.0.1", 0))
-        return [one.getsockname()[1] for one in sockets]
 
 
 def wait_for(what: str, look: Callable[[], T | None], timeout_s: float = 10.0) -> T:

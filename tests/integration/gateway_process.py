@@ -20,15 +20,10 @@ from connserver.config.serialization import to_text
 from connserver.ids import even_groups
 from gateway.routing import home_of_user
 from tests.integration.fakes.fake_workers import FakeCluster
+from tests.ports import free_port
 
 PATIENCE_S = 45.0
 """How long anything may take on a busy machine before a test gives up."""
-
-
-def free_port() -> int:
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        return int(probe.getsockname()[1])
 
 
 def write_cluster(folder: Path, *, groups: int = 2, more: str = "") -> ClusterConfig:

@@ -19,8 +19,9 @@ from websockets.sync.client import connect
 from websockets.typing import Origin
 
 from connserver.storage.embedded import PORT, USER
-from tests.integration.cluster import Cluster, free_ports, new_cluster, wait_for
+from tests.integration.cluster import Cluster, new_cluster, wait_for
 from tests.integration.voices import login, names_in_groups
+from tests.ports import free_port
 from tests.unit.partition.plugin_folders import plugin_folder
 
 pytestmark = pytest.mark.integration
@@ -76,7 +77,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     code = {"alarm": ALARM.format(broken=str(broken)), "bell": BELL}
     plugins = [plugin_folder(place / name, name, text) for name, text in code.items()]
     with new_cluster(groups=GROUPS, plugins=plugins, more=MORE) as made, contextlib.ExitStack() as stack:
-        made.environment["CS_METRICS_LISTEN"] = f"127.0.0.1:{free_ports(1)[0]}"
+        made.environment["CS_METRICS_LISTEN"] = f"127.0.0.1:{free_port()}"
         made.up()
         damage_an_object(made)
         silent = made.pid("gw-n3-0")

@@ -8,7 +8,6 @@ import os
 import select
 import shutil
 import signal
-import socket
 import subprocess
 import sys
 import tempfile
@@ -23,7 +22,8 @@ from websockets.sync.client import ClientConnection, connect
 from websockets.typing import Origin, Subprotocol
 
 from tests.integration.browser import CHROMIUM, PAGE_S, Browser
-from tests.integration.cluster import START_S, STOP_S, free_ports, wait_for
+from tests.integration.cluster import START_S, STOP_S, wait_for
+from tests.ports import free_ports
 
 pytestmark = pytest.mark.integration
 
@@ -41,12 +41,7 @@ def place() -> Iterator[Path]:
 @pytest.fixture(scope="module")
 def gateway_port() -> int:
     """The first of three ports in a row that are free."""
-    return next(port for port in free_ports(20) if all(map(is_free, (port + 1, port + 2))))
-
-
-def is_free(port: int) -> bool:
-    with socket.socket() as one:
-        return one.connect_ex(("127.0.0.1", port)) != 0
+    return free_ports(3)[0]
 
 
 @pytest.fixture(scope="module")

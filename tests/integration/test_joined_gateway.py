@@ -13,8 +13,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.integration.cluster import free_ports, wait_for
+from tests.integration.cluster import wait_for
 from tests.integration.gossip_cluster import Cluster, cluster
+from tests.ports import free_port
 from tests.unit.gateway.test_renewed_certificate import issue
 
 pytestmark = pytest.mark.integration
@@ -40,7 +41,7 @@ def first_of_three(more: str) -> Iterator[tuple[Cluster, Path, list[str]]]:
 
 def test_it_starts_again_with_a_changed_configuration() -> None:
     with first_of_three("") as (demo, file, command):
-        listen = f"127.0.0.1:{free_ports(1)[0]}"
+        listen = f"127.0.0.1:{free_port()}"
         with subprocess.Popen([*command, listen], stderr=subprocess.PIPE, text=True) as gateway:
             try:
                 assert gateway.stderr is not None
@@ -57,7 +58,7 @@ def test_it_starts_again_with_a_changed_configuration() -> None:
 def test_it_gets_a_renewed_certificate(tmp_path: Path) -> None:
     first = issue(tmp_path, "first")
     files = f"tls_certificate_file = '{tmp_path / 'cert'}'\ntls_key_file = '{tmp_path / 'key'}'\n"
-    address = ("127.0.0.1", free_ports(1)[0])
+    address = ("127.0.0.1", free_port())
 
     def shown() -> bytes:
         with contextlib.suppress(OSError):

@@ -20,9 +20,10 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from connserver.client import SyncClient
 from connserver.limits import Limits
-from tests.integration.cluster import PATIENT, Cluster, free_ports, is_ready, new_cluster, wait_for
+from tests.integration.cluster import PATIENT, Cluster, is_ready, new_cluster, wait_for
 from tests.integration.voices import login
 from tests.monitoring import names_used
+from tests.ports import free_port
 
 pytestmark = pytest.mark.integration
 
@@ -34,7 +35,7 @@ NODES = ("n1", "n2", "n3")
 @pytest.fixture(scope="module")
 def running() -> Iterator[Cluster]:
     with new_cluster(groups=GROUPS, more=PATIENT) as made:
-        made.environment["CS_METRICS_LISTEN"] = f"127.0.0.1:{free_ports(1)[0]}"
+        made.environment["CS_METRICS_LISTEN"] = f"127.0.0.1:{free_port()}"
         made.up()
         wait_for("all replicas", lambda: whole(made), 30)
         yield made
@@ -166,7 +167,7 @@ def test_settings_change_while_clients_play(running: Cluster) -> None:
         voice.good("room.join", room="pit", id=1)
         voice.good("room.send", room="pit", text=deepest, id=2)
     addresses = [f"{host}:{port}" for host, port in running.gateways]
-    new = f"127.0.0.1:{free_ports(1)[0]}"
+    new = f"127.0.0.1:{free_port()}"
     text = running.file.read_text().replace(f'"{addresses[0]}"', f'"{new}", "{addresses[0]}"')
     running.file.write_text(f"{text}\n[limits]\nnesting_levels = {level - 1}\n")
     enough = threading.Event()

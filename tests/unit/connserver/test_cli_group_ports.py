@@ -9,6 +9,7 @@ import pytest
 from connserver.cli.group_ports import described, next_ports, refuse_blocked_ports
 from connserver.config import ClusterConfig, ClusterSection, NodeConfig
 from connserver.errors import ClusterError
+from tests.ports import free_port
 
 
 def config(**starts: int) -> ClusterConfig:
@@ -27,8 +28,8 @@ def test_the_port_of_the_next_group_is_known_before() -> None:
 
 
 def test_a_port_that_a_firewall_blocks_is_named() -> None:
-    with socket.create_server(("127.0.0.2", 0)) as listener:
-        port = listener.getsockname()[1]
+    port = free_port()
+    with socket.create_server(("127.0.0.2", port)):
         made = config(n1=port - 4, n2=port - 4)
         assert next_ports(made, 2)["n2"] == port
         refuse_blocked_ports(made, 2, ["n2"])

@@ -36,6 +36,7 @@ from connserver.config import (
 from connserver.errors import ClusterError
 from connserver.messages import ProcessRecord
 from connserver.records import asdict
+from tests.ports import free_ports
 
 FOREIGN = {"about": "storage", "severity": "critical", "text": "The archive belongs to another cluster."}
 REFUSED = {"about": "node:n3", "severity": "critical", "text": "Node n3 has another secret."}
@@ -149,8 +150,8 @@ def test_two_games_with_one_name_are_noticed(tmp_path: Path) -> None:
 
 def test_a_port_that_another_program_uses_is_named_before_the_start() -> None:
     """The port of the second worker."""
-    with socket.create_server(("127.0.0.1", 0)) as taken:
-        port = taken.getsockname()[1]
+    port = free_ports(4)[3]
+    with socket.create_server(("127.0.0.1", port)):
         nodes = tuple(
             NodeConfig(name=f"n{number}", host=f"127.0.0.{number}", gossip_port=port - 3) for number in (1, 2)
         )

@@ -26,6 +26,7 @@ from gossip.membership.node_folder import PLACEMENT_FILE, NodeFolder
 from gossip.membership.placement import compute
 from gossip.wal.files import MARKER, WalFiles
 from gossip.workers.log_shell import LOG_FOLDER, LogShell
+from tests.ports import free_ports
 
 
 def test_a_message_is_read() -> None:
@@ -64,8 +65,8 @@ def test_an_answer_too_large_for_a_peer_becomes_an_error() -> None:
 @pytest.fixture
 def taken(tmp_path: Path) -> Iterator[ProcessOptions]:
     """A node that has a log, and whose address is used by another process."""
-    with socket.create_server(("127.0.0.1", 0)) as other:
-        port = other.getsockname()[1]
+    port = free_ports(3)[0]
+    with socket.create_server(("127.0.0.1", port)):
         nodes = [f'[[nodes]]\nname = "n{i}"\nhost = "127.0.0.{i}"\ngossip_port = {port}\n' for i in (1, 2, 3)]
         file = tmp_path / "cluster.toml"
         file.write_text(

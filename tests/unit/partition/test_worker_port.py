@@ -20,6 +20,7 @@ from connserver.config import (
 )
 from connserver.process import Lifeline, ProcessOptions
 from partition.worker import Worker
+from tests.ports import free_port
 from tests.unit.connserver.fake_names import FakeNames
 
 
@@ -67,8 +68,8 @@ async def listens(worker: Worker, port: int) -> None:
 
 def test_a_worker_waits_for_its_port_and_names_it(tmp_path: Path, reasons: list[str]) -> None:
     async def story() -> None:
-        taken = socket.create_server(("127.0.0.1", 0))
-        port = taken.getsockname()[1]
+        port = free_port()
+        taken = socket.create_server(("127.0.0.1", port))
         with started(tmp_path, "127.0.0.1", port) as worker:
             assert reasons == [f"another process uses 127.0.0.1:{port}, its address"]
             taken.close()
@@ -84,8 +85,7 @@ def test_a_worker_waits_for_the_address_of_its_name(
     names = FakeNames(monkeypatch)
 
     async def story() -> None:
-        with socket.create_server(("127.0.0.1", 0)) as free:
-            port = free.getsockname()[1]
+        port = free_port()
         with started(tmp_path, "worker.test", port) as worker:
             assert "worker.test, cannot be found: check /etc/hosts" in reasons[0]
             names.addresses["worker.test"] = ["127.0.0.1"]
