@@ -110,6 +110,13 @@ def test_a_command_that_keeps_running_is_stopped_at_the_end(tmp_path: Path) -> N
     assert (tmp_path / "stopped").read_text() == "stopped\n"
 
 
+def test_nothing_is_left_after_an_interruption(tmp_path: Path) -> None:
+    marker = f"sleep 600.{os.getpid()}"
+    status, said = run(tmp_path, f"'''sh\n{marker} &\nkill -INT $PPID\nwait\n'''\n")
+    assert status != 0, said
+    assert not _runs(marker)
+
+
 def test_home_and_state_folder_are_temporary(tmp_path: Path) -> None:
     document = "'''sh\necho \"$HOME $CS_STATE_DIR ${CS_NODE-none}\" >seen\n'''\n"
     os.environ["CS_NODE"] = "n9"
