@@ -29,7 +29,7 @@ def free_ports(count: int) -> list[int]:
         for _ in range(0, len(ports), count):
             found = list(ports[at % len(ports) :][:count])
             at += count
-            if len(found) == count and all(map(_is_free, found)):
+            if len(found) == count and all(map(is_free, found)):
                 taken.truncate(0)
                 taken.write(str(at))
                 return found
@@ -47,8 +47,10 @@ def _not_chosen_by_the_kernel() -> range:
     return larger if len(larger) >= 1_000 else range(LOWEST, 65_536)
 
 
-def _is_free(port: int) -> bool:
+def is_free(port: int) -> bool:
+    """Whether a server could listen at this port."""
     with socket.socket() as probe:
+        probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         try:
             probe.bind(("", port))
         except OSError:

@@ -12,8 +12,19 @@ from pathlib import Path
 import pytest
 
 from tests.native import compiler, folder
+from tests.ports import is_free
 
 ROOT = Path(__file__).resolve().parent.parent.parent
+PORTS = (8080, 9000, 9001, 9002, 9370)
+"""Those that the pages use."""
+
+
+@pytest.fixture(scope="module", autouse=True)
+def ports_of_the_pages() -> None:
+    """The commands run as they are written, so they would fail beside a cluster that uses these ports."""
+    for port in PORTS:
+        if not is_free(port):
+            pytest.skip(f"the pages use port {port}, which is in use: stop that program, or run `./cs down`")
 
 
 @pytest.mark.integration

@@ -28,7 +28,7 @@ def test_ports_are_in_a_row_and_outside_of_the_kernels_range(
 ) -> None:
     monkeypatch.setattr(ports.shared, "folder", lambda: tmp_path)
     monkeypatch.setattr(ports, "KERNEL_RANGE", tmp_path / "range")
-    monkeypatch.setattr(ports, "_is_free", lambda port: port != 61_001)
+    monkeypatch.setattr(ports, "is_free", lambda port: port != 61_001)
     ports.KERNEL_RANGE.write_text("1024\t60999\n")
     (tmp_path / "ports").write_text(str(65_534 - 61_000))
     assert free_ports(3) == [61_004, 61_005, 61_006], "not across the end, nor across a port in use"
@@ -36,4 +36,4 @@ def test_ports_are_in_a_row_and_outside_of_the_kernels_range(
 
 def test_a_port_is_in_use_at_any_address() -> None:
     with socket.create_server(("127.0.0.2", port := free_port())):
-        assert not ports._is_free(port)
+        assert not ports.is_free(port)
