@@ -26,7 +26,6 @@ def primary(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> PrimaryHarness:
     made = PrimaryHarness(tmp_path)
     made.open()
     made.login()
-    made.reading.clear()  # on a busy machine the login can take longer than one portion
     monkeypatch.setattr(intake, "PORTION_S", -1.0)  # every item takes too long
     return made
 

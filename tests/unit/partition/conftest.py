@@ -1,0 +1,15 @@
+"""What holds for all tests of a worker's parts."""
+
+from __future__ import annotations
+
+from math import inf
+
+import pytest
+
+from partition.serving import intake
+
+
+@pytest.fixture(autouse=True)
+def whole_portions(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Portions end by the real clock. So on a busy machine, a worker would stop reading at any request."""
+    monkeypatch.setattr(intake, "PORTION_S", inf)
