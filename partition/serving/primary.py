@@ -58,7 +58,7 @@ PULSE_S = 0.25
 
 GATHER_S = 0.004
 """After a second entry within this time, nothing is read or submitted until it is over, unless the entry has
-only one request."""
+only one request. Not with `durability = "power"`: changes gather during each sync anyway."""
 
 ARCHIVED_S = 0.2
 """Minimum time between two messages that tell the log which entries it can drop."""
@@ -100,7 +100,7 @@ class Archive(Protocol):
 
 class Primary:
     """Executes for a group under one grant. `applied`: the committed op after which the group's state is.
-    `given()`: see `Backup.given`.
+    `given()`: see `Backup.given`. `gather_s`: see GATHER_S; with 0, requests never wait in the sockets.
 
     `draining`: a handoff is in progress, so no more input is accepted.
     """
@@ -122,6 +122,7 @@ class Primary:
         deliver: Deliver,
         has_lease: Callable[[], bool] = lambda: False,
         given: Callable[[], list[Image]] = list,
+        gather_s: float = GATHER_S,
     ) -> None:
         self.group = group
         self._given = given
@@ -149,6 +150,7 @@ class Primary:
         self._dividing: Dividing | None = None
         self._archived = 0
         self._archived_at = loop.time()
+        self._gather_s = gather_s
         self._gathers_since = 0.0
         """When the last reading began after a rest, or the first entry after a pause was submitted."""
         self._is_resting = self._is_behind = False
@@ -231,7 +233,7 @@ class Primary:
     def _rest_if_frequent(self, now: float) -> None:
         """An entry was submitted: let the next requests gather in the sockets if these arrive quickly."""
         arrived, self._arrived = self._arrived, 0
-        left = self._gathers_since + GATHER_S - now
+        left = self._gathers_since + self._gather_s - now
         if left <= 0:
             self._gathers_since = now
         elif arrived > 1 and not self._is_resting:

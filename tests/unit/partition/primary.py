@@ -166,7 +166,9 @@ class Archive:
 class PrimaryHarness:
     """The primary of group 0 of `groups`; its state begins after op 10."""
 
-    def __init__(self, folder: Path, *, groups: int = 1, backup: Backup | None = None) -> None:
+    def __init__(
+        self, folder: Path, *, groups: int = 1, backup: Backup | None = None, gather_s: float = GATHER_S
+    ) -> None:
         self.loop, self.log, self.archive = Loop(), Log(), Archive()
         self.backup = backup or Backup(Store(), 0, 1, 10, self.archive)
         self.sent: list[tuple[bytes, Any]] = []
@@ -221,6 +223,7 @@ class PrimaryHarness:
                 set_reading=self.reading.append,
                 deliver=self.delivered.append,
                 has_lease=lambda: self.has_lease,
+                gather_s=gather_s,
             )
         self._numbers: dict[bytes, int] = {}
         self._sequences = count(1)

@@ -8,10 +8,12 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
+import pytest
+
 from connserver import Context, Object, Plugin
 from connserver.codec import encode
 from connserver.config import AuthConfig
-from connserver.config.schema import StorageConfig
+from connserver.config.schema import ReplicationConfig, StorageConfig
 from connserver.ids import even_groups, named_id
 from connserver.limits import Limits
 from connserver.messages import PRIMARY, Deliver, OpenStream, RequestKind, Requests, Role, RouteEntry
@@ -38,7 +40,10 @@ class Promoted:
         table: PluginTable,
         backup: Backup | None = None,
         route: Callable[[int], RouteEntry | None] = lambda group: None,
+        durability: Any = "process",
     ) -> None:
+        self.reading: list[bool] = []
+        self._replication = ReplicationConfig(durability=durability)
         self.loop = Loop()
         self.incidents: list[str] = []
         vars(self.loop)["call_soon_threadsafe"] = lambda call, *given: self.loop.call_soon(
@@ -59,6 +64,7 @@ class Promoted:
             gateway=SimpleNamespace(keepalive_ms=30_000),
             rooms=SimpleNamespace(idle_s=600, open=True),
             storage=StorageConfig(),
+            replication=self._replication,
         )
         incidents = SimpleNamespace(
             record=lambda number, text: self.incidents.append(text),
@@ -68,7 +74,8 @@ class Promoted:
         plugins = SimpleNamespace(current=SimpleNamespace(table=table, time_limits=TimeLimits({}, 0.05)))
         made: Any = (self.loop, None, config, "n1", 0, plugins, incidents, RunningNote(folder / "note"))
         nothing = lambda *_: None  # noqa: E731
-        return WorkerServices(*made, nothing, 1, route, lambda: 1000.0, SimpleNamespace(), nothing, nothing)  # type: ignore[arg-type]
+        more: Any = (nothing, 1, route, lambda: 1000.0, SimpleNamespace(), self.reading.append, nothing)
+        return WorkerServices(*made, *more)
 
 
 def test_the_callback_after_background_work_has_a_time_limit(tmp_path: Path) -> None:
@@ -117,6 +124,23 @@ def test_a_new_primary_carries_out_parcels_of_its_group_to_itself(tmp_path: Path
     worker.active.stop()
     assert routes_asked == [], "a stream from a group to itself"
     assert worker.primary.group.outbox.unconfirmed() == []
+
+
+@pytest.mark.parametrize(("durability", "waits"), [("process", True), ("power", False)])
+def test_requests_wait_for_each_other_only_if_no_sync_gathers_them(
+    tmp_path: Path, durability: str, waits: bool
+) -> None:
+    worker = Promoted(tmp_path, assemble([]), durability=durability)
+    worker.primary.receive(b"gw", OpenStream("gw", 70, GRANT, 0))
+    for number in range(1, 4):
+        clients = [2 * number, 2 * number + 1]
+        logins = [pack({"user": f"u{client}", "next": "digest"}) for client in clients]
+        kinds = [int(RequestKind.LOGIN)] * 2
+        worker.primary.receive(b"gw", Requests(GRANT, number, 0, clients, kinds, [1, 1], logins))
+        worker.loop.run(0)
+        worker.primary.committed(worker.primary.queue.head)
+    worker.active.stop()
+    assert (False in worker.reading) is waits
 
 
 def test_loading_a_large_group_reports_progress(tmp_path: Path) -> None:

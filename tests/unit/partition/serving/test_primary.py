@@ -124,10 +124,10 @@ def test_changes_that_arrive_during_a_commit_are_one_entry(primary: PrimaryHarne
     assert [sequence for sequence, _ in primary.replies()] == asked[1:]
 
 
-def test_requests_wait_in_the_sockets_while_they_arrive_quickly(
-    primary: PrimaryHarness, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("partition.serving.primary.GATHER_S", 0.05)  # a call takes 2 ms here
+def test_requests_wait_in_the_sockets_while_they_arrive_quickly(tmp_path: Path) -> None:
+    primary = PrimaryHarness(tmp_path, gather_s=0.05)  # a call takes 2 ms here
+    primary.open()
+    primary.login()
 
     def change(together: int) -> list[bool]:
         """What the worker says about reading, while so many clients change something."""
