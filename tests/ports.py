@@ -48,11 +48,11 @@ def _not_chosen_by_the_kernel() -> range:
 
 
 def is_free(port: int) -> bool:
-    """Whether a server could listen at this port."""
+    """Whether a server could listen at this port of 127.0.0.1."""
     with socket.socket() as probe:
         probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         try:
-            probe.bind(("", port))
+            probe.bind(("127.0.0.1", port))
         except OSError:
             return False
         return True

@@ -34,6 +34,7 @@ def test_ports_are_in_a_row_and_outside_of_the_kernels_range(
     assert free_ports(3) == [61_004, 61_005, 61_006], "not across the end, nor across a port in use"
 
 
-def test_a_port_is_in_use_at_any_address() -> None:
-    with socket.create_server(("127.0.0.2", port := free_port())):
-        assert not ports.is_free(port)
+@pytest.mark.parametrize(("address", "is_free"), [("127.0.0.1", False), ("127.77.0.1", True)])
+def test_nodes_of_other_tests_use_the_same_ports_at_their_own_addresses(address: str, is_free: bool) -> None:
+    with socket.create_server((address, port := free_port())):
+        assert ports.is_free(port) is is_free
