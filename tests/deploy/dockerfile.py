@@ -54,3 +54,14 @@ def stages(text: str) -> list[Stage]:
         else:
             found[-1].steps.append(Step(word, rest))
     return found
+
+
+def is_ignored(file: str) -> bool:
+    """Whether Docker leaves this file of the source out of the build."""
+    patterns = DOCKERFILE.with_name("Dockerfile.dockerignore").read_text().split()
+    path = Path("/", file)
+    return any(
+        part.match(pattern.removeprefix("**/") if pattern.startswith("**/") else f"/{pattern}")
+        for part in (path, *path.parents[:-1])
+        for pattern in patterns
+    )

@@ -21,7 +21,7 @@ from pathlib import Path
 
 import psutil
 
-from tests.deploy.dockerfile import DOCKERFILE, ROOT, Stage, stages
+from tests.deploy.dockerfile import DOCKERFILE, ROOT, Stage, is_ignored, stages
 
 MIRROR = "http://deb.debian.org/debian"
 START_S = 300.0
@@ -107,6 +107,7 @@ class Builder:
             run("cp", "-a", origin / source[1:], to)
             return
         files = run("git", "-C", ROOT, "ls-files", "-z", "--", source).split("\0")[:-1]
+        files = [file for file in files if not is_ignored(file)]
         assert files, f"there is no {source}"
         for file in files:
             below = to if file == source else to / Path(file).relative_to(source)

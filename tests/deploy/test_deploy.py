@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import tomllib
 from pathlib import Path
 from typing import Any
 
@@ -10,7 +11,7 @@ import yaml
 
 from connserver.cli.host.down import STOP_S
 from connserver.config import ClusterConfig, load_cluster
-from tests.deploy.dockerfile import DOCKERFILE, ROOT, stages
+from tests.deploy.dockerfile import DOCKERFILE, ROOT, is_ignored, stages
 
 COMPOSE = ROOT / "deploy" / "docker" / "compose.yaml"
 KUBERNETES = ROOT / "deploy" / "kubernetes"
@@ -47,6 +48,13 @@ def test_the_dockerfile_uses_what_is_there() -> None:
             elif step.word == "COPY":
                 assert (ROOT / step.words[0]).exists(), step.text
         names.add(stage.name)
+
+
+def test_docker_gets_what_the_package_is_built_from_and_no_secret() -> None:
+    wheel = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["hatch"]["build"]["targets"]["wheel"]
+    needed = [*wheel["packages"], wheel["hooks"]["custom"]["path"], "scripts/site", "docs/tutorial.md"]
+    assert [file for file in needed if is_ignored(file)] == []
+    assert all(map(is_ignored, [".venv/bin/python", "games/cluster.secret", "deploy/docker/secrets/dsn"]))
 
 
 def test_the_image_alone_runs_one_node(tmp_path: Path) -> None:
