@@ -9,9 +9,10 @@ from __future__ import annotations
 
 import fcntl
 import os
-import socket
 from pathlib import Path
 
+from connserver.cli.host.taken_ports import why_taken
+from connserver.config import Endpoint
 from tests import shared
 
 KERNEL_RANGE = Path("/proc/sys/net/ipv4/ip_local_port_range")
@@ -49,10 +50,4 @@ def _not_chosen_by_the_kernel() -> range:
 
 def is_free(port: int) -> bool:
     """Whether a server could listen at this port of 127.0.0.1."""
-    with socket.socket() as probe:
-        probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        try:
-            probe.bind(("127.0.0.1", port))
-        except OSError:
-            return False
-        return True
+    return not why_taken(Endpoint("127.0.0.1", port))
