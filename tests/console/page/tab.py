@@ -20,20 +20,21 @@ window.t = {
   scope: () => document.querySelector("dialog[open]") ?? document.body,
   find: name => [...t.scope().querySelectorAll("button, a, summary")].find(
     one => t.name(one) === name && one.checkVisibility() && !one.disabled),
+  press: one => {
+    one?.focus();
+    one?.click();
+    return one;
+  },
   field: name => {
     const label = [...t.scope().querySelectorAll("label")].find(one => t.name(one).startsWith(name));
     return label && (label.control ?? label.querySelector("input, select, textarea"));
   },
-  until: async (look, what) => {
-    for (const end = performance.now() + LIMIT_MS; performance.now() < end;) {
-      const found = look();
-      if (found) return found;
-      await new Promise(requestAnimationFrame);
-    }
-    throw new Error(`${what}: not in the page, which says: ${document.body.innerText.slice(0, 2000)}`);
-  },
 };
-""".replace("LIMIT_MS", str(int(PAGE_S * 1000)))
+"""
+
+
+class PageError(AssertionError):
+    """An expression has no value: it has thrown an error, or the page was left meanwhile."""
 
 
 class Tab:
@@ -72,7 +73,8 @@ class Tab:
         while True:
             message = json.loads(self._socket.recv(2 * PAGE_S))
             if message.get("id") == number:
-                assert "error" not in message, message["error"]
+                if "error" in message:
+                    raise PageError(message["error"])
                 return message["result"]
             self._note(message)
 
@@ -98,9 +100,7 @@ class Tab:
         """The value of an expression in the page."""
         done = self.send("Runtime.evaluate", expression=code, awaitPromise=True, returnByValue=True)
         if "exceptionDetails" in done:
-            said = done["exceptionDetails"]["exception"]["description"]
-            unanswered = [*self._unanswered.values()]
-            raise AssertionError(f"{said}\n{self.problems=}\n{unanswered=}\n{self._failed=}")
+            raise PageError(done["exceptionDetails"]["exception"]["description"])
         return done["result"].get("value")
 
     def open(self, url: str) -> None:
@@ -109,9 +109,22 @@ class Tab:
         self.send("Page.navigate", url=url)
         self.until("document.readyState === 'complete'", url)
 
-    def until(self, look: str, what: str = "") -> Any:
-        """Wait until an expression is true in the page."""
-        return self.run(f"t.until(() => {look}, {json.dumps(what or look)})")
+    def until(self, look: str, what: str = "") -> None:
+        """Wait until an expression is true in the page. Until then it may also have no value: the page can be
+        half built, or load itself anew."""
+        end = time.monotonic() + PAGE_S
+        while True:
+            try:
+                if last := self.run(f"Boolean({look})"):
+                    return
+            except PageError as error:
+                last = error
+            assert time.monotonic() < end, f"{what or look}: {last}\n{self._described()}"
+            time.sleep(0.02)
+
+    def _described(self) -> str:
+        says, unanswered = self.run("document.body?.innerText.slice(0, 2000)"), [*self._unanswered.values()]
+        return f"{says=}\n{self.problems=}\n{unanswered=}\n{self._failed=}"
 
     def sees(self, text: str) -> None:
         """Wait until the page shows a text."""
@@ -119,8 +132,7 @@ class Tab:
 
     def press(self, name: str) -> None:
         """Click on a button or link, as soon as it is there."""
-        self.until(f"t.find({json.dumps(name)})", name)
-        self.run(f"{{ const one = t.find({json.dumps(name)}); one.focus(); one.click(); }}")
+        self.until(f"t.press(t.find({json.dumps(name)}))", name)
 
     def fill(self, name: str, text: str) -> None:
         """Replace the text of a field."""

@@ -15,8 +15,7 @@ import pytest
 from tests.console.page.answers import alert, change, drilled, status, thing
 from tests.console.page.canned import CannedConsole
 from tests.console.page.tab import Tab
-from tests.integration.browser import CHROMIUM, PAGE_S
-from tests.integration.cluster import wait_for
+from tests.integration.browser import CHROMIUM
 
 pytestmark = [
     pytest.mark.browser,
@@ -80,9 +79,7 @@ def test_the_token_leaves_the_address(tab: Tab, console: CannedConsole) -> None:
 
 def test_the_page_starts_although_files_fail_to_load(tab: Tab, console: CannedConsole) -> None:
     console.failing = {"table.js", "styles/map.css"}
-    for url in ("about:blank", f"{console.url}#token=once"):
-        tab.send("Page.navigate", url=url)
-    wait_for("the login", lambda: console.calls, PAGE_S)  # the page asks the server only when it is complete
+    tab.open(f"{console.url}#token=once")
     tab.sees("All is well")
     assert not console.failing
 
