@@ -193,10 +193,10 @@ class Node:
         return Counter(name for at, name in rows if datetime.fromisoformat(at).timestamp() >= since)
 
     @contextlib.contextmanager
-    def admin(self) -> Iterator[Admin]:
+    def admin(self, kind: type[Admin] = Admin) -> Iterator[Admin]:
         """A client for admin commands on this node."""
         config = self.config()
-        with Admin(config, Locations(config)) as admin:
+        with kind(config, Locations(config)) as admin:
             yield admin
 
     def config(self) -> ClusterConfig:
