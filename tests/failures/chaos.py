@@ -20,6 +20,7 @@ import argparse
 import itertools
 import shutil
 import signal
+import subprocess
 import sys
 import time
 from collections.abc import Iterator
@@ -175,7 +176,7 @@ def one(
             period_s=0.1,
             encodings=tuple(options.encoding or BOTH),
         )
-    except (AssertionError, OSError, ConnServerError) as error:
+    except (AssertionError, OSError, ConnServerError, subprocess.SubprocessError) as error:
         print(f"{workload:8s} {fault.label:26s} the trial itself failed: {error}", flush=True)
         keep_logs(world, options.keep / f"{count}-{workload}-{name}")
         world.network.mend_all()

@@ -5,17 +5,20 @@ Published messages of the logs get a number, so that the receiver can count thos
 
 from __future__ import annotations
 
+import inspect
 import os
 import shutil
 import signal
 import threading
 import time
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
 import zmq
 
 from connserver import sockets
+from connserver.config import Locations
 from connserver.process import ProcessOptions
 from gossip.consensus.records import Install, Record, Staged
 from gossip.daemon import Daemon
@@ -37,6 +40,14 @@ BALLAST = bytes(64 << 10)
 """Sent after each message if the test wants it, because the kernel also buffers some megabytes."""
 BALLAST_TOPIC = LOG_TOPIC + b" ballast"  # subscribers of LOG_TOPIC receive it, too
 STALL_STEP_S = 0.002
+
+
+def replace(owner: object, name: str, patched: Callable[..., object]) -> None:
+    """Put a function in the place of a shipped one. If their parameters differ, the process does not start:
+    else it would crash only when a rare fault leads there."""
+    counts = {len(inspect.signature(one).parameters) for one in (getattr(owner, name), patched)}
+    assert len(counts) == 1, f"{patched.__name__} needs the parameters of {name} in {owner}"
+    setattr(owner, name, patched)
 
 
 def number_published(folder: Path, node: str) -> None:
@@ -74,14 +85,14 @@ def number_published(folder: Path, node: str) -> None:
                     file.write(b"." * gap)
         published(daemon, peer, topic, payload)
 
-    def reconnected(links: PeerLinks, peer: str) -> None:
+    def reconnected(links: PeerLinks, peer: str, locations: Locations) -> None:
         received.pop(peer, None)  # messages lost with a connection are not counted
-        reconnect(links, peer)
+        reconnect(links, peer, locations)
 
-    sockets.publisher = publisher
-    Daemon.publish_log = numbered  # type: ignore[method-assign]
-    Daemon._published = counted  # type: ignore[method-assign]
-    PeerLinks.reconnect = reconnected  # type: ignore[method-assign]
+    replace(sockets, "publisher", publisher)
+    replace(Daemon, "publish_log", numbered)
+    replace(Daemon, "_published", counted)
+    replace(PeerLinks, "reconnect", reconnected)
 
 
 def stall(folder: Path, node: str) -> None:
@@ -102,7 +113,7 @@ def stall(folder: Path, node: str) -> None:
                 time.sleep(STALL_STEP_S)
         write(files, data)
 
-    WalFiles._write = stalled  # type: ignore[method-assign]
+    replace(WalFiles, "_write", stalled)
 
 
 def drop_published(folder: Path, node: str) -> None:
@@ -117,7 +128,7 @@ def drop_published(folder: Path, node: str) -> None:
             return
         shipped(daemon, payload)
 
-    Daemon.publish_log = publish_log  # type: ignore[method-assign]
+    replace(Daemon, "publish_log", publish_log)
 
 
 def die_in_install(folder: Path, node: str) -> None:
@@ -154,8 +165,8 @@ def die_in_install(folder: Path, node: str) -> None:
         look(files, records)
         return append_only(files, records)
 
-    WalFiles.append = looked_at  # type: ignore[method-assign]
-    WalFiles.append_only = looked_at_only  # type: ignore[method-assign]
+    replace(WalFiles, "append", looked_at)
+    replace(WalFiles, "append_only", looked_at_only)
 
 
 def staged_for(records: tuple[Record, ...], at: int) -> bool:
