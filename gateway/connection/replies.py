@@ -46,7 +46,7 @@ def time(message: Message, wall: float) -> Message:
 
 def goodbye(code: int, reason: str) -> Message:
     """The last event on a connection without close frames: why the gateway closes it."""
-    return {"msg": "goodbye", "code": code, "reason": reason}
+    return {"msg": "goodbye", "code": int(code), "reason": reason}  # a CloseCode has no text form
 
 
 KEEPALIVE: Message = {"msg": "keepalive"}

@@ -16,7 +16,9 @@ from typing import Any
 
 import pytest
 
+from connserver.close_codes import CloseCode
 from connserver.driver import new_loop
+from connserver.encodings import Encoding, encode
 from connserver.ids import even_groups
 from connserver.limits import Limits
 from connserver.model import Value, pack
@@ -343,6 +345,22 @@ def test_a_client_with_too_many_kept_values_is_disconnected() -> None:
         client.keep_volatile(Broadcast(pack({"msg": "room.state", "room": "a", "changes": changes})))
     assert b'"code":1013' in wire.written and b"room.state" not in wire.written
     assert client.machine.is_closed and gateway.counts == Counts(too_slow=1)
+
+
+@pytest.mark.parametrize(
+    ("encoding", "hello"),
+    [
+        (Encoding.CLASSIC, b"msg:hello\n\n"),
+        (Encoding.XML, b'<m msg="hello"/>\0'),
+        (Encoding.JSON, b'{"msg":"hello"}\n'),
+    ],
+)
+def test_goodbye_is_sent_in_the_encoding_of_the_client(encoding: Encoding, hello: bytes) -> None:
+    wire = Wire()
+    client = connected(played(Clock()), wire)
+    client.data_received(hello)
+    client.close(CloseConnection(CloseCode.RECONNECT, "stopping", send_goodbye=True))
+    assert encode(encoding, {"msg": "goodbye", "code": 1012, "reason": "stopping"}) in wire.written
 
 
 async def _events_after_the_end() -> tuple[bytes, Any]:
