@@ -136,7 +136,7 @@ class LogShell:
         self._hangs = HangDetection(now)
         self._exits = ExitWatch(loop, self._exited)
         self._batches = EntryBatches()
-        self._flush_due = self._full = self._disk_failed = False
+        self._flush_due = self._full = self._has_ended = False
         self._timers = timers
         timers.set(self._tick, now, now)
         timers.set(self._check_workers, now + CHECK_S, now + CHECK_S)
@@ -148,6 +148,7 @@ class LogShell:
         """
         if clean and linked:
             self._flush()
+        self._has_ended = True
         self._timers.close()
         self._exits.close()
         self._wal.close(clean)
@@ -316,7 +317,7 @@ class LogShell:
             os._exit(STATUS_FAILED)
 
     def _announce_exit(self, reason: str) -> None:
-        self._disk_failed = True
+        self._has_ended = True
         self._owner.announce_exit(reason)
 
     def _written(self, upto: int) -> None:
@@ -349,8 +350,8 @@ class LogShell:
         """Write what the events of this turn have added to the log, and perform their effects."""
         self._timers.join()
         self._flush_due = False
-        if self._disk_failed:
-            return  # nothing may be sent that is not on disk
+        if self._has_ended:
+            return  # the disk has failed or the log is closed, and nothing may be sent that is not on disk
         now = self._loop.time()
         write = self.machine.set.take_write()
         if write is not None and self._wal.write(write):

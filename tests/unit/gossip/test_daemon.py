@@ -6,7 +6,7 @@ import asyncio
 import socket
 from collections.abc import Iterator
 from pathlib import Path
-from unittest.mock import patch
+from unittest.mock import Mock, patch
 
 import pytest
 import zmq
@@ -14,12 +14,15 @@ import zmq
 from connserver import sockets
 from connserver.codec import decode, encode
 from connserver.config import Locations, load_cluster
+from connserver.config.schema import ReplicationConfig
 from connserver.errors import ClusterError
 from connserver.ids import GroupId
+from connserver.levels import KNOWN
 from connserver.limits import GOSSIP_MESSAGE_BYTES
 from connserver.messages import AdminReply, ForwardReply, GetRecords
 from connserver.process import ProcessOptions
 from connserver.running import kernel_boot_id
+from connserver.timers import JoinedTimers
 from gossip import daemon
 from gossip.consensus.records import Boot, Formed, NodeGeneration, Opened
 from gossip.membership.node_folder import PLACEMENT_FILE, NodeFolder
@@ -134,3 +137,16 @@ def test_logs_without_a_placement_may_be_those_of_another_cluster(taken: Process
         context.destroy()
         folder.close()
         loop.close()
+
+
+def test_closed_logs_do_nothing_more(tmp_path: Path) -> None:
+    """The loop runs on for a turn, when the files and sockets are closed already."""
+    loop, owner = asyncio.new_event_loop(), Mock()
+    loop.set_exception_handler(owner.exception)
+    logs = LogShell(loop, "demo", "n1", 1, 1, KNOWN, tmp_path, ReplicationConfig(), owner, JoinedTimers(loop))
+    logs.place("a" * 16, {0: ("n1", "n2", "n3")}, KNOWN, {}, {})
+    logs.close(clean=False)
+    owner.reset_mock()
+    loop.run_until_complete(asyncio.sleep(0))
+    loop.close()
+    assert not owner.mock_calls
