@@ -166,6 +166,7 @@ def one(
     fault = FAULTS[name]()
     fault.target_group = random.randrange(world.groups)
     fault.draw(random)
+    known = world.bugs()
     try:
         result = trial.run(
             world,
@@ -182,6 +183,8 @@ def one(
         world.network.mend_all()
         again(world)
         return False
+    for line in sorted(world.bugs() - known)[:1]:
+        result.verdict.accuse("bug", line)
     good = shown(result, options)
     if not good and not options.control:
         keep_logs(world, options.keep / f"{count}-{workload}-{name}")

@@ -130,14 +130,14 @@ class Kill(Fault):
         raise NotImplementedError
 
     def prepare(self, world: World) -> None:
-        self._victims = {name: _living(world, name) for name in self.victims(world)}
+        self._victims = {name: world.living(name) for name in self.victims(world)}
 
     def strike(self, world: World) -> None:
         for name, pid in self._victims.items():
             try:
                 os.kill(pid, signal.SIGKILL)
             except ProcessLookupError:  # it was replaced after `prepare`
-                self._victims[name] = _living(world, name)
+                self._victims[name] = world.living(name)
                 os.kill(self._victims[name], signal.SIGKILL)
 
     def why_ineffective(self, world: World) -> str:
@@ -145,11 +145,6 @@ class Kill(Fault):
             if not _replaced(world, name, pid):
                 return f"{name} ({pid}) was not replaced"
         return "" if self._victims else "nothing was killed"
-
-
-def _living(world: World, name: str) -> int:
-    """The pid of a process, after waiting for it to run."""
-    return wait_for(name, lambda: world.pid(name), AGAIN_S)
 
 
 def _replaced(world: World, name: str, pid: int) -> bool:

@@ -167,7 +167,7 @@ class SplitAndKill(SplitGroup):
     def prepare(self, world: World) -> None:
         super().prepare(world)
         node = self.primary(world)
-        self._pid = world.pid(f"w-{node}-{self.target_group}")
+        self._pid = world.living(f"w-{node}-{self.target_group}")
         self.groups = frozenset({self.target_group})
 
     def strike(self, world: World) -> None:

@@ -54,7 +54,7 @@ class MemoryLimit(Fault):
                     self._added += portion
         with self._trying("log in at the limit"), self._logged_in(world):
             pass
-        os.kill(world.pid(f"w-{self.primary(world)}-{self.target_group}"), signal.SIGKILL)
+        os.kill(world.living(f"w-{self.primary(world)}-{self.target_group}"), signal.SIGKILL)
         with self._trying("log in after the worker was killed"), self._logged_in(world):
             pass
 

@@ -211,7 +211,7 @@ class Settlement:
         self.late = [Resident(self.world, number, user, "") for number, user in enumerate(self._late_users)]
         for resident in self.late:
             resident.ask("bell.set", item=1, after_s=RINGS_AFTER_S)
-        os.kill(self.world.pid(f"w-{self.world.primaries()[1]}-1"), signal.SIGSTOP)
+        os.kill(self.world.living(f"w-{self.world.primaries()[1]}-1"), signal.SIGSTOP)
         self._gift = self.late[0].begin_gift(self.late[1].user)
         wait_for("a call under way", self._calls_under_way, HANG_S)
 

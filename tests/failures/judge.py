@@ -65,7 +65,7 @@ class Verdict:
 
     def accuse(self, kind: str, reason: str, count: int = 1) -> None:
         """Add an error. `kind`: lost, doubled, disordered, stale, impossible (no order of the
-        operations explains a reply), or weak (the trial proves too little)."""
+        operations explains a reply), bug (an exception in a log), or weak (the trial proves too little)."""
         self.found[kind] += count
         if len(self.reasons) < SHOWN:
             self.reasons.append(f"{kind}: {reason}")

@@ -44,6 +44,8 @@ GATEWAY_PORT: Final = 9_000
 DEATH_WINDOW_S: Final = 60.0
 MOST_DIVISIONS: Final = 4
 _DEATH: Final = re.compile(r"^time=(\S+) .*event=process\.died name=(\S+)", re.MULTILINE)
+_BUG: Final = re.compile(r"^time=.* traceback=(?!.*MemoryError).*", re.MULTILINE)
+"""A line of a log. A worker may end with MemoryError at its limit."""
 START_S: Final = 180.0
 BOOTED: Final = 'mount --bind "$0" /proc/sys/kernel/random/boot_id && exec "$@"'
 """Runs a command that reads the boot id from a file; only its own mount namespace sees that."""
@@ -286,6 +288,19 @@ class World:
     def pid(self, name: str) -> int:
         """The pid of a running process, for example `w-n1-0`; 0 if there is none."""
         return self.nodes[name.split("-")[1]].pids().get(name, 0)
+
+    def living(self, name: str) -> int:
+        """The pid of a process, after waiting for it to run. For signals: 0 would reach the tests."""
+        return wait_for(name, lambda: self.pid(name), DEATH_WINDOW_S)
+
+    def bugs(self) -> set[str]:
+        """The lines of all logs in which a process reports an exception that it did not expect."""
+        found: set[str] = set()
+        for node in self.nodes.values():
+            for log in (node.state / "failures" / "log").glob("*.log"):
+                with contextlib.suppress(FileNotFoundError):  # it is being rotated
+                    found.update(_BUG.findall(log.read_text(errors="replace")))
+        return found
 
     def rest(self, deaths: int = 2) -> None:
         """Wait until no process has crashed more often in the last minute; after five, it would stay down."""
