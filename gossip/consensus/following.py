@@ -231,7 +231,7 @@ class Following(Recovery):
         """Ask for what this replica lacks: the log, and who is in the roster."""
         timing = self.host.timing
         is_copying = self.copied is not None and self.now - self.copied_at < timing.suspicion
-        if not is_copying and self.now - self.asked_at.get(node, float("-inf")) >= timing.retry:
+        if not is_copying and self.may_repeat(self.asked_at.get(node, float("-inf")), timing.retry):
             self._ask_log(node)
 
     def _ask_log(self, node: str) -> None:
@@ -332,7 +332,7 @@ class Following(Recovery):
         is_in_step = self.status is Status.NORMAL
         patience = self.silence_timeout if is_in_step else 2 * self.host.timing.retry
         heard_at = self.primary_seen_at if is_in_step else self.copied_at
-        if self.now - heard_at > patience and self.now >= self.next_question_at:
+        if self.may_repeat(heard_at, patience) and self.now >= self.next_question_at:
             self.next_question_at = self.now + patience
             self.questions += 1
             at = self.questions % (len(self.peers) + 1)

@@ -57,7 +57,7 @@ class Recovery(ViewChange):
                 self._tick_forming()
             return
         if self.transfer is not None and self.now - self.primary_seen_at <= timing.suspicion:
-            if self.now - self.peers[self.transfer.source].asked_at >= 2 * timing.retry:
+            if self.may_repeat(self.peers[self.transfer.source].asked_at, 2 * timing.retry):
                 self._fetch_now(self.transfer.source)
             return
         if self.install_write or self.form_write:

@@ -14,6 +14,9 @@ from gossip.consensus.replica_log import extended, meeting_point
 from gossip.consensus.replica_state import Host
 from gossip.consensus.worker_side import WorkerSide
 
+QUEUED_S = 0.5
+"""After a part of a long log has arrived twice, no question for entries is repeated for so long."""
+
 
 class Transfer:
     """A log that is being fetched: this replica's own up to prev_op, then `entries`.
@@ -59,6 +62,7 @@ class Repair(WorkerSide):
         super().__init__(group, host, durable, now)
         self.transfer: Transfer | None = None
         self.forming_seen = False  # whether the primary of the new view was seen forming it
+        self.repeats_from = now
 
     # --- answering ---
 
@@ -91,9 +95,18 @@ class Repair(WorkerSide):
 
     def fetch(self, source: str) -> None:
         """Send Fetch, at most once per `retry_ms` and peer."""
-        peer = self.peers[source]
-        if self.now - peer.asked_at >= self.host.timing.retry:
+        if self.may_repeat(self.peers[source].asked_at, self.host.timing.retry):
             self._fetch_now(source)
+
+    def may_repeat(self, asked_at: float, after: float) -> bool:
+        """Whether a question for entries, or its answer, counts as lost `after` so many seconds."""
+        return self.now - asked_at >= after and self.now >= self.repeats_from
+
+    def _came_twice(self, message: Entries) -> None:
+        """The answers to later questions wait behind this one. If it is large, reading it has taken time, and
+        a node that took that for a loss would ask for more than it can ever read."""
+        if message.entries and message.prev_op + len(message.entries) < message.head:
+            self.repeats_from = self.now + QUEUED_S
 
     def _fetch_now(self, source: str) -> None:
         self.peers[source].asked_at, self.peers[source].is_asked = self.now, True
@@ -145,6 +158,8 @@ class Repair(WorkerSide):
                 self._fetch_now(sender)
             self.ack_due = True
             self.mark()
+        if self.log.head == before:
+            self._came_twice(message)
         self.set_commit(min(message.commit, self.log.head))
 
     def append_matching(self, prev_op: int, prev_view: int, entries: tuple[Entry, ...]) -> bool:
@@ -179,6 +194,7 @@ class Repair(WorkerSide):
             transfer.jump = message.jump
         elif (message.prev_op, message.prev_view) != (transfer.head, transfer.head_view):
             if not message.jump or message.prev_op <= transfer.head:
+                self._came_twice(message)
                 return False  # a late answer; nodes have different bases, so it must not undo what is here
             transfer.begin_again()  # the source has deleted what would come next
             return self.stage(transfer, message)

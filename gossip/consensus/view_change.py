@@ -356,7 +356,7 @@ class ViewChange(Repair):
         timing = self.host.timing
         transfer = self.transfer
         if transfer is not None:
-            if self.now - self.peers[transfer.source].asked_at >= 2 * timing.retry:
+            if self.may_repeat(self.peers[transfer.source].asked_at, 2 * timing.retry):
                 self._retry(transfer.log_view == self.view)
         elif not self.view_write:
             if self.now - self.joined_at >= 2 * timing.retry:
