@@ -302,7 +302,7 @@ class LoseDiskAndNode(Fault):
     def prepare(self, world: World) -> None:
         self._leader = self.primary(world)
         self._lost, self._away = (name for name in world.network.nodes if name != self._leader)
-        self.groups = frozenset(range(world.groups))
+        self.groups = frozenset(world.views())  # with those that earlier trials have divided
 
     def strike(self, world: World) -> None:
         for name in (self._lost, self._away):
@@ -318,7 +318,7 @@ class LoseDiskAndNode(Fault):
         found = world.status(self._leader)
         rows = found["groups"] if found else []
         self.reasons = [row["reason"] for row in rows if row["state"] == "unavailable"]
-        return len(self.reasons) == world.groups and all("lost its log" in text for text in self.reasons)
+        return len(self.reasons) == len(self.groups) and all("lost its log" in text for text in self.reasons)
 
     def heal(self, world: World) -> None:
         self.alone = self.alone[0], time.monotonic()
@@ -333,7 +333,7 @@ class LoseDiskAndNode(Fault):
         away = re.compile(
             rf"{self._lost} lost its log.*node {self._away} (is dead|was stopped): start it again"
         )
-        if all(map(away.search, self.reasons)) and len(self.reasons) == world.groups:
+        if all(map(away.search, self.reasons)) and len(self.reasons) == len(self.groups):
             return ""
         return f"status did not say why the groups are not served: {self.reasons}"
 
