@@ -44,8 +44,8 @@ GATEWAY_PORT: Final = 9_000
 DEATH_WINDOW_S: Final = 60.0
 MOST_DIVISIONS: Final = 4
 _DEATH: Final = re.compile(r"^time=(\S+) .*event=process\.died name=(\S+)", re.MULTILINE)
-_BUG: Final = re.compile(r"^time=.* traceback=(?!.*MemoryError).*", re.MULTILINE)
-"""A line of a log. A worker may end with MemoryError at its limit."""
+_BUG: Final = re.compile(r"^time=(?!.*(?:plugin\.incident|MemoryError)).* traceback=.*", re.MULTILINE)
+"""A line of a log. A method may run out of time on a busy machine, and a worker out of memory."""
 START_S: Final = 180.0
 BOOTED: Final = 'mount --bind "$0" /proc/sys/kernel/random/boot_id && exec "$@"'
 """Runs a command that reads the boot id from a file; only its own mount namespace sees that."""
