@@ -32,34 +32,38 @@ class Upgrade(Fault):
     def __init__(self, new: dict[str, str]) -> None:
         super().__init__()
         self.new = new
-        self.versions: list[list[str]] = []
 
     def prepare(self, world: World) -> None:
         self.groups = frozenset(range(world.groups))
 
     def strike(self, world: World) -> None:
         first, second, third = world.nodes.values()
+        ours = release().partition("+")[0]
         assert "Next: run `cs-cluster upgrade`" in upgrade(first, self.new)
         second.kill()
         second.environment = self.new
         start(second)
-        self._look(world)
+        shows(world, "9.0", "9.0", ours)
         assert "You can still go back" in upgrade(third, self.new)
-        self._look(world)
+        shows(world, "9.0", "9.0", "9.0")
         upgrade(third, {})
-        self._look(world)
+        shows(world, "9.0", "9.0", ours)
         assert f"node n3 runs version {release()}" in first.run("upgrade", "--finish").stderr
         upgrade(third, self.new)
         assert "use all that is new" in run(first, "upgrade", "--finish")
 
-    def _look(self, world: World) -> None:
-        found = wait_for("a status", lambda: world.status("n1"))
-        self.versions.append([row["version"].partition("+")[0] for row in found["nodes"]])
-
     def why_ineffective(self, world: World) -> str:
-        ours = release().partition("+")[0]
-        seen = [["9.0", "9.0", ours], ["9.0"] * 3, ["9.0", "9.0", ours]]
-        return "" if self.versions == seen else f"the nodes ran {self.versions}"
+        return ""  # `strike` has seen the versions
+
+
+def shows(world: World, *versions: str) -> None:
+    """Wait until n1 has heard that the nodes run these versions."""
+
+    def heard() -> tuple[str, ...]:
+        found = world.status("n1")
+        return tuple(row["version"].partition("+")[0] for row in found["nodes"]) if found else ()
+
+    wait_for(f"the versions {versions}", lambda: heard() == versions)
 
 
 @pytest.fixture
