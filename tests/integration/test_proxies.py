@@ -178,10 +178,14 @@ def test_haproxy(tmp_path: Path) -> None:
     with contextlib.ExitStack() as stack:
         site.start_gateways(stack, adapted(page["toml"], **{"10.0.0.5": "127.0.0.1"}) + MORE)
         places = {":443 ": f"127.0.0.1:{site.secure} ", "bind :9000 ": f"bind 127.0.0.1:{site.plain} "}
-        (tmp_path / "haproxy.cfg").write_text(adapted(page["haproxy"], **places, **site.places))
+        file = tmp_path / "haproxy.cfg"
+        file.write_text(adapted(page["haproxy"], **places, **site.places))
         with site.certificate.open("a") as both:
             both.write(site.key.read_text())
-        stack.enter_context(site.proxy(program, "-db", "-f", str(tmp_path / "haproxy.cfg")))
+        subprocess.run([program, "-c", "-f", file], check=True)
+        # It also ends a connection that is just being sent to the other gateway. Clients would connect again.
+        file.write_text(adapted(file.read_text(), **{"on-marked-down shutdown-sessions": ""}))
+        stack.enter_context(site.proxy(program, "-db", "-f", str(file)))
         with Client(site.plain) as plain:
             assert plain.ask(msg="login", user="plain")["status"] == 0
             check_pages(site)
