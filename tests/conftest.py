@@ -5,12 +5,14 @@ from __future__ import annotations
 
 import os
 import signal
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
 from hypothesis import settings
 
+from connserver.config import LocalConfig, locations
 from tests import distribution, shared
 
 ROOT = Path(__file__).resolve().parent
@@ -48,6 +50,20 @@ def pytest_configure(config: pytest.Config) -> None:
     os.environ["CS_STATE_DIR"] = str(shared.folder() / "state")
     if os.environ.get("PYTEST_XDIST_WORKER") in distribution.ADDITIONAL:
         os.nice(distribution.PRIORITY)
+
+
+@pytest.fixture(scope="session", autouse=True)
+def _no_state_of_this_host() -> Iterator[None]:
+    """A configuration made in code ignores CS_STATE_DIR, and only root may create its default folder."""
+    make = locations._make
+
+    def checked(path: Path, mode: int) -> Path:
+        assert not path.is_relative_to(LocalConfig().state_dir), "give this test's LocalConfig a state_dir"
+        return make(path, mode)
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(locations, "_make", checked)
+        yield
 
 
 @pytest.hookimpl(optionalhook=True)

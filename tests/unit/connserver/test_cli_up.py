@@ -148,7 +148,7 @@ def test_two_games_with_one_name_are_noticed(tmp_path: Path) -> None:
     assert not other_game(second)
 
 
-def test_a_port_that_another_program_uses_is_named_before_the_start() -> None:
+def test_a_port_that_another_program_uses_is_named_before_the_start(tmp_path: Path) -> None:
     """The port of the second worker."""
     port = free_ports(4)[3]
     with socket.create_server(("127.0.0.1", port)):
@@ -159,7 +159,7 @@ def test_a_port_that_another_program_uses_is_named_before_the_start() -> None:
         with pytest.raises(
             ClusterError, match=f"(?s)node n1 .*127.0.0.1:{port}: another program.*`gossip_port`"
         ):
-            refuse_taken_endpoints(own := replace(config, local=LocalConfig(node="n1")))
+            refuse_taken_endpoints(own := replace(config, local=LocalConfig(node="n1", state_dir=tmp_path)))
         refuse_taken_endpoints(own, [own])  # n1 itself uses it
 
 
