@@ -8,6 +8,7 @@ import signal
 import threading
 from random import Random
 
+from connserver.config.node_tables import names_of
 from tests.failures.faults import AGAIN_S, Fault
 from tests.failures.nodes import Node, World
 from tests.integration.cluster import wait_for
@@ -102,6 +103,8 @@ class ReplaceNode(ChangeNodes):
         world.nodes.pop(NEW).kill()
         add_node(world, LATER, replaces=NEW)
         wait_for("groups on the next node", lambda: _has_replaced(world), CHANGE_S)
+        if NEW in names_of(world.file.read_text()):  # it did not count as dead yet, so it is only leaving
+            _run(world.nodes["n1"], "node", "remove", NEW)
         remove_node(world, LATER)
         self._views.append(world.views())
 
