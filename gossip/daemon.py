@@ -20,7 +20,7 @@ from connserver import sockets, telemetry
 from connserver.codec import decode, encode
 from connserver.config import Locations
 from connserver.config.in_force import store_settings
-from connserver.config.shared import nodes_in, with_shared
+from connserver.config.shared import with_shared
 from connserver.driver import Port, open_context, process_loop
 from connserver.errors import ClusterError, ConnServerError, WireError
 from connserver.limits import GOSSIP_MESSAGE_BYTES, WIRE_MESSAGE_BYTES
@@ -146,8 +146,6 @@ class Daemon:
         timing = timing or (ONLY_NODE if len(options.config.nodes) == 1 else MembershipTiming())
         self._interval_s = timing.heartbeat_s
         self._failed = False
-        self._addresses: dict[str, Locations] = {}
-        """Where each silent node was looked for last."""
         self._routes: Routes | None = None
         self._routes_bytes = b""
         self._timers = JoinedTimers(loop)
@@ -365,8 +363,8 @@ class Daemon:
                     queue.extend(self._after(outcome, message))
                 case StoreIncarnation() | StorePlacement() | StoreLevel() | StoreSettings():
                     self._store(effect)
-                case Reconnect(peer):
-                    self._open_links.reconnect(peer, self._look_for(peer))
+                case Reconnect(peer, settings):
+                    self._open_links.reconnect(peer, Locations(with_shared(self._options.config, settings)))
                 case Place(cluster_id, groups, level, wanted, since):
                     self._logs.place(cluster_id, groups, level, wanted, since)
                 case ForgetCrash(crash):
@@ -377,17 +375,6 @@ class Daemon:
                 case _:
                     assert_never(effect)
         self._timers.set(self._wake, self._node.due, self._node.due)
-
-    def _look_for(self, peer: str) -> Locations:
-        """Where to connect to a silent node next. While its `host` or port changes, it can be at the address
-        of the settings in force, or at that of the former ones."""
-        known = self._node.settings.book.in_force
-        config, last = self._options.config, self._addresses.get(peer, self._options.locations)
-        texts = [text for text in (known.text, known.former) if peer in nodes_in(text)]
-        others = [Locations(with_shared(config, text)) for text in texts]
-        found = (each for each in others if each.publish_endpoint(peer) != last.publish_endpoint(peer))
-        self._addresses[peer] = next(found, last)
-        return self._addresses[peer]
 
     def _wake(self) -> None:
         self._perform(self._node.wake(self._loop.time()))

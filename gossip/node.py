@@ -18,7 +18,6 @@ from connserver.arguments import Arguments, argument
 from connserver.errors import TRY_AGAIN, ClusterError
 from connserver.ids import Groups
 from connserver.levels import Level
-from connserver.limits import GOSSIP_RECONNECT_MS
 from connserver.messages import (
     Forward,
     ForwardReply,
@@ -43,7 +42,6 @@ from gossip.membership.effects import (
     LogNote,
     NodeEffect,
     Place,
-    Reconnect,
     SendPeer,
     StoreIncarnation,
     StoreLevel,
@@ -57,6 +55,7 @@ from gossip.membership.membership import (
     Outcome,
 )
 from gossip.membership.node_records import OwnRecord, RecordBook
+from gossip.membership.peer_search import PeerSearch
 from gossip.membership.peering import Peering
 from gossip.membership.publisher import Publisher
 from gossip.membership.routing import READY
@@ -121,7 +120,7 @@ class GossipNode:
         self._workers = logs.workers
         self.positions: list[GroupPosition] = []
         self._placed: Place | None = None
-        self._received_at = dict.fromkeys(identity.peers, now)
+        self._search = PeerSearch(identity.peers, beginning.settings.running, now)
         self.disk_problems: Sequence[str] = ()
         """What is wrong with the write-ahead log, in sentences."""
         self._effects: list[NodeEffect] = []
@@ -154,7 +153,7 @@ class GossipNode:
         is_admitted = self.peering.admits(peer, announced, now, published=published)
         if not is_admitted:
             if published:
-                self._received_at[peer] = now
+                self._search.heard(peer, now)
             if before != self.peering.standing(peer):
                 self._updates.changed(Urgency.AT_ONCE)
         return is_admitted
@@ -164,13 +163,13 @@ class GossipNode:
         messages are accepted."""
         if not self.accepts(peer):
             return False
-        self._received_at[peer] = now
+        self._search.heard(peer, now)
         self.membership.hears(peer, now)
         return True
 
     def receive_published(self, peer: str, message: Any, now: float) -> list[NodeEffect]:
         """A message from the PUB socket at the address of node `peer`."""
-        self._received_at[peer] = now
+        self._search.heard(peer, now)
         self._parts.refusing.discard(peer)
         if not isinstance(message, Heartbeat):
             self._warn(
@@ -410,10 +409,8 @@ class GossipNode:
         self._effects += [SendPeer(peer, GetIntroduction(self.identity.cluster)) for peer in asked]
 
     def _reconnect(self, now: float) -> None:
-        for peer, at in self._received_at.items():
-            if now - at >= GOSSIP_RECONNECT_MS / 1000:
-                self._received_at[peer] = now
-                self._effects.append(Reconnect(peer))
+        cluster, known = self.admin_answers.cluster, self.settings.book.in_force
+        self._effects += self._search.update(cluster, known, self.membership.receives_from(now), now)
 
     def _follow_links(self, now: float) -> None:
         """Report which nodes this one receives, and hand over primaries that others cannot reach."""

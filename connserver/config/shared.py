@@ -70,6 +70,12 @@ def nodes_in(text: str) -> tuple[str, ...]:
     return tuple(node["name"] for node in json.loads(text)["nodes"]) if text else ()
 
 
+def address_in(text: str, name: str) -> tuple[str | None, int | None] | None:
+    """The `host` and `gossip_port` of a node as such a text has them; None if it does not name the node."""
+    nodes = json.loads(text)["nodes"] if text else ()
+    return next(((node.get("host"), node.get("gossip_port")) for node in nodes if node["name"] == name), None)
+
+
 def leaving_in(text: str) -> frozenset[str]:
     """The nodes in such a text that must give away their groups."""
     return (

@@ -62,9 +62,10 @@ class StoreSettings(Struct, frozen=True):
 
 
 class Reconnect(Struct, frozen=True):
-    """Replace the sockets to a silent peer."""
+    """Replace the sockets to a peer with ones to its address in these shared settings."""
 
     peer: str
+    settings: str
 
 
 class Place(Struct, frozen=True):

@@ -395,8 +395,9 @@ class Mesh:
                     host.disk.placement, host.disk.damaged = placement, False
                 case StoreSettings(settings):
                     host.disk.settings = settings
-                case Reconnect(peer):
+                case Reconnect(peer, settings):
                     host.reconnects.append(peer)
+                    host.connected_with[peer] = settings
                 case StoreLevel(level):
                     assert level > host.disk.level
                     host.disk.level = level

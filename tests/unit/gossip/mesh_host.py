@@ -75,6 +75,8 @@ class Host:
     inbox: dict[bytes, list[Any]] = field(default_factory=dict)
     notes: list[LogNote] = field(default_factory=list)
     reconnects: list[str] = field(default_factory=list)
+    connected_with: dict[str, str] = field(default_factory=dict)
+    """By peer: the settings with whose address this process has reconnected to it."""
     routes: list[Routes] = field(default_factory=list)
     waiting: deque[tuple[str, Any, Any]] = field(default_factory=deque)
     """Messages that arrived while it was paused: (how, from, message)."""

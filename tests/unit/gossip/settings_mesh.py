@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from functools import cache
+from typing import Any
 
 from connserver.config import ClusterConfig, NodeConfig
 from connserver.config.in_force import begin
@@ -20,10 +22,16 @@ STOP_S, LOAD_S = 0.3, 0.6
 """How long a node needs to stop, and to load its groups afterwards."""
 
 
-def file(burst: int, names: tuple[str, ...] = ("n1", "n2", "n3")) -> str:
-    """The shared settings of a cluster.toml."""
-    nodes = tuple(NodeConfig(name=name) for name in names)
+def file(burst: int, names: tuple[str, ...] = ("n1", "n2", "n3"), moved: tuple[str, ...] = ()) -> str:
+    """The shared settings of a cluster.toml. `moved`: nodes with another port."""
+    nodes = tuple(NodeConfig(name=name, gossip_port=9500 if name in moved else 9400) for name in names)
     return shared_text(ClusterConfig(nodes=nodes, limits=Limits(burst=burst)))
+
+
+@cache
+def _port(text: str, name: str) -> int:
+    nodes = with_shared(ClusterConfig(), text).nodes
+    return next((node.gossip_port for node in nodes if node.name == name), 9400)
 
 
 OLD, NEW, OTHER = file(1), file(2), file(3)
@@ -38,6 +46,7 @@ class SettingsMesh(Mesh):
         self.files = dict.fromkeys(names, file(1, names))
         self.broken = self.unusable = "-"
         self.lame: set[int] = set()
+        self.stop_s = STOP_S
         self.running: dict[str, str] = {}
         self.restarted: list[str] = []
         """Nodes in the order in which they restarted for new settings."""
@@ -52,7 +61,21 @@ class SettingsMesh(Mesh):
         if host.disk.settings.text == self.unusable:  # the supervisor has seen it crash five times
             host.disk.settings = replace(host.disk.settings, is_failed=True)
         text = self.running[name] = host.disk.settings.text or self.files[name]
+        host.connected_with.clear()
         return StartedWith(host.disk.settings, text, lambda other: other == text)
+
+    def _give(self, host: Host, how: str, sender: Any, message: Any) -> None:
+        """A subscriber needs the address of the publisher; for other messages either connection will do."""
+        if (
+            how == "local"
+            or self._finds(host.name, sender)
+            or (not how.startswith("published") and self._finds(sender, host.name))
+        ):
+            super()._give(host, how, sender, message)
+
+    def _finds(self, name: str, peer: str) -> bool:
+        used = self.hosts[name].connected_with.get(peer, self.running[name])
+        return _port(used, peer) == _port(self.running[peer], peer)
 
     def up(self, *names: str) -> None:
         """Start nodes with their supervisors; their workers follow."""
@@ -97,7 +120,8 @@ class SettingsMesh(Mesh):
             assert not self._rolled - {name}, f"{name} restarts, and {self._rolled} is not back yet"
             self._rolled.add(name)
             self.restarted.append(name)
-            self.down(name)
+            self.perform(name, host.machine.stopping(self.now))
+            self.down(name, self.stop_s)
 
     def check(self) -> None:
         """Two nodes never have their turn at once."""

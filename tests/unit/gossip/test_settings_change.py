@@ -30,6 +30,28 @@ def test_the_nodes_restart_one_by_one_and_get_their_groups_back() -> None:
     assert mesh.alerts("n1") == []
 
 
+@pytest.mark.parametrize("moved", NAMES)
+def test_a_node_gets_another_port_without_a_cut_link_or_a_failover(moved: str) -> None:
+    """Gateways would send their clients away for a cut, even after `apply` has ended."""
+    mesh, text = settled(), file(2, moved=(moved,))
+    propose(mesh, "n1", text)
+    for _ in range(200):
+        mesh.pass_time(0.1)
+        assert not any(host.node.admin_answers.cluster.cuts for host in mesh.hosts.values() if host.node)
+    assert mesh.restarted == [*NAMES] and {*mesh.running.values()} == {text}
+    assert not [note for host in mesh.hosts.values() for note in host.notes if note.event == "node.dead"]
+
+
+@pytest.mark.parametrize("stop_s", [0.3, 4.0])
+def test_nodes_find_each_other_if_all_ports_change(stop_s: float) -> None:
+    mesh, text = settled(), file(2, moved=NAMES)
+    mesh.stop_s = stop_s
+    propose(mesh, "n1", text)
+    mesh.pass_time(60.0)
+    assert {*mesh.running.values()} == {text} and mesh.route_states("n1") == ["ready"] * mesh.groups
+    assert mesh.alerts("n1") == []
+
+
 def test_of_two_changes_at_once_one_wins_everywhere() -> None:
     mesh = settled()
     mesh.cuts = {("n1", "n3"), ("n3", "n1"), ("n2", "n3"), ("n3", "n2")}
