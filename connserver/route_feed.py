@@ -130,6 +130,12 @@ class RouteFeed:
         self.listen()
         return self._table.entry(group)
 
+    def ask(self) -> None:
+        """Request the table once. A change is published by one node only, and so is missed while the
+        subscription to that one does not work, for example just after its restart."""
+        for port in self._query_ports:
+            port.send([encode(GetRoutes(self._process))])
+
     def close(self) -> None:
         """Unsubscribe and forget the table."""
         if self._timer is not None:
@@ -143,8 +149,7 @@ class RouteFeed:
     def _send_queries(self) -> None:
         if self._queries.are_complete(self._table):
             return
-        for port in self._query_ports:
-            port.send([encode(GetRoutes(self._process))])
+        self.ask()
         self._timer = self._loop.call_later(self._queries.next_delay_s(), self._send_queries)
 
     def _published(self, node: str, frames: list[bytes]) -> None:

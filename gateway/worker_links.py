@@ -40,7 +40,7 @@ GATHER_S: Final = 0.01
 without an `id` while other clients send them, too, and notices of lost connections."""
 
 EXPIRE_S: Final = 0.5
-"""Interval of looking for requests that no worker has answered."""
+"""Interval of looking for requests that no worker has answered, and for the routes of missing groups."""
 
 log = telemetry.get_logger(__name__)
 limited_log = telemetry.RateLimited(log, per_s=1.0, burst=20)
@@ -292,6 +292,8 @@ class WorkerLinks:
         expire = now >= self._expire_at
         if expire:
             self._expire_at = now + EXPIRE_S
+            if self.missing:
+                self._feed.ask()
         self._send_openings()
         has_clients = any(link.bindings for link in self._links)
         for link in self._links:

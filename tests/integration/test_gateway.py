@@ -287,6 +287,16 @@ def test_a_stop_has_a_timeout(tmp_path: Path) -> None:
         assert time.monotonic() - begin > 0.4
 
 
+def test_a_gateway_that_has_missed_a_new_route_asks_for_it(tmp_path: Path) -> None:
+    """The first route shows that its subscription works, so that it has stopped asking by itself."""
+    with running(tmp_path) as (cluster, gateway):
+        for group, is_published in ((0, True), (1, False)):
+            user = next(name for name in map(str, range(100)) if group_of_user(name) == group)
+            cluster.fail_over(group, is_published=is_published)
+            with Client(gateway.port) as client:
+                assert client.ask(msg="login", user=user)["status"] == 0
+
+
 def test_a_used_port_is_an_error(tmp_path: Path) -> None:
     config = write_cluster(tmp_path, groups=1)
     with socket.create_server(("127.0.0.1", config.nodes[0].gateways[0].port)):

@@ -203,6 +203,7 @@ class FakeCluster:
         self.groups = config.cluster.partition_groups
         self.states = [GroupState() for _ in range(self.groups)]
         self.reports: list[GatewayReport] = []
+        self._publishes = self._answers = True
         self._context = sockets.context()
         self._lock = threading.Lock()
         self._stopping = False
@@ -240,6 +241,12 @@ class FakeCluster:
                 state.ran[boot, connection, sequence] = answer
                 worker.output([([connection], OutputKind.REPLY, sequence, answer)])
 
+    def fail_over(self, group: int, *, is_published: bool) -> None:
+        """Give a group a new grant. From now on routes are only published, or only given on request."""
+        with self._lock:
+            self._publishes, self._answers = is_published, not is_published
+            self.workers[group].grant += 1
+
     # --- the thread -------------------------------------------------------------------------------------
 
     def _run(self) -> None:
@@ -265,7 +272,7 @@ class FakeCluster:
     def _serve_gossip(self) -> None:
         while (frames := sockets.receive(self._gossip)) is not None:
             message = decode(frames[1])
-            if isinstance(message, GetRoutes):
+            if isinstance(message, GetRoutes) and self._answers:
                 sockets.send(self._gossip, [frames[0], encode(self._routes())])
             elif isinstance(message, GatewayReport):
                 self.reports.append(message)
@@ -274,7 +281,8 @@ class FakeCluster:
 
     def _publish(self) -> None:
         self._version += 1
-        sockets.send(self._publisher, [b"routes", encode(self._routes())])
+        if self._publishes:
+            sockets.send(self._publisher, [b"routes", encode(self._routes())])
 
     def _routes(self) -> Routes:
         entries = [
