@@ -11,6 +11,7 @@ import uuid
 from pathlib import Path
 from typing import Final
 
+from tests.failures.audit import audit
 from tests.failures.faults import Fault, KillAll
 from tests.failures.inventory import PENDING_S, still_pending
 from tests.failures.judge import Demand, judge
@@ -18,7 +19,6 @@ from tests.failures.judge_objects import Accuse
 from tests.failures.nodes import START_S, World, until
 from tests.failures.restoring import dump, restored
 from tests.failures.transcript import Transcript
-from tests.failures.trial import audit
 
 ARCHIVED_S: Final = 30.0
 

@@ -14,6 +14,7 @@ from datetime import datetime
 from typing import Final
 
 from tests.failures import workloads
+from tests.failures.audit import audit
 from tests.failures.faults import Fault, KillGossip, KillNode, KillWorker
 from tests.failures.faults_nodes import MoveGroups, SplitGroup
 from tests.failures.faults_planned import HandOver
@@ -22,7 +23,7 @@ from tests.failures.judge import Demand, Verdict, judge
 from tests.failures.load import WINDOW, Load
 from tests.failures.nodes import World, until
 from tests.failures.reading import History, read
-from tests.failures.trial import DRAIN_S, READY_S, SERVED_S, audit, longest_gap_s, served
+from tests.failures.trial import DRAIN_S, READY_S, SERVED_S, longest_gap_s, served
 
 KINDS: Final[dict[str, Callable[[], Fault]]] = {
     "worker": KillWorker,

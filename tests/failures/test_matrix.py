@@ -9,9 +9,11 @@ from __future__ import annotations
 import contextlib
 import itertools
 import os
+import signal
 from collections.abc import Iterator
 from pathlib import Path
 
+import psutil
 import pytest
 
 from tests.failures import (
@@ -24,6 +26,7 @@ from tests.failures import (
     network,
     trial,
 )
+from tests.failures.audit import Auditor
 from tests.failures.faults import Fault
 from tests.failures.inventory import ALL_KINDS, Settlement, differences, inventory
 from tests.failures.judge import Demand
@@ -32,9 +35,9 @@ from tests.failures.load import STALL_S
 from tests.failures.nodes import World, new_world
 from tests.failures.reading import read
 from tests.failures.tampering import read_log
-from tests.failures.transcript import OPENED
+from tests.failures.transcript import OPENED, Transcript
 from tests.failures.workloads import home, names
-from tests.integration.cluster import wait_for
+from tests.integration.cluster import Mark, wait_for
 
 pytestmark = pytest.mark.integration
 
@@ -295,6 +298,15 @@ def test_a_worker_can_be_replaced_without_postgres(world: World) -> None:
 
 def test_clients_of_a_suspended_gateway_continue_at_another(world: World) -> None:
     holds(world, faults_stops.StopGateway(3.0))
+
+
+def test_the_final_state_is_read_although_a_gateway_sends_its_clients_away(world: World) -> None:
+    with Auditor(world, Transcript(), "sent-away") as auditor:  # at the first gateway
+        before = auditor.ask("count.add")
+        gateway = Mark.of(psutil.Process(world.living("gw-n1-0")))
+        os.kill(gateway.pid, signal.SIGTERM)
+        wait_for("the end of the gateway", lambda: not gateway.alive(), FULL_S)
+        assert auditor.ask("count.get")["value"] == before["value"] == 1
 
 
 def test_no_request_of_many_clients_is_lost_if_their_gateway_is_killed(world: World) -> None:

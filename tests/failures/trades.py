@@ -12,13 +12,14 @@ from typing import Final
 
 from connserver.ids import format_oid, named_id
 from tests.failures import pauses
+from tests.failures.audit import audit
 from tests.failures.inventory import PENDING_S, still_pending
 from tests.failures.judge import Demand, Verdict, judge
 from tests.failures.line import Line
 from tests.failures.load import Load
 from tests.failures.nodes import ROOT, World, until
 from tests.failures.transcript import Part, Transcript
-from tests.failures.trial import DRAIN_S, READY_S, audit
+from tests.failures.trial import DRAIN_S, READY_S
 from tests.failures.wire import BOTH
 from tests.failures.workloads import GOLD, home, things
 

@@ -7,7 +7,6 @@ Each step has a timeout; if it expires, the trial fails.
 
 from __future__ import annotations
 
-import socket
 import statistics
 import time
 from dataclasses import dataclass, field, replace
@@ -15,24 +14,24 @@ from itertools import pairwise
 from math import inf
 from pathlib import Path
 from random import Random
-from typing import Any, Final
+from typing import Final
 
 from gossip.consensus.protocol import VIEW_NUMBERS, roster_of
 from tests.failures import workloads
+from tests.failures.audit import UNREAD, audit
 from tests.failures.faults import SERVED_S, Fault
 from tests.failures.inventory import PENDING_S, Objects, pending, still_pending
 from tests.failures.judge import Demand, Verdict, judge
 from tests.failures.load import WINDOW, Load
 from tests.failures.nodes import World, until
 from tests.failures.reading import History, notes, read
-from tests.failures.transcript import OPENED, RECEIVED, SENT, Part, Transcript
-from tests.failures.wire import BOTH, JSON, Cutter, Fields, frame
+from tests.failures.transcript import Transcript
+from tests.failures.wire import BOTH
 from tests.failures.workloads import AUDITOR
 
 READY_S: Final = 60.0
 DRAIN_S: Final = 60.0
 FULL_S: Final = 30.0
-ANSWER_S: Final = 30.0
 SETTLE_S: Final = 0.5
 STRIKE_SPREAD_S: Final = 0.25
 """A random delay before the fault, so that it happens at any time between two waves or two archivings."""
@@ -209,127 +208,6 @@ def longest_gap_s(history: History, since: float, until_: float = inf) -> float:
     """The longest time without a successful reply in this time span."""
     times = [since, *(at for at in history.ack_times() if since < at < until_)]
     return max((later - earlier for earlier, later in pairwise(times)), default=0.0)
-
-
-# --- reading everything back ---------------------------------------------------------------------------
-
-
-class Auditor:
-    """A blocking client that reads the final state, and records its bytes in the transcript."""
-
-    def __init__(self, world: World, transcript: Transcript, user: str, room: str = "") -> None:
-        number = 1 + max(part.number for part in transcript.parts)
-        self._part = Part(number, user, AUDITOR, JSON, room=room)
-        transcript.parts.append(self._part)
-        self._transcript = transcript
-        self._asked = self._seq = self._connection = 0
-        self._answer: Fields | None = None
-        gateways = world.gateways
-        for turn in range(len(gateways)):
-            if self._login(gateways[(number + turn) % len(gateways)], user):
-                return
-        raise ConnectionError("all gateways refuse clients")
-
-    def _login(self, address: tuple[str, int], user: str) -> bool:
-        """Connect to a gateway; False if it sends clients away."""
-        self._connection += 1
-        self._cutter = Cutter(JSON)
-        self._write(OPENED, b"")
-        self._socket = socket.create_connection(address, timeout=ANSWER_S)
-        self._send({"msg": "login", "user": user})
-        try:
-            self._reply()
-        except ConnectionError:
-            self._socket.close()
-            return False
-        return True
-
-    def __enter__(self) -> Auditor:
-        return self
-
-    def __exit__(self, *exception: object) -> None:
-        self._socket.close()
-
-    def ask(self, msg: str, **fields: Any) -> Fields:
-        """Send a request, and return its reply; TimeoutError or OSError if none arrives."""
-        self._asked += 1
-        self._send({"msg": msg, **fields, "id": self._asked})
-        return self._reply()
-
-    def listen(self, last: int) -> None:
-        """Receive room events up to this `seq`."""
-        while self._seq < last:
-            self._receive()
-
-    def _reply(self) -> Fields:
-        self._answer = None
-        while self._answer is None:
-            self._receive()
-        return self._answer
-
-    def _receive(self) -> None:
-        data = self._socket.recv(65_536)
-        if not data:
-            raise ConnectionError("closed by the gateway")
-        self._write(RECEIVED, data)
-        for message in self._cutter.feed(data):
-            if "status" in message:
-                self._answer = message
-            elif message["msg"] == "room.message":
-                self._seq = int(message["seq"])
-
-    def _send(self, message: Fields) -> None:
-        data = frame(JSON, message)
-        self._write(SENT, data)
-        self._socket.sendall(data)
-
-    def _write(self, what: str, data: bytes) -> None:
-        self._transcript.add(time.monotonic(), self._part.number, self._connection, what, data)
-
-
-UNREAD: Final = "could not read"
-READ_BY: Final = {"reader": "writer", "looker": "keeper"}
-"""Roles that only read → those that have written what they read."""
-
-
-def audit(world: World, transcript: Transcript) -> None:
-    """Read everything that the clients have changed. If something cannot be read, the judge reports it."""
-    asked: dict[tuple[str, str], tuple[str, str]] = {}
-    for part in transcript.parts:
-        if part.room:
-            asked["talker", part.room] = f"{part.room}-audit", part.room
-        if part.role != "talker":
-            asked[READ_BY.get(part.role, part.role), part.user] = part.user, ""
-    for (role, name), (user, room) in asked.items():
-        try:
-            with Auditor(world, transcript, user, room) as auditor:
-                _look(auditor, role, name, room)
-        except OSError as error:
-            transcript.note(time.monotonic(), f"{UNREAD} {role} {name}: {error}")
-
-
-def _look(auditor: Auditor, role: str, name: str, room: str) -> None:
-    match role:
-        case "writer":
-            auditor.ask("count.get")
-        case "appender":
-            shown = auditor.ask("list.page", index=0)
-            for number in range(1, -(-int(shown.get("value", 0)) // 128)):
-                auditor.ask("list.page", index=number)
-        case "giver":
-            auditor.ask("gift.show")
-        case "ringer":
-            auditor.ask("bell.count")
-        case "trader":
-            auditor.ask("world.inventory")
-        case "payer":
-            auditor.ask("coin.show")
-        case "keeper":
-            for cell in workloads.cells(name):
-                auditor.ask("cell.read", cell=cell)
-        case "talker":
-            joined = auditor.ask("room.join", room=room, history=256)
-            auditor.listen(int(joined.get("seq", 0)))
 
 
 def save(result: Result, folder: Path) -> Path:
