@@ -38,6 +38,8 @@ class _Connection(asyncio.Protocol):
         self, on_message: Callable[[_Connection, bytes], None], on_lost: Callable[[_Connection], None]
     ) -> None:
         self.name = b""
+        self.number = 0
+        """Counts the connections of a server, whose names can be read in another order."""
         self._on_message = on_message
         self._on_lost = on_lost
         self._unread = bytearray()
@@ -130,6 +132,7 @@ class PipeServer:
         self._is_reading = True
         self._connections: dict[bytes, _Connection] = {}
         self._unnamed: set[_Connection] = set()
+        self._accepted = 0
         Path(path).unlink(missing_ok=True)
         self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
         try:
@@ -146,6 +149,8 @@ class PipeServer:
 
     def _new_connection(self) -> _Connection:
         connection = _Connection(self._received, self._lost)
+        self._accepted += 1
+        connection.number = self._accepted
         connection.set_reading(self._is_reading, self._loop)
         self._unnamed.add(connection)
         return connection
@@ -179,10 +184,12 @@ class PipeServer:
         elif 0 < len(payload) <= NAME_BYTES:
             self._unnamed.discard(connection)
             connection.name = payload
-            previous = self._connections.get(payload)
-            self._connections[payload] = connection
-            if previous is not None:
-                previous.close()
+            known = self._connections.setdefault(payload, connection)
+            if known.number < connection.number:
+                self._connections[payload] = connection
+                known.close()
+            elif known is not connection:
+                connection.close()
         else:
             connection.close()
 

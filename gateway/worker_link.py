@@ -9,8 +9,8 @@ error.
 Each OpenStream names the last outputs of the group that were delivered, under any grant; the new stream
 begins after them.
 
-An *attempt* is one connection with one pair of streams. Each has a channel of its own, so that messages
-of an earlier attempt cannot be taken for those of a later one.
+An *attempt* is one connection with one pair of streams. Each has a channel of its own. The worker can still
+answer an earlier attempt on the newest channel, so OpenStream and its answer carry the attempt's number.
 """
 
 from __future__ import annotations
@@ -217,8 +217,8 @@ class WorkerLink:
         self.attempt += 1
         self.state = LinkState.OPENING
         self._open_by = now + OPENING_S.delay(self._refused + 1)
-        opening = encode(OpenStream(self._name, self._boot, self._grant, self._last_op, self._digest))
-        self._out.append(Connect(self.group, self.attempt, self.route.endpoint, opening))
+        opening = OpenStream(self._name, self._boot, self._grant, self._last_op, self._digest, self.attempt)
+        self._out.append(Connect(self.group, self.attempt, self.route.endpoint, encode(opening)))
 
     def _close(self, now: float) -> None:
         if self.state is LinkState.CLOSED:
@@ -247,7 +247,7 @@ class WorkerLink:
                     # may be lower than before: a new era of the group begins with lower ops
                     self._last_op = message.op
                     self._out.append(DeliverOutputs(self.group, message))
-            case StreamOpened() if self.state is LinkState.OPENING:
+            case StreamOpened() if self.state is LinkState.OPENING and message.attempt in (0, self.attempt):
                 self._opened(message.groups, now)
             case WrongGrant():
                 self._close(now)

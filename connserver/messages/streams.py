@@ -95,7 +95,8 @@ class OpenStream(Row, tag=10):
 
     `received`: the `op` of the last Outputs that this gateway has from the group under any grant, 0 for none.
     The stream begins after it. `digest`: the hash of the gateway's configuration, which decides who may log
-    in.
+    in. `attempt`: rises with each OpenStream of a gateway for a group, so that a late one is recognized; 0 if
+    the sender does not count.
     """
 
     sender: str
@@ -103,16 +104,19 @@ class OpenStream(Row, tag=10):
     grant: int
     received: int
     digest: str = ""
+    attempt: int = 0
 
 
 class StreamOpened(Row, tag=11):
     """The worker has this grant, and both streams begin with number 1.
 
     `groups`: the partition groups that it knows, by the first partition of each; empty until one was divided.
+    `attempt`: that of the OpenStream; 0 from a worker of an earlier release.
     """
 
     grant: int
     groups: list[int] = field(default_factory=list)
+    attempt: int = 0
 
 
 class WrongGrant(Row, tag=12):

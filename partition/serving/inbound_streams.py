@@ -52,13 +52,14 @@ Received = Callable[[int, int], None]
 
 class InboundStream(Struct):
     """An open stream. `name`, `boot`: those of the gateway or worker that opened it. `serial`: never
-    reused."""
+    reused. `attempt`: that of its OpenStream."""
 
     identity: bytes
     name: str
     boot: int
     duplex: Duplex
     serial: int
+    attempt: int
     has_parcels: bool = False
     """Whether a parcel has been received on this stream."""
     confirming: bool = False
@@ -144,14 +145,17 @@ class InboundStreams:
                 self._send(stream.identity, encode(StreamProbe(self.grant, stream.unacknowledged[-1][0])))
 
     def open(self, identity: bytes, message: OpenStream, now: float) -> InboundStream | None:
-        """Open a stream; None if it is for another grant."""
+        """Open a stream; None if it is for another grant, or if a later attempt has overtaken it. That one's
+        numbers would begin again, and the gateway would drop new outputs as repeated ones."""
         if message.grant != self.grant:
             self._send(identity, encode(WrongGrant(message.grant, self.grant)))
             return None
+        former = self._by_identity.get(identity)
+        if former is not None and message.attempt < former.attempt:
+            return None
         duplex = Duplex(self.grant, lambda data: self._send(identity, data), now)
         self._serials += 1
-        stream = InboundStream(identity, message.sender, message.boot, duplex, self._serials)
-        former = self._by_identity.get(identity)
+        stream = InboundStream(identity, message.sender, message.boot, duplex, self._serials, message.attempt)
         if former is not None:
             self.close(former)
         self._by_identity[identity] = stream
@@ -160,7 +164,7 @@ class InboundStreams:
             self._by_group.setdefault(source, []).append(stream)
         else:
             self._by_boot[message.boot] = stream
-        self._send(identity, encode(StreamOpened(self.grant, self._groups())))
+        self._send(identity, encode(StreamOpened(self.grant, self._groups(), message.attempt)))
         return stream
 
     def outputs(self, batch: OutputBatch, view: int, op: int, now: float) -> None:

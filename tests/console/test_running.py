@@ -157,7 +157,7 @@ def test_a_primary_moves_and_a_drill_draws_its_pause(page: Page, running: Cluste
     job = max(row["id"] for row in page.call("live")["jobs"])
     done = page.finished(job)
     assert done["state"] == "done", done
-    assert (done["result"]["lost"], done["result"]["duplicated"]) == (0, 0)
+    assert (done["result"]["lost"], done["result"]["duplicated"]) == (0, 0), done["result"]
     course = done["progress"]
     assert 0 < sum(course["acked"]) <= done["result"]["acked"] and course["killed_ms"] > 0
     assert course["killed"] == done["result"]["killed"]

@@ -117,6 +117,27 @@ def test_a_new_connection_replaces_one_of_the_same_name(tmp_path: Path) -> None:
     in_loop(story)
 
 
+def test_an_older_connection_whose_name_is_read_later_replaces_nothing(tmp_path: Path) -> None:
+    """After a pause, the connections that were made in it are read in any order."""
+
+    async def story(loop: asyncio.AbstractEventLoop) -> None:
+        server = Server(loop, tmp_path / "p")
+        reader, older = await asyncio.open_unix_connection(tmp_path / "p")
+        newer = Client(loop, tmp_path / "p")
+        await until(lambda: server.end.send(b"one", b"first") is Sent.YES)
+        older.write(b"\3\0\0\0one" + b"\4\0\0\0late")
+        ended = asyncio.ensure_future(reader.read())
+        await until(lambda: ended.done() or bool(server.heard))
+        assert server.heard == [] and ended.result() == b""
+        assert server.end.send(b"one", b"second") is Sent.YES
+        await until(lambda: newer.heard == [b"first", b"second"])
+        assert newer.connected == 1
+        for end in (older, newer.end, server.end):
+            end.close()
+
+    in_loop(story)
+
+
 def test_unread_messages_are_limited_and_later_ones_are_complete(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -113,10 +113,19 @@ def test_a_link_opens_a_ready_route_with_its_grant() -> None:
     (connect,) = link.set_route(route(5), 0.0)
     assert isinstance(connect, Connect)
     assert (connect.group, connect.attempt, connect.endpoint) == (3, 1, "ipc://w-5")
-    assert decode(connect.opening) == OpenStream("gw", BOOT, 5, 0, "d")
+    assert decode(connect.opening) == OpenStream("gw", BOOT, 5, 0, "d", attempt=1)
     assert link.opening and link.flush(0.0) == []
     assert link.receive(StreamOpened(4), 0.0) == [] and link.opening
     assert link.receive(StreamOpened(5), 0.0) == [LinkOpened(3)] and not link.opening
+
+
+def test_the_answer_to_an_earlier_attempt_opens_nothing() -> None:
+    """A worker that has waited for its grant sends it on the newest connection, and then opens that anew."""
+    link = fresh()
+    link.set_route(route(5), 0.0)
+    link.tick(1.0)
+    assert link.receive(StreamOpened(5, attempt=1), 1.0) == [] and link.opening
+    assert link.receive(StreamOpened(5, attempt=2), 1.0) == [LinkOpened(3)]
 
 
 def test_a_route_that_is_not_ready_is_waited_for() -> None:

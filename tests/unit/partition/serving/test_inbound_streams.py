@@ -61,6 +61,19 @@ def test_a_stream_for_another_grant_is_refused() -> None:
     assert wire.taken() == [(b"gw", WrongGrant(4, 5)), (b"gw", WrongGrant(5, 5))]
 
 
+def test_a_late_opening_does_not_begin_the_numbers_of_a_later_stream_again() -> None:
+    """The gateway would take the next outputs for repeated ones, and its clients would never get them."""
+    streams, wire = opened()
+    batch = OutputBatch(77, [[1]], [0], [0], [b"\x80"])
+    assert streams.open(b"gw", OpenStream("gw-n1-0", 77, 5, 0, attempt=3), 0.0) is not None
+    streams.outputs(batch, 0, 8, 0.0)
+    assert streams.open(b"gw", OpenStream("gw-n1-0", 77, 5, 0, attempt=2), 0.0) is None
+    streams.outputs(batch, 0, 9, 0.0)
+    answer, *outputs = [message for _, message in wire.taken()]
+    assert answer == StreamOpened(5, attempt=3)
+    assert [(message.number, message.op) for message in outputs] == [(1, 8), (2, 9)]
+
+
 def test_messages_are_accepted_in_order_and_missing_ones_requested() -> None:
     streams, wire = opened()
     accepted = [streams.receive(b"gw", requests(number), 0.1) is not None for number in (1, 3, 2, 2, 3)]
