@@ -83,10 +83,17 @@ class WorkerListener:
         elif active is not None:
             active.primary.receive(identity, message)
         elif isinstance(message, OpenStream) and not self._is_lost(message.grant):
-            if identity in self._early_streams or len(self._early_streams) < EARLY_STREAMS:
-                self._early_streams[identity] = message
+            self._keep_early(identity, message)
         elif hasattr(message, "grant"):
             self.send(identity, encode(WrongGrant(message.grant, 0)))
+
+    def _keep_early(self, identity: bytes, opening: OpenStream) -> None:
+        """Let a stream wait for its grant, unless a later attempt has overtaken it, or too many wait."""
+        former = self._early_streams.get(identity)
+        if former is None and len(self._early_streams) >= EARLY_STREAMS:
+            return
+        if former is None or opening.attempt >= former.attempt:
+            self._early_streams[identity] = opening
 
     def _hears(self, identity: bytes) -> None:
         active = self._active()
