@@ -166,6 +166,11 @@ class NodeChange:
         if self._added:
             echo(self._start_it(self._added))
         if detach:
+            if self._removed in names_of(self._read()):
+                echo(
+                    f"{self._removed} stays in the cluster until you run `cs-cluster node remove "
+                    f"{self._removed}`, which waits until it has no groups."
+                )
             return
         shown = ""
         while missing := self._missing():

@@ -107,6 +107,17 @@ def test_a_living_node_keeps_its_groups_until_others_have_them(world: World) -> 
     assert "n3 was removed" in done.output
 
 
+@pytest.mark.parametrize("state", ["alive", "dead"])
+@pytest.mark.parametrize("words", [("remove", "n2"), ("replace", "n2", "n5", "10.77.0.15")])
+def test_a_command_that_does_not_wait_says_if_the_node_must_still_be_removed(
+    world: World, words: tuple[str, ...], state: str
+) -> None:
+    world.states["n2"] = state
+    done = world.run(*words, "--yes", "--detach")
+    assert done.exit_code == 0, done.exception
+    assert ("`cs-cluster node remove n2`" in done.output) == ("n2" in world.applied[-1]) == (state == "alive")
+
+
 def test_a_dead_node_is_replaced_at_once(world: World) -> None:
     world.states["n2"] = "dead"
 
