@@ -7,6 +7,7 @@ from itertools import chain
 
 from msgspec import Struct, field
 
+from connserver.free_space import DISK_FULL
 from connserver.ids import Groups, even_groups
 from connserver.messages import GroupPosition, ProcessRecord
 from gossip.membership.alert_book import Alert
@@ -135,7 +136,7 @@ class NodeParts(Struct, kw_only=True):
         workers: WorkerProcesses,
         reports: LocalReports,
         positions: Sequence[GroupPosition],
-        disk_problems: Iterable[str],
+        disk_problems: Sequence[str],
         now: float,
     ) -> Iterable[Alert]:
         """The alerts of this node. `disk_problems`: what is wrong with the write-ahead log, in sentences."""
@@ -153,7 +154,7 @@ class NodeParts(Struct, kw_only=True):
         if reports.supervisor_silent(now):
             text = f"The supervisor of node {node}'s host is silent: processes that crash are not restarted."
             yield Alert("node-unsupervised", f"node:{node}", f"{text} Start it again with cs-cluster up.")
-        if reports.low_disk:
+        if reports.low_disk and not any(text.startswith(DISK_FULL) for text in disk_problems):
             yield Alert("disk-low", f"node:{reports.host_node}", reports.low_disk)
         if reports.low_memory:
             yield Alert("memory-low", f"node:{reports.host_node}", reports.low_memory)

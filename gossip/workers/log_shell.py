@@ -22,7 +22,7 @@ from connserver import telemetry
 from connserver.codec import encode
 from connserver.config.schema import ReplicationConfig
 from connserver.errors import WireError
-from connserver.free_space import free_memory
+from connserver.free_space import DISK_FULL, free_memory
 from connserver.messages import ProcessRecord
 from connserver.process import abort_with_traceback
 from connserver.running import NoteReader, Source, end_leases, kernel_boot_id, note_path
@@ -55,7 +55,6 @@ CHECK_SLACK_S = 0.35
 CALM_AFTER_MS = 3_000
 CALM_USES = 20
 """See *calm* in `gossip.consensus`. Entries need no leases, and few of them no quick notice of a loss."""
-DISK_FULL = "no room on the disk of"
 MAKE_ROOM = (
     "this node accepts no new entries, and its groups are served elsewhere or refuse writes as overloaded. "
     "Make room there; the node continues by itself"

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shutil
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -62,6 +63,13 @@ def disk(world: World, node: str) -> Path:
     return Path(f"/proc/{world.pid(f'g-{node}')}/root{world.nodes[node].folder / 'log'}")
 
 
+def nearly_fill(folder: Path) -> Path:
+    """Leave a twentieth of the disk of a folder free; returns the file that uses the space."""
+    usage, ballast = shutil.disk_usage(folder), folder / "first-ballast"
+    ballast.write_bytes(bytes(usage.free - usage.total // 20))
+    return ballast
+
+
 def names(world: World) -> set[str]:
     """The names of all alerts."""
     found = world.status()
@@ -104,13 +112,15 @@ def test_requests_are_refused_while_disks_are_full_and_run_once_afterwards(world
             return not open_ones()
 
         wait_for("an answer", all_done, STATUS_S)
-        ballast = [fill(disk(world, node)) for node in world.nodes]
+        ballast = [nearly_fill(disk(world, node)) for node in world.nodes]
+        wait_for("the warning", lambda: "disk-low" in names(world), STATUS_S)
+        ballast += [fill(disk(world, node)) for node in world.nodes]
         ballast.append(fill(disk(world, "n1").parents[1] / "log"))
         refusal = wait_for("a refusal", refused, STATUS_S)
         assert refusal["error"] == "overloaded" and int(refusal["retry_after_ms"]) > 0, refusal
         wait_for("what status says", lambda: full(world) == set(world.nodes), STATUS_S)
-        others = {"disk-low", "log-lines-lost", "memory-low"}
-        wait_for("the other alerts", lambda: others <= names(world), STATUS_S)
+        wait_for("the other alerts", lambda: {"log-lines-lost", "memory-low"} <= names(world), STATUS_S)
+        wait_for("the end of the warning", lambda: (now := names(world)) and "disk-low" not in now, STATUS_S)
         for file in ballast:
             file.unlink()
         wait_for("every answer", all_done, STATUS_S)

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from connserver.free_space import DISK_FULL
 from connserver.messages import ProcessRecord, ProcessTable
 from connserver.supervisor import shortages
 from gossip.membership.alert_book import AFTER_S, Alert, AlertBook
@@ -67,6 +68,19 @@ def test_a_shortage_of_a_host_is_one_alert_for_all_its_nodes(mesh: Mesh) -> None
             mesh.local(name, b"supervisor:1", table)
         mesh.run(2.0)
     assert names(mesh) == [("disk-low", "node:n2"), ("memory-low", "node:n2")]
+
+
+def test_a_full_disk_is_one_alert_in_the_place_of_the_warning(mesh: Mesh) -> None:
+    rows = [ProcessRecord("n2", "supervisor", "supervisor", 1, "ready", 0, "", "")]
+    for problems, expected in (
+        ([f"{DISK_FULL} /log"], ["node-log"]),
+        (["a segment is missing"], ["disk-low", "node-log"]),
+        ([], ["disk-low"]),
+    ):
+        mesh.hosts["n2"].machine.disk_problems = problems
+        mesh.local("n2", b"supervisor:1", ProcessTable("host", rows, {"state": "ok"}, low_disk="No room."))
+        mesh.run(2.0)
+        assert sorted(names(mesh)) == [(name, "node:n2") for name in expected]
 
 
 def test_a_node_that_does_not_keep_up_is_an_alert(mesh: Mesh, monkeypatch: pytest.MonkeyPatch) -> None:
