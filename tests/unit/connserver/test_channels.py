@@ -9,9 +9,8 @@ import pytest
 
 from connserver import channels, pipes, sockets
 from connserver.backoff import Backoff
-from connserver.driver import new_loop
 from connserver.sockets import Sent
-from tests.unit.connserver.test_pipes import until
+from tests.unit.connserver.test_pipes import in_loop, until
 
 
 @pytest.mark.parametrize("scheme", ["pipe", "ipc"])
@@ -42,11 +41,7 @@ def test_only_the_newest_connection_of_an_identity_is_used(
         listener.close()
         context.destroy(linger=0)
 
-    loop = new_loop()
-    try:
-        loop.run_until_complete(story(loop))
-    finally:
-        loop.close()
+    in_loop(story)
 
 
 def test_a_replaced_connection_is_recognised_by_its_identity() -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable, Coroutine
 from pathlib import Path
 
 import pytest
@@ -44,12 +44,9 @@ async def until(wanted: Callable[[], bool]) -> None:
             await asyncio.sleep(0.001)
 
 
-def in_loop(story: Callable[[asyncio.AbstractEventLoop], Awaitable[None]]) -> None:
-    loop = new_loop()
-    try:
-        loop.run_until_complete(story(loop))
-    finally:
-        loop.close()
+def in_loop(story: Callable[[asyncio.AbstractEventLoop], Coroutine[None, None, None]]) -> None:
+    with asyncio.Runner(loop_factory=new_loop) as runner:  # it ends an attempt to connect that has just begun
+        runner.run(story(runner.get_loop()))
 
 
 def test_messages_arrive_whole_and_in_order_both_ways(tmp_path: Path) -> None:

@@ -31,7 +31,9 @@ def loop(context: sockets.Context) -> Iterator[asyncio.AbstractEventLoop]:
     made.close()
 
 
-def test_the_latest_attempt_waits_for_the_grant_in_whatever_order_they_arrive(tmp_path: Path, loop: asyncio.AbstractEventLoop, context: sockets.Context) -> None:
+def test_the_latest_attempt_waits_for_the_grant_in_whatever_order_they_arrive(
+    tmp_path: Path, loop: asyncio.AbstractEventLoop, context: sockets.Context
+) -> None:
     """The gateway ignores the answer to any other."""
     opened: list[int] = []
 
@@ -52,7 +54,9 @@ def test_the_latest_attempt_waits_for_the_grant_in_whatever_order_they_arrive(tm
     assert opened == [3]
 
 
-def test_a_gateway_with_another_configuration_is_refused(tmp_path: Path, loop: asyncio.AbstractEventLoop, context: sockets.Context) -> None:
+def test_a_gateway_with_another_configuration_is_refused(
+    tmp_path: Path, loop: asyncio.AbstractEventLoop, context: sockets.Context
+) -> None:
     """It decides who may log in, for example by an old cluster.toml that accepts every name."""
     opened: list[str] = []
 
@@ -63,9 +67,7 @@ def test_a_gateway_with_another_configuration_is_refused(tmp_path: Path, loop: a
 
     active: Any = SimpleNamespace(primary=SimpleNamespace(receive=receive))
     endpoint = f"ipc://{tmp_path}/w"
-    WorkerListener(
-        loop, context, endpoint, "new", active=lambda: active, is_lost=lambda grant: False
-    )
+    WorkerListener(loop, context, endpoint, "new", active=lambda: active, is_lost=lambda grant: False)
     peer = sockets.dealer(context, b"peer", endpoint)
     for sender, digest in (("gw-n3-0", "old"), ("gw-n1-0", "new"), ("group:2", ""), ("last", "new")):
         peer.send(encode(OpenStream(sender, 1, 5, 0, digest)))
