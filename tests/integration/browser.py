@@ -8,6 +8,8 @@ import signal
 import subprocess
 from pathlib import Path
 
+from tests import shared
+
 CHROMIUM = next(filter(None, map(shutil.which, ("chromium", "chromium-browser", "google-chrome"))), None)
 FLAGS = (
     *("--headless", "--no-sandbox", "--disable-gpu", "--disable-quic", "--no-first-run"),
@@ -24,6 +26,7 @@ class Browser:
         assert CHROMIUM is not None
         self._process = subprocess.Popen(
             [CHROMIUM, *FLAGS, *flags, f"--user-data-dir={profile}", url],
+            env={**os.environ, "TMPDIR": str(shared.folder())},  # for what it leaves when it is killed
             stdin=subprocess.DEVNULL,
             stdout=subprocess.DEVNULL,
             stderr=subprocess.DEVNULL,

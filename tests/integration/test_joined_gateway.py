@@ -8,17 +8,25 @@ import signal
 import ssl
 import subprocess
 import sys
+import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
+from tests import shared
 from tests.integration.cluster import wait_for
 from tests.integration.gossip_cluster import Cluster, cluster
 from tests.ports import free_port
 from tests.unit.gateway.test_renewed_certificate import issue
 
 pytestmark = pytest.mark.integration
+
+
+@pytest.fixture
+def temporary() -> Path:
+    """For the gateway's own folder. The path is short, because sockets are in it."""
+    return Path(tempfile.mkdtemp(dir=shared.folder()))
 
 
 @contextlib.contextmanager
@@ -39,10 +47,11 @@ def first_of_three(more: str) -> Iterator[tuple[Cluster, Path, list[str]]]:
         yield demo, file, [*command, "--secret", str(secret), "--listen"]
 
 
-def test_it_starts_again_with_a_changed_configuration() -> None:
+def test_it_starts_again_with_a_changed_configuration(temporary: Path) -> None:
     with first_of_three("") as (demo, file, command):
         listen = f"127.0.0.1:{free_port()}"
-        with subprocess.Popen([*command, listen], stderr=subprocess.PIPE, text=True) as gateway:
+        env = {**os.environ, "TMPDIR": str(temporary)}
+        with subprocess.Popen([*command, listen], env=env, stderr=subprocess.PIPE, text=True) as gateway:
             try:
                 assert gateway.stderr is not None
                 said = (line for line in gateway.stderr if "joins demo" in line)
@@ -55,7 +64,9 @@ def test_it_starts_again_with_a_changed_configuration() -> None:
                 gateway.kill()
 
 
-def test_it_gets_a_renewed_certificate(tmp_path: Path) -> None:
+def test_it_gets_a_renewed_certificate_and_removes_its_key_at_the_end(
+    tmp_path: Path, temporary: Path
+) -> None:
     first = issue(tmp_path, "first")
     files = f"tls_certificate_file = '{tmp_path / 'cert'}'\ntls_key_file = '{tmp_path / 'key'}'\n"
     address = ("127.0.0.1", free_port())
@@ -66,12 +77,16 @@ def test_it_gets_a_renewed_certificate(tmp_path: Path) -> None:
         return b""
 
     with first_of_three(f"[gateway]\n{files}") as (_, _, command):
-        gateway = subprocess.Popen([*command, f"{address[0]}:{address[1]}"])
+        env = {**os.environ, "TMPDIR": str(temporary)}
+        gateway = subprocess.Popen([*command, f"{address[0]}:{address[1]}"], env=env)
         try:
             wait_for("the first certificate", lambda: shown() == first)
             second = issue(tmp_path, "second")
             gateway.send_signal(signal.SIGHUP)
             wait_for("the renewed certificate", lambda: shown() == second)
+            assert list(temporary.glob("*/tls_key_file"))
+            gateway.terminate()
+            assert gateway.wait() == 0 and not list(temporary.iterdir())
         finally:
             gateway.kill()
             gateway.wait()
