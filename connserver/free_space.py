@@ -6,12 +6,12 @@ import os
 from pathlib import Path
 from typing import Final
 
+from connserver.system import CGROUP
+
 LEAST_BYTES: Final = 16 << 20
 """A disk with less free space is full: replicated logs and PostgreSQL write files of this size."""
 DISK_FULL: Final = "no room on the disk of"
 """How a node begins to say that it cannot write its replicated log."""
-CGROUP: Final = Path("/sys/fs/cgroup")
-"""Where a container finds its own limits."""
 
 
 def free_memory(cgroup: Path = CGROUP) -> tuple[int, int, str]:

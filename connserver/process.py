@@ -24,7 +24,7 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 from msgspec import Struct
 
-from connserver.running import started_at
+from connserver.system import started_at
 
 if TYPE_CHECKING:
     import asyncio

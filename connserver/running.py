@@ -18,15 +18,15 @@ import struct
 from hashlib import blake2b
 from math import inf
 from pathlib import Path
-from time import CLOCK_BOOTTIME, clock_gettime_ns
 from typing import Annotated, TypeAlias
 
 from connserver.records import Meta, Number, Row
+from connserver.system import allocate, boot_clock_ns, boot_id, started_at
 
 _NOTE = struct.Struct("<QQQQ")  # running, boot, connection, sequence
 _PROGRESS = struct.Struct("<Q")
 _PROGRESS_AT = _NOTE.size
-_OWNER = struct.Struct("<QQ36s")  # pid, its start in clock ticks since the machine's boot, id of that boot
+_OWNER = struct.Struct("<QQ36s")  # pid, its start time, the id of the machine's boot
 _OWNER_AT = _PROGRESS_AT + _PROGRESS.size
 _LEASE = struct.Struct("<QQQ")  # grant, end, checksum
 _LEASE_AT = 128  # in another cache line than what the worker writes
@@ -60,7 +60,7 @@ class RunningNote:
         self._steps = 0
         self.leave()
         pid = os.getpid()
-        _OWNER.pack_into(self._memory, _OWNER_AT, pid, started_at(pid), kernel_boot_id().encode())
+        _OWNER.pack_into(self._memory, _OWNER_AT, pid, started_at(pid), boot_id().encode())
 
     def enter(self, boot: int, connection: int, sequence: int) -> None:
         """A request of this source begins."""
@@ -99,7 +99,7 @@ class RunningNote:
         """
         noted, end, check = _LEASE.unpack_from(self._memory, _LEASE_AT)
         is_valid = noted == grant and _checksum(noted, end) == check
-        return is_valid and clock_gettime_ns(CLOCK_BOOTTIME) < int(end)
+        return is_valid and boot_clock_ns() < int(end)
 
     def close(self) -> None:
         """Exit in order: no request is running."""
@@ -163,32 +163,17 @@ def read_crash(path: Path, group: int) -> WorkerCrash | None:
     pid, started, kernel = _OWNER.unpack_from(page, _OWNER_AT)
     if not running or not pid:
         return None
-    if kernel == kernel_boot_id().encode() and started_at(pid) == started:
+    if kernel == boot_id().encode() and started_at(pid) == started:
         return None
     owner = page[_OWNER_AT : _OWNER_AT + _OWNER.size]
     worker = int.from_bytes(blake2b(owner, digest_size=8).digest(), "big") >> 1
     return WorkerCrash(group, (boot, connection, sequence), worker)
 
 
-def kernel_boot_id() -> str:
-    """An id that changes with every boot of the machine."""
-    return Path("/proc/sys/kernel/random/boot_id").read_text().strip()
-
-
-def started_at(pid: int) -> int:
-    """The start time of a process in clock ticks since the machine's boot; 0 if it has exited."""
-    try:
-        # the name may contain anything; after it come the state, 18 more fields, then the start
-        facts = Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()
-    except (FileNotFoundError, ProcessLookupError):
-        return 0
-    return 0 if facts[0] in (b"Z", b"X") else int(facts[19])
-
-
 def _map(path: Path, flags: int) -> mmap.mmap:
     descriptor = os.open(path, flags | os.O_CLOEXEC, 0o600)
     try:
-        os.posix_fallocate(descriptor, 0, _SIZE)  # or a write to memory on a full disk ends the process
+        allocate(descriptor, _SIZE)  # or a write to memory on a full disk ends the process
         return mmap.mmap(descriptor, _SIZE)
     finally:
         os.close(descriptor)

@@ -18,7 +18,6 @@ Messages in flight are lost when a connection breaks, so every protocol on top n
 from __future__ import annotations
 
 import contextlib
-import os
 import sys
 import threading
 from collections.abc import Callable
@@ -29,6 +28,7 @@ from itertools import count
 import zmq
 from zmq.utils import z85
 
+from connserver import system
 from connserver.errors import ClusterError
 from connserver.limits import SOCKET_HIGH_WATER, SUBSCRIBER_LOST_MS, SUBSCRIBER_PING_MS, WIRE_MESSAGE_BYTES
 from connserver.links import RECONNECT_MS, Links, join
@@ -95,25 +95,11 @@ def context(keyring: Keyring | None = None) -> Context:
     """
     made = Context()
     made.keyring, made.links = keyring, Links(keyring)
-    if _can_use_batch_scheduling():
-        made.set(zmq.THREAD_SCHED_POLICY, os.SCHED_BATCH)
+    # With SCHED_BATCH, ZeroMQ's threads do not preempt the thread that wakes them, so a send does not wait
+    # until the message is on its way. ZeroMQ aborts the process if the policy is forbidden.
+    if (policy := system.batch_scheduling_policy()) is not None:
+        made.set(zmq.THREAD_SCHED_POLICY, policy)
     return made
-
-
-def _can_use_batch_scheduling() -> bool:
-    """Whether ZeroMQ's threads can use SCHED_BATCH, so that they do not interrupt the thread that wakes them.
-
-    Otherwise each send would wait until the message is on its way. It is tried on this thread first, because
-    ZeroMQ aborts the process where it is forbidden.
-    """
-    if not hasattr(os, "SCHED_BATCH") or os.sched_getscheduler(0) != os.SCHED_OTHER:
-        return False
-    try:
-        os.sched_setscheduler(0, os.SCHED_BATCH, os.sched_param(0))
-        os.sched_setscheduler(0, os.SCHED_OTHER, os.sched_param(0))
-    except OSError:
-        return False
-    return True
 
 
 def _make(ctx: Context, kind: int) -> Socket:

@@ -6,7 +6,6 @@ process starts.
 
 from __future__ import annotations
 
-import os
 import ssl
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -14,7 +13,7 @@ from datetime import datetime
 from pathlib import Path
 from typing import NoReturn
 
-from connserver import telemetry
+from connserver import system, telemetry
 from connserver.config import GatewayConfig
 from connserver.errors import ConfigError, Fault
 from connserver.text_file import decode_text, versions
@@ -113,11 +112,9 @@ def _as_pem(file: Path, kind: str) -> Iterator[str]:
     if content.startswith(text[:10].encode()):
         yield str(file)
         return
-    # A byte order mark or UTF-16, which OpenSSL does not know. The key must not get into another file.
-    with os.fdopen(os.memfd_create("pem"), "wb") as memory:
-        memory.write(text.encode())
-        memory.flush()
-        yield f"/proc/self/fd/{memory.fileno()}"
+    # A byte order mark or UTF-16, which OpenSSL does not know. The key must not get a second path.
+    with system.anonymous_file("pem", text.encode()) as converted:
+        yield system.descriptor_path(converted.fileno())
 
 
 def _mismatch(certificate: Path, key: Path) -> str:

@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-import contextlib
-import resource
 import socket
 from typing import Final
 
-from connserver import telemetry
+from connserver import system, telemetry
 from connserver.config import Endpoint
 from connserver.resolver import RESOLVER
 
@@ -29,8 +27,7 @@ def listen(endpoint: Endpoint, keepalive_ms: int) -> socket.socket:
     try:
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, 2 * keepalive_ms)
-        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, NOTSENT_LOWAT_BYTES)
+        system.tune_client_socket(sock, ack_timeout_ms=2 * keepalive_ms, unsent_bytes=NOTSENT_LOWAT_BYTES)
         sock.setblocking(False)
         sock.bind((address, endpoint.port))
     except OSError:
@@ -41,12 +38,7 @@ def listen(endpoint: Endpoint, keepalive_ms: int) -> socket.socket:
 
 def raise_descriptor_limit(connections: int) -> None:
     """Raise the limit of open files to what the configured connections need, if the system allows it."""
-    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     wanted = connections + SPARE_DESCRIPTORS
-    if soft >= wanted:
-        return
-    allowed = wanted if hard == resource.RLIM_INFINITY else min(wanted, hard)
-    with contextlib.suppress(ValueError, OSError):
-        resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, allowed), hard))
+    allowed = system.raise_open_files_limit(wanted)
     if allowed < wanted:
         log.warning("gateway.few_descriptors", wanted=wanted, allowed=allowed)

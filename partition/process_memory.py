@@ -1,14 +1,14 @@
 """The memory limit of a worker process, `worker_memory_mb`.
 
-The kernel refuses what exceeds it, so that an allocation raises MemoryError.
+On Linux the kernel refuses what exceeds it, so that an allocation raises MemoryError. Elsewhere only
+`MemoryLimit` applies it, to the calls that store something.
 """
 
 from __future__ import annotations
 
-import resource
 from collections.abc import Callable
-from pathlib import Path
 
+from connserver import system
 from partition.objects.memory import MemoryLimit
 
 _SPARE_BYTES = 100_000
@@ -22,21 +22,11 @@ def limit_memory(mebibytes: int, what: str) -> tuple[MemoryLimit | None, Callabl
     """
     if not mebibytes:
         return None, lambda: None
-    _, hard_limit = resource.getrlimit(resource.RLIMIT_DATA)
-    limit = mebibytes << 20
-    if hard_limit != resource.RLIM_INFINITY:
-        limit = min(limit, hard_limit)
-    resource.setrlimit(resource.RLIMIT_DATA, (limit, hard_limit))
-    none = (hard_limit, hard_limit)
+    limit = system.set_memory_limit(mebibytes << 20)
     spare = [bytearray(_SPARE_BYTES)]
 
     def remove() -> None:
         spare.clear()  # for the next line
-        resource.setrlimit(resource.RLIMIT_DATA, none)
+        system.remove_memory_limit()
 
-    return MemoryLimit(limit, used_memory, what), remove
-
-
-def used_memory() -> int:
-    """The bytes of this process that count against the limit."""
-    return int(Path("/proc/self/statm").read_text().split()[5]) * resource.getpagesize()
+    return MemoryLimit(limit, system.used_memory, what), remove

@@ -10,6 +10,7 @@ from typing import Final
 
 import click
 
+from connserver import system
 from connserver.cli.output import echo, json_option, print_json
 from connserver.errors import ClusterError
 
@@ -84,7 +85,7 @@ def create(path: Path, kept: Sequence[str]) -> None:
     with os.fdopen(descriptor, "w", encoding="ascii") as stream:
         stream.write(HEAD + "".join(f"{secret}\n" for secret in kept))
         stream.flush()
-        os.fsync(stream.fileno())
+        system.fsync(stream.fileno())
 
 
 def replace(path: Path, kept: Sequence[str]) -> None:

@@ -8,7 +8,6 @@ characters that move the cursor, change colours or reverse the order of a line.
 from __future__ import annotations
 
 import json
-import os
 import re
 import sys
 from collections.abc import Iterable, Sequence
@@ -53,8 +52,10 @@ def open_page(address: str) -> None:
     """Print the address of a web page, and open it in the browser if there is a graphical desktop."""
     import webbrowser
 
+    from connserver.system import has_desktop
+
     echo(address)
-    if any(os.environ.get(name) for name in ("DISPLAY", "WAYLAND_DISPLAY")):
+    if has_desktop():
         webbrowser.open(address)
 
 

@@ -17,6 +17,7 @@ from functools import cached_property
 from pathlib import Path
 from typing import Any, Final
 
+from connserver import system
 from connserver.config.schema import ClusterConfig
 from connserver.config.shared import digest_of, with_shared
 
@@ -117,7 +118,7 @@ def store_settings(folder: Path, settings: NodeSettings) -> None:
     with os.fdopen(descriptor, "w") as file:
         file.write(json.dumps(document, indent=1) + "\n")
         file.flush()
-        os.fsync(file.fileno())
+        system.fsync(file.fileno())
     if os.geteuid() == 0:
         owner = folder.stat()
         os.chown(new, owner.st_uid, owner.st_gid)

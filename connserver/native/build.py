@@ -24,6 +24,7 @@ from typing import Final
 
 from msgspec import Struct
 
+from connserver import system
 from connserver.errors import PluginLoadError
 from connserver.limits import COMPILER_OUTPUT_CHARS, COMPILER_S
 
@@ -94,6 +95,7 @@ def build_plugin(folder: Path, entry: str, more: Sequence[str] = ()) -> tuple[Pa
     `more`: further arguments for the compiler. Returns the library and the compiler's output (warnings).
     PluginLoadError with that output if it fails.
     """
+    _require_linux()
     sources = sources_of(folder)
     if not sources:
         raise PluginLoadError(
@@ -144,6 +146,7 @@ def is_stale(folder: Path, entry: str) -> bool:
 
 def host_library() -> Path:
     """The path of the host for this machine, which is compiled if necessary; PluginLoadError if it fails."""
+    _require_linux()
     if sysconfig.get_config_var("Py_GIL_DISABLED"):
         raise PluginLoadError(
             "plugins in C++ do not work with this Python, which is a free-threaded build; use a normal one"
@@ -161,6 +164,11 @@ def host_library() -> Path:
             sources = [os.fspath(HERE / name) for name in HOST_SOURCES]
             _compile([*compiler.command, *HOST_FLAGS, *sources, "-ldl"], library)
     return library
+
+
+def _require_linux() -> None:
+    if not system.LINUX:  # the loader reads ELF files, and the flags are those of GNU linkers
+        raise PluginLoadError("plugins in C++ need Linux; run the cluster in a container or virtual machine")
 
 
 def cache_folder() -> Path:

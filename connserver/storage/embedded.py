@@ -28,6 +28,7 @@ from typing import Final
 
 import psutil
 
+from connserver import system
 from connserver.errors import StorageError
 from connserver.storage.account import ENVIRONMENT, Account, death_signal_program, own_account
 from connserver.storage.lock import StateLock
@@ -315,7 +316,7 @@ class EmbeddedPostgres:
         unfinished.rename(self._data)  # initdb has synced its files
         parent = os.open(self.state, os.O_RDONLY | os.O_DIRECTORY)
         try:
-            os.fsync(parent)
+            system.fsync(parent)
         finally:
             os.close(parent)
         self._remove_temporary()

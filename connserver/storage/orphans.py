@@ -17,6 +17,7 @@ from typing import Final
 
 import psutil
 
+from connserver import system
 from connserver.errors import StorageError
 from connserver.storage.account import Account
 
@@ -101,8 +102,8 @@ def _inspect(process: psutil.Process, account: Account) -> tuple[str, str]:
         pass
     # Root in a container usually has no CAP_SYS_PTRACE and cannot inspect processes of other accounts; the
     # account itself can.
-    if not account.foreign or process.uids().real != account.uid:
+    links = system.process_links(process.pid)
+    if not links or not account.foreign or process.uids().real != account.uid:
         return "", ""
-    links = [f"/proc/{process.pid}/cwd", f"/proc/{process.pid}/exe"]
     shown = account.run(["readlink", "--zero", "--", *links]).stdout.split(b"\0")
     return (os.fsdecode(shown[0]), os.fsdecode(shown[1])) if len(shown) == 3 else ("", "")

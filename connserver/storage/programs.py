@@ -27,8 +27,13 @@ LOCK: Final = Path(__file__).with_name("postgresql.lock")
 """The packages that are fetched."""
 FETCHED_PREFIX: Final = "programs-"
 """Prefix of the folders of fetched programs. The rest of the name changes with the packages."""
-SYSTEM_FOLDERS: Final = (f"/usr/lib/postgresql/{MAJOR}/bin", f"/usr/pgsql-{MAJOR}/bin")
-"""Where the packages of Debian and of Red Hat have them."""
+SYSTEM_FOLDERS: Final = (
+    f"/usr/lib/postgresql/{MAJOR}/bin",
+    f"/usr/pgsql-{MAJOR}/bin",
+    f"/opt/homebrew/opt/postgresql@{MAJOR}/bin",
+    f"/usr/local/opt/postgresql@{MAJOR}/bin",
+)
+"""Where the packages of Debian, Red Hat and Homebrew (on Arm and on Intel) install the programs."""
 
 _VERSION = re.compile(rb"postgres \(PostgreSQL\) %d\b" % MAJOR)
 
@@ -108,8 +113,8 @@ def _fetch(target: Path, on_progress: Callable[[str], None]) -> None:
     if process.returncode:
         raise StorageError(
             f"this machine has no PostgreSQL {MAJOR}, and it cannot be fetched from conda-forge: {line}. "
-            f"Install it yourself (its package is postgresql-{MAJOR} on Debian and Ubuntu), or set [storage] "
-            "dsn to your own PostgreSQL"
+            f"Install it yourself (its package is postgresql-{MAJOR} on Debian and Ubuntu, "
+            f"postgresql@{MAJOR} in Homebrew), or set [storage] dsn to your own PostgreSQL"
         )
 
 

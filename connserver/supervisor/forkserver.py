@@ -16,7 +16,6 @@ in that order; a request waits until the module of its role is imported.
 from __future__ import annotations
 
 import argparse
-import ctypes
 import gc
 import importlib
 import json
@@ -33,6 +32,8 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 from msgspec import Struct
 
+from connserver import system
+
 if TYPE_CHECKING:
     from connserver.config import ClusterConfig
 
@@ -46,16 +47,6 @@ LINE_BYTES: Final = 65_536
 """Longest status line; longer ones are invalid and dropped."""
 REQUEST_BYTES: Final = 8 << 20
 """The same for requests, which can contain a configuration: several times the largest cluster.toml."""
-
-PR_SET_PDEATHSIG: Final = 1
-PR_SET_NAME: Final = 15
-PR_SET_CHILD_SUBREAPER: Final = 36
-
-
-def process_control(option: int, argument: int | bytes) -> None:
-    """Call prctl(2); does nothing on systems without it."""
-    if sys.platform == "linux":
-        ctypes.CDLL(None, use_errno=True).prctl(option, argument, 0, 0, 0)
 
 
 class Child(Struct):
@@ -156,8 +147,7 @@ class ForkServer:
         except Exception as error:
             traceback.print_exc()
             module = f"cannot import {name}: {type(error).__name__}: {error}"
-        threads = len(os.listdir("/proc/self/task")) if os.path.isdir("/proc/self/task") else 1  # noqa: PTH112, PTH208
-        if threads > 1:
+        if system.thread_count() > 1:
             module = f"importing {name} started a thread, which does not survive a fork; start it in main()"
         if role:
             self._modules[role] = module
@@ -224,13 +214,13 @@ class ForkServer:
 
     def _become_child(self, parent: int, name: str) -> None:
         """In the new process: ask to be killed with the fork server, and close what it has inherited."""
-        process_control(PR_SET_PDEATHSIG, signal.SIGKILL)
+        system.prctl(system.PR_SET_PDEATHSIG, signal.SIGKILL)
         if os.getppid() != parent:
             os._exit(1)  # the fork server exited before the line above
         signal.set_wakeup_fd(-1)
         signal.signal(signal.SIGCHLD, signal.SIG_DFL)
         os.setsid()
-        process_control(PR_SET_NAME, f"cs:{name}".encode()[:15])
+        system.set_process_name(name)
         self._control.close()
         for descriptor in (
             self._wake,
@@ -373,8 +363,8 @@ def main() -> NoReturn:
     parser.add_argument("--load", action="append", default=[], metavar="ROLE=MODULE")
     given = parser.parse_args()
     gc.disable()
-    process_control(PR_SET_CHILD_SUBREAPER, 1)
-    process_control(PR_SET_NAME, b"cs:forkserver")
+    system.prctl(system.PR_SET_CHILD_SUBREAPER, 1)
+    system.set_process_name("forkserver")
     config = from_text(sys.stdin.read())
     server = ForkServer(socket.socket(fileno=given.control_fd), given.load, given.lifeline_fd)
     child = server.serve()

@@ -16,11 +16,11 @@ import signal
 import socket
 import subprocess
 import sys
-import tempfile
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
+from connserver import system
 from connserver.config.serialization import to_text
 from connserver.hangup import held
 from connserver.process import RESTART_STATUS, describe_exit
@@ -165,8 +165,8 @@ class ForkLauncher(Launcher):
             command += ["--control-fd", str(theirs.fileno()), "--lifeline-fd", str(self._lifeline)]
             command += [part for load in self._loads for part in ("--load", load)]
             try:
-                with _input(config) as given:
-                    self._server = self._start(FORK_SERVER, command, (theirs.fileno(),), given)
+                with system.anonymous_file("config", config.encode()) as given:
+                    self._server = self._start(FORK_SERVER, command, (theirs.fileno(),), given.fileno())
             except OSError as error:
                 ours.close()
                 self._on_event(Exited(FORK_SERVER, 0, f"cannot be started: {error.strerror}"))
@@ -242,9 +242,11 @@ class SpawnLauncher(Launcher):
         status, status_write = os.pipe()
         document = {**options, "lifeline_fd": self._lifeline, "status_fd": status_write}
         command = [sys.executable, "-P", "-m", self._modules[options["role"]]]
+        command.append(system.process_label(options["name"]))
+        text = json.dumps(document) + "\n" + to_text(config)
         try:
-            with _input(json.dumps(document) + "\n" + to_text(config)) as given:
-                pid = self._start(options["name"], command, (status_write,), given)
+            with system.anonymous_file("config", text.encode()) as given:
+                pid = self._start(options["name"], command, (status_write,), given.fileno())
         except OSError as error:
             os.close(status)
             self._on_event(Exited(options["name"], 0, f"cannot be started: {error}"))
@@ -280,16 +282,6 @@ class SpawnLauncher(Launcher):
         self._loop.remove_reader(pipe)
         os.close(pipe)
         self._report_exit(name, pid, status)
-
-
-@contextlib.contextmanager
-def _input(text: str) -> Iterator[int]:
-    """A file descriptor from which a process reads this text; in memory on Linux, as the disk can be full."""
-    on_linux = sys.platform == "linux"
-    with os.fdopen(os.memfd_create("cs"), "w+b") if on_linux else tempfile.TemporaryFile() as stream:
-        stream.write(text.encode())
-        stream.seek(0)
-        yield stream.fileno()
 
 
 def _innermost_call(lines: list[str]) -> str:

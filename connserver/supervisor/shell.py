@@ -8,15 +8,13 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
-import sys
 from collections import deque
 from collections.abc import Callable
-from pathlib import Path
 from typing import TYPE_CHECKING, Final, assert_never
 
 from msgspec import Struct
 
-from connserver import telemetry
+from connserver import system, telemetry
 from connserver.free_space import disk_of, full_disk
 from connserver.levels import KNOWN, SCHEMAS, at, stored_level
 from connserver.messages import ProcessRecord
@@ -84,17 +82,7 @@ log = telemetry.get_logger(__name__)
 
 def can_fork() -> bool:
     """Whether the fork server works here; it needs Linux."""
-    return sys.platform == "linux"
-
-
-def usable_cores(limit: Path = Path("/sys/fs/cgroup/cpu.max")) -> int:
-    """The processor cores that this machine gives us; a container can be limited to some of them."""
-    cores = len(os.sched_getaffinity(0)) if sys.platform == "linux" else os.cpu_count() or 1
-    try:
-        quota, period = map(int, limit.read_text().split())
-    except (OSError, ValueError):  # "max": no limit
-        return cores
-    return min(cores, -(-quota // period))
+    return system.LINUX
 
 
 class Task(Struct):
@@ -138,7 +126,7 @@ class Supervisor:
         self._added = AddedGateways(locations.cluster_dir)
         self._console = FollowedConsole(locations.cluster_dir)
         self._schema = self._needed_schema()
-        self._tree = ProcessTree(self._plan(), STARTS_PER_CORE * usable_cores())
+        self._tree = ProcessTree(self._plan(), STARTS_PER_CORE * system.usable_cores())
         self._events: deque[SupervisorEvent] = deque()
         self._tasks: dict[str, Task] = {}
         self._busy = False

@@ -7,7 +7,8 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Final
 
-from connserver.free_space import CGROUP, free_memory
+from connserver.free_space import free_memory
+from connserver.system import CGROUP
 
 SHARE: Final = 10
 """Free memory, or free space on a disk, is low if it is less than this part of the whole."""

@@ -16,6 +16,7 @@ from hashlib import blake2b
 from pathlib import Path
 from typing import Any
 
+from connserver import system
 from connserver.errors import ClusterError
 from connserver.levels import KNOWN, LEVEL_FILE, Level
 from connserver.limits import INCARNATION_LIMIT
@@ -138,7 +139,7 @@ def _write(path: Path, document: dict[str, Any]) -> None:
     with os.fdopen(descriptor, "wb") as file:
         file.write(line + b"\n" + _checksum(line) + b"\n")
         file.truncate()
-        os.fsync(file.fileno())
+        system.fsync(file.fileno())
     with contextlib.suppress(OSError):  # without links, or without space, there is none
         old.unlink(missing_ok=True)
         if path.exists():
@@ -150,7 +151,7 @@ def _write(path: Path, document: dict[str, Any]) -> None:
         old.rename(new)
     folder = os.open(path.parent, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
-        os.fsync(folder)
+        system.fsync(folder)
     finally:
         os.close(folder)
 

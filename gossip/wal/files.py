@@ -17,6 +17,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
+from connserver import system
 from connserver.errors import ClusterError
 from connserver.levels import KNOWN, LOG_FORMATS, at
 from gossip.consensus.records import Boot, DurableNode, Record
@@ -182,7 +183,7 @@ class WalFiles:
         if self._tracker.copies and self._room() > 4 * RESERVE_BYTES:
             self._write_records(self._tracker.next_copies(max(written, COPY_BYTES)))
         if self.power or sync:
-            os.fdatasync(self._descriptor)
+            system.fdatasync(self._descriptor)
         if self.is_written:
             self._remove_segments()
 
@@ -280,7 +281,7 @@ class WalFiles:
             if not self._fits(self._waiting):
                 return
             self._waiting = bytearray()
-            os.fdatasync(self._descriptor)
+            system.fdatasync(self._descriptor)
         if self.full and self._room() > 4 * RESERVE_BYTES:
             self._make_reserve()
 
@@ -292,7 +293,7 @@ class WalFiles:
     def rest(self) -> None:
         """Sync everything and mark the log as complete, so that a power failure loses nothing until the next
         write."""
-        os.fdatasync(self._descriptor)
+        system.fdatasync(self._descriptor)
         self._mark_clean()
         self.at_rest = True
 
@@ -300,7 +301,7 @@ class WalFiles:
         """After a `clean` stop everything is synced, and a marker says so."""
         try:
             if clean and self.is_written:
-                os.fdatasync(self._descriptor)
+                system.fdatasync(self._descriptor)
                 self._mark_clean()
         finally:
             self._close_descriptors()
@@ -308,7 +309,7 @@ class WalFiles:
     def _mark_clean(self) -> None:
         try:
             with (self.folder / MARKER).open("wb") as marker:
-                os.fsync(marker.fileno())
+                system.fsync(marker.fileno())
         except OSError as error:
             if error.errno not in NO_ROOM:
                 raise
@@ -341,7 +342,7 @@ class WalFiles:
             self._size = good_bytes
         if path.stat().st_size != good_bytes:
             os.ftruncate(self._descriptor, good_bytes)  # a torn record: it was never reported as written
-            os.fsync(self._descriptor)
+            system.fsync(self._descriptor)
 
     def _roll(self, number: int) -> None:
         """Begin a segment. The one before is synced first, so that only the last can be torn.
@@ -350,7 +351,7 @@ class WalFiles:
         """
         before = self._descriptor
         if before >= 0:
-            os.fdatasync(before)
+            system.fdatasync(before)
         flags = os.O_RDWR | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC
         try:
             self._descriptor = os.open(self.folder / _name(number), flags, 0o600)
@@ -365,13 +366,13 @@ class WalFiles:
         head = self._tracker.begin(number, SEGMENT_BYTES, self._room())
         self._write(segment_header(number, self._format))
         self._write_records(head)
-        os.fdatasync(self._descriptor)
+        system.fdatasync(self._descriptor)
         self._sync_folder()
 
     def _set_aside(self, paths: list[tuple[int, Path]]) -> Path:
         """Move a damaged log away, for the operator. It is never read again."""
         with (self.folder / UNFINISHED).open("wb") as unfinished:
-            os.fsync(unfinished.fileno())
+            system.fsync(unfinished.fileno())
         self._sync_folder()
         number = 1
         while (self.folder / f"damaged-{number}").exists():
@@ -390,7 +391,7 @@ class WalFiles:
         self._roll(segment)
         self._write_records(survivors(node))
         self._refuse_full_disk()
-        os.fdatasync(self._descriptor)
+        system.fdatasync(self._descriptor)
         (self.folder / UNFINISHED).unlink()
         self._sync_folder()
 
@@ -400,7 +401,7 @@ class WalFiles:
         path = self.folder / RESERVE
         try:
             with path.open("ab") as reserve:  # what an earlier process has reserved stays so
-                os.posix_fallocate(reserve.fileno(), 0, RESERVE_BYTES)
+                system.allocate(reserve.fileno(), RESERVE_BYTES)
         except OSError as error:
             if error.errno not in NO_ROOM:
                 raise
@@ -410,7 +411,7 @@ class WalFiles:
         self.full = False
 
     def _sync_folder(self) -> None:
-        os.fsync(self._folder_descriptor)
+        system.fsync(self._folder_descriptor)
 
 
 def _name(segment: int) -> str:

@@ -11,6 +11,8 @@ import asyncio
 import os
 from collections.abc import Callable, Collection
 
+from connserver import system
+
 POLL_S = 0.25
 
 
@@ -22,7 +24,7 @@ class ExitWatch:
     ) -> None:
         self._loop = loop
         self._on_exit = on_exit
-        self._open = getattr(os, "pidfd_open", None) if use_pidfd else None
+        self._use_pidfd = use_pidfd
         self._descriptors: dict[int, int] = {}
         self._polled: set[int] = set()
         self._timer: asyncio.TimerHandle | None = None
@@ -36,7 +38,7 @@ class ExitWatch:
             self._watch(pid)
 
     def _watch(self, pid: int) -> None:
-        descriptor = self._pidfd(pid)
+        descriptor = system.open_pidfd(pid) if self._use_pidfd else None
         if descriptor is None:
             self._polled.add(pid)
             self._poll_soon(0.0)
@@ -56,14 +58,6 @@ class ExitWatch:
         self.watch(())
         if self._timer is not None:
             self._timer.cancel()
-
-    def _pidfd(self, pid: int) -> int | None:
-        if self._open is None:
-            return None
-        try:
-            return int(self._open(pid))
-        except OSError:  # no such process, no pidfd in this kernel or no descriptor left: polling finds out
-            return None
 
     def _poll_soon(self, delay_s: float) -> None:
         if self._timer is None:

@@ -25,7 +25,8 @@ from connserver.errors import WireError
 from connserver.free_space import DISK_FULL, free_memory
 from connserver.messages import ProcessRecord
 from connserver.process import abort_with_traceback
-from connserver.running import NoteReader, Source, end_leases, kernel_boot_id, note_path
+from connserver.running import NoteReader, Source, end_leases, note_path
+from connserver.system import boot_clock_ns, boot_id
 from connserver.timers import JoinedTimers
 from gossip.consensus.protocol import GivenUp, Publish, ReplicaNodes, SendTo, Since, Write
 from gossip.consensus.records import Boot
@@ -106,7 +107,7 @@ class LogShell:
         timers: JoinedTimers,
     ) -> None:
         power = config.durability == "power"
-        opened = WalFiles.open(folder / LOG_FOLDER, Boot(kernel_boot_id(), power, cluster, name), level)
+        opened = WalFiles.open(folder / LOG_FOLDER, Boot(boot_id(), power, cluster, name), level)
         self.problems = list(opened.problems)
         for problem in opened.problems:
             log.error("log.damaged", folder=str(folder / LOG_FOLDER), reason=problem)
@@ -361,7 +362,7 @@ class LogShell:
         self._time_batches()
 
     def _perform(self, now: float) -> None:
-        effects = self.machine.drain(now, time.clock_gettime(time.CLOCK_BOOTTIME))
+        effects = self.machine.drain(now, boot_clock_ns() / 1e9)
         for group, lease in self.machine.set.take_leases().items():
             self._note(group).set_lease(lease.grant, lease.until)
         generation = self.machine.set.generation

@@ -8,13 +8,13 @@ symbols. A library stays loaded until its process exits.
 from __future__ import annotations
 
 import ctypes
-import fcntl
 import os
 import platform
 from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from connserver import system
 from connserver.errors import PluginLoadError
 from connserver.limits import NATIVE_LIBRARY_BYTES
 from connserver.native.build import host_library
@@ -108,12 +108,7 @@ def _refuse_collisions(elf: Elf, title: str, folder: Path) -> None:
 
 def _copy(name: str, data: bytes) -> bytes:
     """Copy the library into sealed memory; returns the path of the copy for the dynamic linker."""
-    descriptor = os.memfd_create(name, os.MFD_CLOEXEC | os.MFD_ALLOW_SEALING)
+    copy = system.anonymous_file(name, data)
     # Stays open: if its number were used again, the linker would take the same path for the same library.
-    _keep_alive.append(descriptor)
-    view = memoryview(data)
-    while view:
-        view = view[os.write(descriptor, view) :]
-    seals = fcntl.F_SEAL_WRITE | fcntl.F_SEAL_SHRINK | fcntl.F_SEAL_GROW | fcntl.F_SEAL_SEAL
-    fcntl.fcntl(descriptor, fcntl.F_ADD_SEALS, seals)
-    return b"/proc/self/fd/%d" % descriptor
+    _keep_alive.append(copy)
+    return system.descriptor_path(copy.fileno()).encode()

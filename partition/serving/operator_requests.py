@@ -21,6 +21,7 @@ from connserver.limits import (
 from connserver.messages import AdminRequest
 from connserver.records import Meta, convert
 from connserver.running import CRASHED, WorkerCrash
+from connserver.system import used_memory
 from partition.callbacks.arguments import NAME_ARGUMENT
 from partition.callbacks.effects import Caller, Outcome, operator
 from partition.group.group import Group
@@ -28,7 +29,6 @@ from partition.group.quarantine import Quarantine
 from partition.group.rooms.room_requests import page_of
 from partition.group.sessions.roles import checked_roles
 from partition.objects.text_search import TextSearch
-from partition.process_memory import used_memory
 from partition.serving.primary import Primary
 
 SEARCH_CHARS: Final = 256

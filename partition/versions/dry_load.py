@@ -20,6 +20,7 @@ from typing import Any
 import msgpack
 from msgspec.structs import asdict
 
+from connserver import system
 from connserver.errors import PluginLoadError
 from connserver.invisible_fields import InvisibleField
 from connserver.limits import PLUGIN_CHECK_MEMORY_BYTES, PLUGIN_CHECK_S
@@ -119,7 +120,7 @@ def main() -> None:
     output = os.dup(1)
     os.dup2(2, 1)  # what a plugin prints goes to standard error
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
-    resource.setrlimit(resource.RLIMIT_DATA, (PLUGIN_CHECK_MEMORY_BYTES, PLUGIN_CHECK_MEMORY_BYTES))
+    system.set_memory_limit(PLUGIN_CHECK_MEMORY_BYTES)
     signal.alarm(int(PLUGIN_CHECK_S) + 1)  # ends this process even if the worker has crashed
     request = msgpack.unpackb(sys.stdin.buffer.read(), strict_map_key=False)
     os.write(output, json.dumps(check(request)).encode() + b"\n")

@@ -34,7 +34,7 @@ from connserver.encodings import Encoding
 from connserver.errors import ClusterError
 from connserver.storage.embedded import PORT, USER
 from connserver.storage.lock import is_locked
-from connserver.supervisor.forkserver import PR_SET_PDEATHSIG, process_control
+from connserver.system import PR_SET_PDEATHSIG, prctl
 from tests.integration.forked import Forked, run_command, start_command
 from tests.ports import free_ports
 from tests.shared import give_database
@@ -317,7 +317,7 @@ def configuration(
 
 def _die_with_the_tests() -> None:
     # also if the tests are killed, so that no fixture cleans up
-    process_control(PR_SET_PDEATHSIG, signal.SIGTERM)
+    prctl(PR_SET_PDEATHSIG, signal.SIGTERM)
 
 
 @contextlib.contextmanager

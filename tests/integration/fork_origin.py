@@ -17,8 +17,8 @@ from types import SimpleNamespace
 from typing import Any
 
 from connserver.supervisor import forkserver, launcher
-from connserver.supervisor.forkserver import PR_SET_PDEATHSIG, process_control
 from connserver.supervisor.shell import MODULES
+from connserver.system import PR_SET_PDEATHSIG, prctl
 
 IMPORTED = (
     *("msgpack", "orjson", "psycopg", "rich.console", "rich.table", "uvloop"),
@@ -115,11 +115,11 @@ def keep(request: bytes, answer: int, descriptors: list[int]) -> None:
 
     Each process ends with its parent, also if the tests are killed.
     """
-    process_control(PR_SET_PDEATHSIG, signal.SIGTERM)
+    prctl(PR_SET_PDEATHSIG, signal.SIGTERM)
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)
     pid = os.fork()
     if pid == 0:
-        process_control(PR_SET_PDEATHSIG, signal.SIGTERM)
+        prctl(PR_SET_PDEATHSIG, signal.SIGTERM)
         os.close(answer)
         run(*json.loads(request), descriptors)
     for descriptor in descriptors:

@@ -31,7 +31,7 @@ MORE = "[limits]\nworker_memory_mb = 256\n"
 ALARM = """
 import time
 from pathlib import Path
-from partition.process_memory import used_memory
+from connserver.system import used_memory
 
 if Path({broken!r}).exists():
     raise RuntimeError("on purpose")

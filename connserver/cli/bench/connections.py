@@ -1,4 +1,4 @@
-"""Many client connections in one loop over epoll, without the cost that asyncio adds to each message."""
+"""Many client connections in one polling loop, without the cost that asyncio adds to each message."""
 
 from __future__ import annotations
 
@@ -10,11 +10,10 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, Final
 
+from connserver import system
 from connserver.cli.bench import wire
 
 READ_BYTES: Final = 1 << 18
-PRECISE_S: Final = 0.02
-"""Shorter waits are exact, so that requests are sent when they are due. epoll waits whole milliseconds."""
 
 
 @dataclass(slots=True, eq=False)
@@ -35,13 +34,13 @@ class Connections:
     """
 
     def __init__(self, lost: Callable[[Any, str], None], commands: int, command: Callable[[], None]) -> None:
-        self._poll = select.epoll()  # before all sockets: `select` needs a descriptor below 1,024
+        self._poll = system.Poller()
         self._open: dict[int, Connection] = {}
         self._lost = lost
         self._commands = commands
         self._command = command
         self.has_input = False
-        self._poll.register(commands, select.EPOLLIN)
+        self._poll.register(commands, select.POLLIN)
 
     def __len__(self) -> int:
         return len(self._open)
@@ -57,12 +56,13 @@ class Connections:
     def open(self, connection: Connection, host: str, port: int, data: bytes) -> None:
         """Connect to an IP address, and send `data` when that has succeeded."""
         family = socket.AF_INET6 if ":" in host else socket.AF_INET
-        connection.socket = made = socket.socket(family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
+        connection.socket = made = socket.socket(family, socket.SOCK_STREAM)
+        made.setblocking(False)
         made.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         connection.unread, connection.unsent = b"", data
         problem = made.connect_ex((host, port))
         self._open[made.fileno()] = connection
-        self._poll.register(made.fileno(), select.EPOLLIN | select.EPOLLOUT)
+        self._poll.register(made.fileno(), select.POLLIN | select.POLLOUT)
         if problem not in (0, errno.EINPROGRESS):
             self.close(connection, os.strerror(problem))
 
@@ -70,24 +70,22 @@ class Connections:
         """Close a connection that is open."""
         assert connection.socket is not None
         del self._open[connection.socket.fileno()]
+        self._poll.unregister(connection.socket)
         connection.socket.close()
         connection.socket = None
         self._lost(connection, reason)
 
     def turn(self, timeout_s: float) -> None:
         """Wait for input, at most this long, and handle it."""
-        if 0 < timeout_s < PRECISE_S:
-            select.select([self._poll], [], [], timeout_s)
-            timeout_s = 0
-        for fd, events in self._poll.poll(max(timeout_s, 0)):
+        for fd, events in self._poll.wait(timeout_s):
             connection = self._open.get(fd)
             if connection is None:
                 if fd == self._commands:
                     self._command()
                 continue
-            if events & select.EPOLLOUT:
+            if events & select.POLLOUT:
                 self._flush(connection)
-            if events & ~select.EPOLLOUT:
+            if events & ~select.POLLOUT:
                 self._read(connection)
 
     def send(self, connection: Connection, data: bytes) -> None:
@@ -104,12 +102,12 @@ class Connections:
             return  # reading tells why
         if sent < len(data):
             connection.unsent = data[sent:]
-            self._poll.modify(connection.socket, select.EPOLLIN | select.EPOLLOUT)
+            self._poll.modify(connection.socket, select.POLLIN | select.POLLOUT)
 
     def _flush(self, connection: Connection) -> None:
         assert connection.socket is not None
         data, connection.unsent = connection.unsent, b""
-        self._poll.modify(connection.socket, select.EPOLLIN)
+        self._poll.modify(connection.socket, select.POLLIN)
         if data:
             self.send(connection, data)
 

@@ -7,7 +7,7 @@ from typing import Any, Final
 
 import psutil
 
-from connserver.cli.drill.command import runs_here
+from connserver.system import runs_here
 
 KINDS: Final = ("gateway", "worker", "gossip", "storage")
 """Roles of the processes that messages cost CPU time."""

@@ -17,6 +17,7 @@ from collections import Counter, deque
 from dataclasses import dataclass, field
 from typing import Any, Final
 
+from connserver import system
 from connserver.cli.bench import histogram, wire
 from connserver.cli.bench.connections import Connection, Connections
 from connserver.cli.bench.job import Job
@@ -340,8 +341,7 @@ def main() -> None:
             return
         line += byte
     job = Job(**json.loads(line))
-    _, allowed = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (allowed, allowed))
+    system.raise_open_files_limit(1 << 20)
     Generator(job).run()
 
 

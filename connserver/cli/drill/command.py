@@ -23,6 +23,7 @@ from connserver.cli.tokens import guest_tokens
 from connserver.cli.waiting import confirm, until
 from connserver.errors import ClusterError
 from connserver.ids import Groups
+from connserver.system import runs_here
 
 if TYPE_CHECKING:
     from connserver.cli.drill.judge import Verdict
@@ -166,16 +167,6 @@ def kill_process(name: str, pid: int) -> bool:
             f"{name} (pid {pid}) belongs to another user; run the drill as that user"
         ) from None
     return True
-
-
-def runs_here(name: str, pid: int) -> bool:
-    """Whether the pid is a process on this host with the name that the supervisor gives to `name`."""
-    import psutil
-
-    try:
-        return psutil.Process(pid).name() == f"cs:{name}"[:15]
-    except psutil.Error:
-        return False
 
 
 # --- preparation ----------------------------------------------------------------------------------------

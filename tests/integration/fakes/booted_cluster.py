@@ -18,7 +18,7 @@ def main(options: ProcessOptions) -> int:
     from gossip.workers import log_shell
 
     writer.REST_S = 0.5
-    log_shell.kernel_boot_id = Path(os.environ["BOOT_ID"]).read_text  # type: ignore[assignment]
+    log_shell.boot_id = Path(os.environ["BOOT_ID"]).read_text  # type: ignore[assignment]
     return daemon.main(options)
 
 

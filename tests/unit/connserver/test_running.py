@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import time
 from pathlib import Path
 
 import pytest
 
 from connserver import running
 from connserver.running import NoteReader, RunningNote, end_leases, note_path
+from connserver.system import boot_clock_ns
 
 GRANT = 5 << 34 | 4
 
@@ -20,7 +20,7 @@ def notes(tmp_path: Path) -> tuple[RunningNote, NoteReader]:
 
 
 def later() -> float:
-    return time.clock_gettime(time.CLOCK_BOOTTIME) + 100
+    return boot_clock_ns() / 1e9 + 100
 
 
 def test_a_lease_is_for_one_grant_and_ends(notes: tuple[RunningNote, NoteReader]) -> None:

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from connserver.supervisor.shell import usable_cores
+from connserver.system import usable_cores
 
 ALL = len(os.sched_getaffinity(0))
 

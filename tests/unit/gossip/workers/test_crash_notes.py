@@ -67,7 +67,7 @@ def test_a_running_worker_has_not_crashed_unless_the_machine_was_rebooted(
     note = RunningNote(note_path(tmp_path, 0))
     note.enter(7, 8, 9)
     assert sources(tmp_path) == []
-    monkeypatch.setattr(running, "kernel_boot_id", lambda: "another")
+    monkeypatch.setattr(running, "boot_id", lambda: "another")
     assert sources(tmp_path) == [(0, 9)]
     note.close()
 
