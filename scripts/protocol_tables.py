@@ -19,12 +19,12 @@ SPECIFICATION: dict[str, Any] = json.loads((ROOT / "connserver" / "protocol.json
 COLUMNS = {
     "errors": {
         "error": "`error`",
-        "meaning": "meaning",
-        "executed": "executed",
-        "again": "again with",
-        "then": "what the client does",
+        "meaning": "Meaning",
+        "executed": "Executed",
+        "again": "Retry with",
+        "then": "Client action",
     },
-    "close codes": {"code": "code", "meaning": "meaning", "then": "what the client does"},
+    "close codes": {"code": "Code", "meaning": "Meaning", "then": "Client action"},
 }
 
 
