@@ -1,12 +1,13 @@
-// Types of react.js. The guide is docs/clients.md.
+// Types of react.js. Guide: docs/clients.md. Reference: docs/javascript-api.md.
 import type { AnyGame, Client, GameTypes, Room, RoomEvent, RoomOf } from "connserver";
 
 /**
- * Joins a room, and leaves it when no component uses it any more. Returns undefined until its state is there, and while
- * there is no client. If the join fails or the session ends, the error is thrown for the nearest error boundary.
+ * Joins a room, and leaves it when no component uses it any more. Returns undefined while there is no client, and until
+ * the room's state has arrived. If the join fails or the session ends, throws the error to the nearest error boundary.
  *
- * `room` and `options` are those of `Client.join`; with other ones it moves to another room. `onEvent` gets the events of
- * the room, so `events()` cannot be read. The last one is `RoomLeft` if a plugin has ended the membership.
+ * `room` and `options` are as for `Client.join`; changing them moves the component to another room. The hook consumes
+ * the room's event stream and passes each event to `onEvent`, so you cannot also iterate over `events()`. If a plugin
+ * ends the membership, the last event is `RoomLeft`.
  */
 export function useRoom<N extends string, G extends GameTypes = AnyGame>(
   client: Client<G> | null | undefined,
@@ -16,8 +17,8 @@ export function useRoom<N extends string, G extends GameTypes = AnyGame>(
 ): Room<RoomOf<G, N>> | undefined;
 
 /**
- * A shared field of a room, or of the user's own object if `place` is the client, always current. Entries that have not
- * changed stay the same objects, so that `memo` works. undefined while there is none.
+ * Returns the current value of a shared field of a room, or of the user's own object if `place` is the client. Returns
+ * undefined while there is no such value. Unchanged entries keep their object identity, so `memo` works.
  */
 export function useShared<S, F extends keyof S & string>(
   place: { readonly shared: S } | null | undefined,
