@@ -68,8 +68,8 @@ def test_pages_of_names_link_to_each_other(site: Path) -> None:
     ("words", "first"),
     [
         ("leaderboard", "docs/seasons.html#which-leaderboard"),
-        ("failover", "docs/operations.html#failover-move-groups-and-practise-failures"),
-        ("adding nodes", "docs/several-machines.html#change-the-nodes"),
+        ("failover", "docs/operations.html#failover-and-drills"),
+        ("adding nodes", "docs/several-machines.html#adding-and-removing-nodes"),
     ],
 )
 def test_the_search_finds_the_best_section_from_the_folder(

@@ -79,7 +79,7 @@ CAUSED = {
 
 def test_the_table_of_the_docs_has_all_alerts() -> None:
     page = (ROOT / "docs" / "operations.md").read_text()
-    table = page.partition("| alert | condition | what to do |\n")[2].partition("\n\n")[0]
+    table = page.partition("| Alert | Condition | What to do |\n")[2].partition("\n\n")[0]
     assert re.findall(r"^\| `([a-z-]+)` \|", table, re.MULTILINE) == list(SEVERITIES)
 
 
