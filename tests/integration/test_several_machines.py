@@ -38,9 +38,9 @@ EACH = ("first", "second", "third")
 LATER = ("fourth", "fifth")
 PLACES = {"each": EACH, "others": EACH[1:], "": ()}
 """Where blocks run that do not name one machine."""
-LATE = ("Change the nodes", "Divide a group")
+LATE = ("Adding and removing nodes", "Splitting a group")
 """Sections that are carried out after those that follow them, which name the first three machines."""
-LAST = ("With the PostgreSQL of ConnServer",)
+LAST = ("Migrating from the embedded PostgreSQL",)
 
 SCP = """#!/bin/sh
 for target; do :; done
