@@ -1,4 +1,4 @@
-# The image of a ConnServer node. It runs under any uid, also one without a name. Build it in the folder of the source:
+# Image of a ConnServer node. It runs under any UID, even one without a user name. Build it in the repository root:
 #   docker build -f deploy/docker/Dockerfile -t connserver .
 FROM debian:trixie-slim AS base
 RUN apt-get update && apt-get install -y --no-install-recommends ca-certificates python3 \
@@ -8,7 +8,7 @@ FROM base AS build
 RUN apt-get update && apt-get install -y --no-install-recommends python3-venv
 WORKDIR /source
 COPY . .
-# The packages are checked against the hashes in the lock; of these, the server's are installed.
+# Download the locked packages and verify their hashes, then install only those that the server needs.
 RUN python3 -m venv /opt/connserver \
   && /opt/connserver/bin/pip download -q --no-deps --require-hashes -r requirements-dev.lock -d /packages \
   && /opt/connserver/bin/pip install -q --no-index --find-links=/packages . \
@@ -18,7 +18,7 @@ FROM base
 COPY --from=build /opt/connserver /opt/connserver
 COPY deploy/docker/single.toml /etc/connserver/cluster.toml
 COPY plugins /etc/connserver/plugins
-# Like /tmp: every uid can create the folder of its cluster.
+# World-writable and sticky, like /tmp, so that any UID can create its cluster's state directory.
 RUN install -d -m 1777 /var/lib/connserver
 ENV PATH=/opt/connserver/bin:/usr/bin:/bin
 ENV CS_CLUSTER=/etc/connserver/cluster.toml

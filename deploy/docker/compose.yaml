@@ -1,4 +1,4 @@
-# Three nodes and their PostgreSQL on one Docker host. docs/servers.md has the commands.
+# Three nodes and PostgreSQL on one Docker host. See docs/servers.md for usage.
 name: connserver
 
 x-node: &node
@@ -12,7 +12,7 @@ x-node: &node
   secrets: [cluster, dsn]
   depends_on: [postgres]
   restart: unless-stopped
-  stop_grace_period: 60s         # a node needs up to 45 seconds to stop in order
+  stop_grace_period: 60s         # a graceful shutdown takes up to 45 seconds
   mem_limit: 2g
 
 x-settings: &settings

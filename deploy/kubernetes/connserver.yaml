@@ -1,4 +1,4 @@
-# Three nodes of ConnServer. docs/servers.md has the commands.
+# A three-node ConnServer cluster. See docs/servers.md for usage.
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -9,7 +9,7 @@ data:
     [cluster]
     name = "demo"
 
-    # A node has the name of its pod. The host is the name that the pod itself knows, too.
+    # Each node is named after its pod. The host is the pod's fully qualified name, which the pod itself also resolves.
     [[nodes]]
     name = "connserver-0"
     host = "connserver-0.nodes.connserver.svc.cluster.local"
@@ -26,16 +26,16 @@ data:
     gateways = ["[::]:9000"]
 
     [limits]
-    worker_memory_mb = 256       # four workers and the logs must fit into the memory of a pod
+    worker_memory_mb = 256       # four workers and the write-ahead log must fit within the pod's memory limit
 
     [replication]
-    wal_max_bytes = 268435456    # also the memory for the logs
+    wal_max_bytes = 268435456    # also limits the memory used by the write-ahead log
 
     [auth]
     provider = "hmac"
 
     [rooms]
-    open = false                 # only plugins let users in and speak, so the rules of the chat hold
+    open = false                 # only plugins add members and send, so clients cannot bypass the chat plugin
 
     [[plugins]]
     path = "plugins/chat"
@@ -43,7 +43,7 @@ data:
     [[plugins]]
     path = "plugins/world"
 ---
-# For clients, which can use any gateway.
+# The Service for clients, which can connect to any gateway.
 apiVersion: v1
 kind: Service
 metadata:
@@ -52,14 +52,15 @@ metadata:
 spec:
   type: LoadBalancer
   ipFamilyPolicy: PreferDualStack # IPv4 and IPv6, if the cluster has both
-  externalTrafficPolicy: Local    # keeps the addresses of clients, by which the gateways limit connections
+  externalTrafficPolicy: Local    # preserves client addresses, which the per-address connection limit needs
   selector:
     app: connserver
   ports:
     - name: clients
       port: 9000
 ---
-# Gives each node a name. The nodes need each other to become ready, so the names exist before that.
+# A headless Service that gives each node a DNS name. Nodes must reach each other to become ready, so the names are
+# published before they are ready.
 apiVersion: v1
 kind: Service
 metadata:
@@ -94,10 +95,10 @@ metadata:
   namespace: connserver
 spec:
   serviceName: nodes
-  replicas: 3                    # as many as there are [[nodes]]
-  podManagementPolicy: Parallel  # a new cluster starts when all nodes are there
+  replicas: 3                    # must equal the number of [[nodes]]
+  podManagementPolicy: Parallel  # a new cluster starts only when all its nodes are running
   updateStrategy:
-    type: OnDelete               # you delete one pod after the other, see docs/servers.md
+    type: OnDelete               # to upgrade, delete one pod at a time; see docs/servers.md
   selector:
     matchLabels:
       app: connserver
@@ -108,7 +109,7 @@ spec:
         app: connserver
         part: node
     spec:
-      terminationGracePeriodSeconds: 60  # a node needs up to 45 seconds to stop in order
+      terminationGracePeriodSeconds: 60  # a graceful shutdown takes up to 45 seconds
       securityContext:
         runAsNonRoot: true
         runAsUser: 10001
@@ -116,7 +117,7 @@ spec:
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname
-          whenUnsatisfiable: ScheduleAnyway  # DoNotSchedule, if there are three machines
+          whenUnsatisfiable: ScheduleAnyway  # use DoNotSchedule if you have at least three machines
           labelSelector:
             matchLabels:
               app: connserver
@@ -151,7 +152,7 @@ spec:
               path: /healthz
               port: metrics
             initialDelaySeconds: 30
-            failureThreshold: 60   # ten minutes, because a restart does not repair a plugin that crashes its workers
+            failureThreshold: 60   # ten minutes, because a restart does not fix a plugin that crashes its workers
           resources:
             requests:
               cpu: "1"

@@ -1,4 +1,4 @@
-# Further gateways, without data of their own: for more clients than the nodes' gateways can serve.
+# Additional stateless gateways, for more clients than the nodes' own gateways can serve.
 apiVersion: apps/v1
 kind: Deployment
 metadata:

@@ -1,7 +1,7 @@
-# Alert rules for Prometheus. docs/monitoring.md says how to load them.
+# Alert rules for Prometheus. See docs/monitoring.md for how to load them.
 #
-# The first group repeats the alerts of `cs-cluster status`; the second has what only metrics show. A label
-# `cluster`, if your scrape configuration sets one, keeps clusters apart.
+# The first group mirrors the alerts of `cs-cluster status`; the second covers conditions that only metrics reveal.
+# If your scrape configuration sets a `cluster` label, each cluster is evaluated separately.
 
 groups:
   - name: connserver status
@@ -12,7 +12,7 @@ groups:
         labels: {severity: "{{ $labels.severity }}"}
         annotations:
           summary: "Node {{ $labels.subject }}: {{ $labels.name }}"
-          description: "`cs-cluster status` has the reason and says what to do. A dead node: start it again with `cs-cluster up` on its machine."
+          description: "`cs-cluster status` shows the cause and the remedy. If the node is dead, run `cs-cluster up` on its machine."
 
       - alert: ConnServerLink
         expr: max by (cluster, severity, name, subject) (connserver_alert_info{about="link"})
@@ -27,16 +27,16 @@ groups:
         for: 1m
         labels: {severity: "{{ $labels.severity }}"}
         annotations:
-          summary: Nodes do not agree on the placement of the groups
-          description: "Start all nodes. If `cs-cluster status` says that placements differ, a state folder belongs to another cluster."
+          summary: Nodes disagree about the placement of the partition groups
+          description: "Start all nodes. If `cs-cluster status` says that placements differ, a state directory belongs to another cluster."
 
       - alert: ConnServerSettings
         expr: max by (cluster, severity, name) (connserver_alert_info{about="settings"})
         for: 30m
         labels: {severity: "{{ $labels.severity }}"}
         annotations:
-          summary: Changed settings are not used by all nodes
-          description: "`cs-cluster status` says which, and for what they wait. Run `cs-cluster apply` where the new cluster.toml is, or `cs-cluster apply --undo`."
+          summary: Modified settings have not been applied on all nodes
+          description: "`cs-cluster status` shows the settings and what they are waiting for. Run `cs-cluster apply` on the machine with the new cluster.toml, or `cs-cluster apply --undo`."
 
       - alert: ConnServerProcess
         expr: max by (cluster, severity, name, subject) (connserver_alert_info{about="process"})
@@ -44,7 +44,7 @@ groups:
         labels: {severity: "{{ $labels.severity }}"}
         annotations:
           summary: "{{ $labels.subject }}: {{ $labels.name }}"
-          description: "`cs-cluster status` has the reason, `cs-cluster logs --process {{ $labels.subject }}` shows why it crashed. End one that hangs with `kill -9`; its supervisor starts it again."
+          description: "`cs-cluster status` shows the cause, and `cs-cluster logs --process {{ $labels.subject }}` shows why it crashed. If the process hangs, `kill -9` it; its supervisor restarts it."
 
       - alert: ConnServerGroup
         expr: max by (cluster, severity, name) (connserver_alert_info{about="group"})
@@ -52,7 +52,7 @@ groups:
         labels: {severity: "{{ $labels.severity }}"}
         annotations:
           summary: "Partition groups: {{ $labels.name }}"
-          description: "`cs-cluster status` names the groups and, if they are not served, the node or worker that is missing: start it. For parked calls see `cs-cluster call list`. Only if the disks of a majority are lost, see `cs-cluster recover`."
+          description: "`cs-cluster status` names the groups. If they are not being served, start the missing node or worker that it names. For parked calls, see `cs-cluster call list`. Use `cs-cluster recover` only if a majority of the nodes have lost their disks."
 
       - alert: ConnServerPlugin
         expr: max by (cluster, severity, name, subject) (connserver_alert_info{about="plugin"})
@@ -60,7 +60,7 @@ groups:
         labels: {severity: "{{ $labels.severity }}"}
         annotations:
           summary: "Plugin {{ $labels.subject }}: {{ $labels.name }}"
-          description: "`cs-cluster status` names the method and an incident; `cs-cluster logs --incident NUMBER` shows the traceback. Repair the plugin and attach it again."
+          description: "`cs-cluster status` names the method and an incident; `cs-cluster logs --incident NUMBER` shows the traceback. Fix the plugin and attach it again."
 
       - alert: ConnServerStorage
         expr: max by (cluster, severity, name) (connserver_alert_info{about="storage"})
@@ -68,28 +68,28 @@ groups:
         labels: {severity: "{{ $labels.severity }}"}
         annotations:
           summary: "PostgreSQL: {{ $labels.name }}"
-          description: "Calls continue, and the logs of the nodes grow until `wal_max_bytes`. Repair PostgreSQL; `cs-cluster status` has its error message."
+          description: "The cluster keeps serving while the write-ahead logs grow, up to `wal_max_bytes`. Fix PostgreSQL; `cs-cluster status` shows its error message."
 
       - alert: ConnServerClients
         expr: max by (cluster, severity, name) (connserver_alert_info{about="clients"})
         for: 1m
         labels: {severity: "{{ $labels.severity }}"}
         annotations:
-          summary: Some clients cannot connect or log in, or soon will not
-          description: "`cs-cluster status` says what to repair: a setting for web pages or proxies, the TLS certificate, or keys for logins."
+          summary: Some clients cannot connect or log in, or will soon be unable to
+          description: "`cs-cluster status` shows what to fix: an origin or proxy setting, the TLS certificate, or the authentication keys."
 
   - name: connserver metrics
     rules:
-      # If another host says that a node is away, that is ConnServerNode, or the node was stopped in order.
+      # Suppressed when another host reports a node as down: either ConnServerNode fires, or the shutdown was graceful.
       - alert: ConnServerHostDown
         expr: up{job="connserver"} == 0 unless on (cluster) connserver_node_alive == 0
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} does not answer"
+          summary: "{{ $labels.instance }} is not responding"
           description: "The machine, its network or its cluster is down. Run `cs-cluster up` there."
 
-      # Usually ConnServerGroup says why. This is for groups that take long to start.
+      # Covers groups that are slow to start. Other causes are reported by ConnServerGroup.
       - alert: ConnServerGroupNotServed
         expr: >-
           count by (cluster) (max by (cluster, group) (connserver_group_served) == 0)
@@ -98,7 +98,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $value }} partition groups have no primary"
-          description: "Their clients get `unavailable`. `cs-cluster status` shows for what they wait."
+          description: "Their clients get `unavailable`. `cs-cluster status` shows what the groups are waiting for."
 
       - alert: ConnServerProcessNotReady
         expr: connserver_process_ready == 0
@@ -106,13 +106,13 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.process }} is not ready"
-          description: "`cs-cluster logs --process {{ $labels.process }}` on {{ $labels.instance }} shows for what it waits, or why it crashes."
+          description: "`cs-cluster logs --process {{ $labels.process }}` on {{ $labels.instance }} shows what it is waiting for, or why it crashes."
 
       - alert: ConnServerRestarts
         expr: increase(connserver_process_restarts_total[15m]) > 5
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.process }} restarts again and again"
+          summary: "{{ $labels.process }} keeps restarting"
           description: "See `cs-cluster logs --process {{ $labels.process }}` on {{ $labels.instance }}."
 
       - alert: ConnServerFailovers
@@ -121,16 +121,16 @@ groups:
           > 3 * count by (cluster) (count by (cluster, group) (connserver_group_served))
         labels: {severity: warning}
         annotations:
-          summary: Groups change their primary again and again
-          description: "Nodes are too busy or lose heartbeats. Look at the load of the machines and at the network, or raise `suspicion_ms`."
+          summary: Partition groups keep failing over
+          description: "Nodes are overloaded or are losing heartbeats. Check the machines' load and the network, or raise `suspicion_ms`."
 
       - alert: ConnServerLogFillsUp
         expr: connserver_log_bytes / connserver_log_limit_bytes > 0.8
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "The log of {{ $labels.node }} is nearly full"
-          description: "When it is full, writes fail with `overloaded`. Usually PostgreSQL is down or too slow: repair it. Raising `wal_max_bytes` gives more time."
+          summary: "The write-ahead log of {{ $labels.node }} is nearly full"
+          description: "When it is full, writes fail with `overloaded`. The usual cause is that PostgreSQL is down or too slow. Raising `wal_max_bytes` gives you more time to fix it."
 
       - alert: ConnServerSlowReplies
         expr: >-
@@ -138,8 +138,8 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: One of a hundred replies takes longer than 0.5 s
-          description: "See which plugin methods are slow (connserver_callback_seconds), and whether commits are (connserver_commit_seconds)."
+          summary: The p99 reply latency is above 0.5 s
+          description: "Check for slow plugin methods (connserver_callback_seconds) and slow commits (connserver_commit_seconds)."
 
       - alert: ConnServerBusyLoop
         expr: >-
@@ -148,5 +148,5 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.process }} has more to do than it can"
-          description: "A worker: look for `method.slow` in `cs-cluster logs`. All processes of a machine: it needs more cores or fewer groups."
+          summary: "{{ $labels.process }} is overloaded"
+          description: "If it is a worker, search `cs-cluster logs` for `method.slow`. If all processes on a machine are affected, it needs more CPU cores or fewer groups."

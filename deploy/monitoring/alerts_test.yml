@@ -101,7 +101,7 @@ tests:
   - name: groups that take long to start are one alert
     interval: 15s
     input_series:
-      # group 0 has a primary for n1, which n3 does not reach
+      # n1 sees a primary for group 0, but n3 cannot reach it
       - {series: 'connserver_group_served{node="n1", group="0"}', values: 1x120}
       - {series: 'connserver_group_served{node="n3", group="0"}', values: 0x120}
       - {series: 'connserver_group_served{node="n1", group="1"}', values: 0x120}
