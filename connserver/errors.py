@@ -61,12 +61,17 @@ class ConfigError(ConnServerError):
 
 
 class ClientError(ConnServerError):
-    """A request was not carried out.
+    """A request failed.
 
-    `error` is one of ERROR_CODES, `reason` a sentence for people. `code` is set with `refused`, and if a
-    plugin refuses a login; `incident` with `plugin_error`; `retry_after_ms` if it is known when the request
-    can succeed. `may_have_run`: the client cannot find out whether it was carried out; do not simply repeat
-    it.
+    * `error`: the error name from the client protocol, such as `not_found` or `rate_limited`.
+    * `reason`: a human-readable description.
+    * `code`: the plugin's own code. Set for `refused`, and when a plugin rejects a login.
+    * `retry_after_ms`: how long to wait before a retry can succeed, if known.
+    * `incident`: the incident ID. Set for `plugin_error`.
+    * `may_have_run`: true if the client cannot determine whether the request was executed. Do not retry such
+      a request blindly.
+
+    Example:
 
         try:
             await me.call("shop.buy", thing="lamp")
@@ -94,7 +99,7 @@ class ClientError(ConnServerError):
         self.incident = incident
 
     def fields(self) -> dict[str, str | int]:
-        """The fields of the error reply: `status`, `error`, `reason`, and the others that are set."""
+        """Return the fields of the error reply: `status`, `error`, `reason`, and any others that are set."""
         out: dict[str, str | int] = {"status": 1, "error": self.error, "reason": self.reason}
         for name in ("code", "retry_after_ms", "incident"):
             value = getattr(self, name)
@@ -104,15 +109,19 @@ class ClientError(ConnServerError):
 
 
 class Refused(ClientError):
-    """Raised by a plugin if the rules of the game do not allow a request. `code` is chosen by the plugin.
-    `retry_after_ms`: when they will allow it, for example when a ban ends.
+    """Raised by a plugin to reject a request that the rules of the game do not allow.
+
+    The plugin chooses the `code`. `retry_after_ms` tells the client when the request will be allowed, for
+    example when a ban ends.
+
+    Example:
 
         @plugin.method("shop.buy")
         def buy(ctx: Context, me: Object, price: int) -> None:
             if price > 10:
                 raise Refused("shop.too_poor", "You have only 10 gold.")
 
-    Python clients get the same exception:
+    The Python client raises the same exception:
 
         try:
             await me.call("shop.buy", price=20)
@@ -125,10 +134,9 @@ class Refused(ClientError):
 
 
 class WrongPartition(ConnServerError):
-    """A callback accessed an object of another partition: each callback is one transaction over one
-    partition.
+    """A handler accessed an object in another partition.
 
-    Reach the object by a call:
+    A handler is a transaction on a single partition. Use `ctx.call` to reach objects elsewhere:
 
         @plugin.method("friend.greet")
         def greet(ctx: Context, me: Object, friend: Ref[Object]) -> None:
@@ -175,7 +183,7 @@ class ClusterError(ConnServerError):
 
 
 class Unreachable(ConnServerError):
-    """No gateway accepted the client; the message names the gateways and the last error.
+    """The client could not log in through any gateway. The message lists the gateways and the last error.
 
     Example:
 
@@ -188,15 +196,18 @@ class Unreachable(ConnServerError):
 
 
 class SessionOver(ConnServerError):
-    """A client's session has ended.
+    """The base class of the errors raised when a client's session has ended.
 
-    `may_have_run`: the call was sent and not answered, and it cannot be found out any more whether it ran.
-    False for calls that were never sent, and if the error belongs to no call.
+    * `reason`: why the session ended.
+    * `may_have_run`: true if the call was sent but not answered, so its outcome can no longer be determined.
+      False if the call was never sent, or if the error is not associated with a call.
+
+    Example:
 
         try:
             await me.call("shop.buy", thing="lamp")
         except SessionOver as error:
-            print(error.reason, "- perhaps bought" if error.may_have_run else "- not bought")
+            print(error.reason, "- may have been bought" if error.may_have_run else "- not bought")
     """
 
     def __init__(self, reason: str, *, may_have_run: bool = False) -> None:
@@ -205,12 +216,12 @@ class SessionOver(ConnServerError):
         self.may_have_run = may_have_run
 
     def about_call(self, *, sent: bool) -> SessionOver:
-        """The same error for one call."""
+        """Return a copy of this error for one call, with `may_have_run` set to `sent`."""
         return type(self)(self.reason, may_have_run=sent)
 
 
 class SessionExpired(SessionOver):
-    """No client was connected to the session for too long, or the cluster lost the session.
+    """The session was disconnected for too long, or the cluster lost it.
 
     Example:
 
@@ -222,14 +233,14 @@ class SessionExpired(SessionOver):
 
 
 class SessionReplaced(SessionOver):
-    """Another connection has resumed the session and continues it.
+    """Another connection resumed the session and took it over.
 
     Example:
 
         try:
             await me.call("game.step")
         except SessionReplaced:
-            print("You play in another window.")
+            print("The game is open in another window.")
     """
 
 
@@ -241,17 +252,17 @@ class SessionKicked(SessionOver):
         try:
             await me.call("game.step")
         except SessionKicked:
-            print("You were thrown out.")
+            print("You were kicked.")
     """
 
 
 class SessionClosed(SessionOver):
-    """The program closed the client.
+    """The application closed the client.
 
     Example:
 
         try:
             await me.call("game.step")
         except SessionClosed:
-            print("The game is over.")
+            print("The client has been closed.")
     """

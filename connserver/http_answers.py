@@ -39,9 +39,11 @@ JSON: Final = "application/json"
 
 @dataclass(frozen=True, slots=True)
 class HttpAnswer:
-    """The answer to an HTTP request, as its client gets it.
+    """An HTTP response as the client receives it, returned by `TestWorld.http`.
 
-    The names of `headers` are in small letters.
+    The names in `headers` are lowercase.
+
+    Example:
 
         answer = world.http("GET", "/nothing")
         assert answer.status == 404 and "/nothing" in answer.json()["reason"]
@@ -52,7 +54,7 @@ class HttpAnswer:
     body: bytes = b""
 
     def json(self) -> Any:
-        """The body, read as JSON; ValueError if it is none."""
+        """Parse the body as JSON. Raises `ValueError` if it is not valid JSON."""
         return json.loads(self.body)
 
 

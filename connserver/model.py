@@ -23,7 +23,9 @@ from connserver.limits import KEY_CHARS, LARGEST_INTEGER, NAME_CHARS, Limits
 from connserver.packing import reusable_packer
 
 Value: TypeAlias = bool | int | float | str | bytes | list["Value"] | dict[str, "Value"] | None
+"""Any value that a message field can hold."""
 Message: TypeAlias = dict[str, Value]
+"""The fields of a message, by name."""
 
 RESERVED: Final = frozenset(
     ("msg", "id", "status", "error", "reason", "code", "seq", "n", "from", "retry_after_ms")

@@ -1,8 +1,11 @@
-"""Client libraries: `Client` for asyncio programs, `SyncClient` for others, and `connserver.js`, in this
-folder, for browsers and node. `blocking` is for the command line: it shows messages as they are.
+"""Client libraries: `Client` for asyncio applications and `SyncClient` for synchronous code.
 
-`Client` is the shell of a state machine: `machine` decides about connections, `session` has what outlives
-them, and each `room` has all that the client knows of it. connserver.js has the same parts in one file.
+`connserver.js`, in this directory, is the client for browsers and Node.js. `blocking` is a raw client for the
+command line, which shows messages unprocessed.
+
+`Client` is the I/O shell around a state machine: `machine` manages connections, `session` holds the state
+that outlives a connection, and each `room` holds the client's copy of one room. `connserver.js` has the same
+structure in a single file.
 """
 
 from __future__ import annotations

@@ -11,7 +11,7 @@ from connserver.model import Message
 
 
 class State(Enum):
-    """The states of a client.
+    """The connection state of a `Client`.
 
     Example:
 
@@ -23,19 +23,19 @@ class State(Enum):
     """
 
     NEW = "new"
-    """Not opened yet."""
+    """The client has not been opened yet."""
     WAITING = "waiting"
-    """Before the next attempt to connect."""
+    """Waiting before the next connection attempt."""
     CONNECTING = "connecting"
-    """To a gateway."""
+    """Connecting to a gateway."""
     ENTERING = "entering"
-    """Waiting for the reply to login or resume."""
+    """Waiting for the reply to a login or resume request."""
     READY = "ready"
-    """Logged in; calls are sent."""
+    """Logged in; calls are being sent."""
     LEAVING = "leaving"
-    """Waiting for the reply to logout."""
+    """Waiting for the reply to a logout request."""
     OVER = "over"
-    """Ended."""
+    """The client has ended and cannot be reopened."""
 
 
 @dataclass(frozen=True, slots=True)

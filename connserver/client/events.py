@@ -1,6 +1,6 @@
-"""The events that a client passes to the program: one frozen dataclass per kind.
+"""The events that a client delivers to the application, each a frozen dataclass.
 
-If ordered events are missing, the program gets an event that says which ones.
+If ordered events are lost, the application receives an event that reports the missing range.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from connserver.model import Message, Value
 
 
 class Loss(Enum):
-    """Why events are missing.
+    """The reason why events were lost.
 
     Example:
 
@@ -24,17 +24,21 @@ class Loss(Enum):
     """
 
     GONE = "gone"
-    """The client was away for too long, and the cluster has dropped them."""
+    """The client was disconnected for too long, and the cluster discarded the events."""
     SKIPPED = "skipped"
-    """They never arrived, although later ones did."""
+    """The events never arrived, although later ones did."""
     OVERFLOW = "overflow"
-    """They arrived, but the program did not read them in time."""
+    """The events arrived, but the application did not read them before the queue overflowed."""
 
 
 @dataclass(frozen=True, slots=True)
 class DirectEvent:
-    """An event for this user only, such as from a plugin's `ctx.tell`. `number` rises by one; 0 if it has
-    none.
+    """An event sent to this user only, for example with `ctx.tell`.
+
+    `name` is the event's name and `fields` its payload. `number` is a sequence number that increases by one
+    with each event, or 0 if the event is unnumbered.
+
+    Example:
 
         async for event in me.events():
             if isinstance(event, DirectEvent):
@@ -48,7 +52,7 @@ class DirectEvent:
 
 @dataclass(frozen=True, slots=True)
 class EventsLost:
-    """The direct events `first` to `last` are missing.
+    """The direct events numbered `first` to `last`, inclusive, were lost.
 
     Example:
 
@@ -64,7 +68,7 @@ class EventsLost:
 
 @dataclass(frozen=True, slots=True)
 class LoggedInAgain:
-    """The previous session has expired, and this is a new one. Its rooms are being joined again.
+    """The session expired, so the client logged in again and is rejoining its rooms.
 
     Example:
 
@@ -76,7 +80,10 @@ class LoggedInAgain:
 
 @dataclass(frozen=True, slots=True)
 class RoomMessage:
-    """An ordered event of a room. `seq` rises by one; `sender` is the name of a user.
+    """An ordered message broadcast in a room.
+
+    `seq` is the room's sequence number, which increases by one with each message. `sender` is a user name,
+    and `fields` is the payload.
 
     Example:
 
@@ -93,7 +100,7 @@ class RoomMessage:
 
 @dataclass(frozen=True, slots=True)
 class RoomGap:
-    """The events `first` to `last` of the room are missing.
+    """The room messages numbered `first` to `last`, inclusive, were lost.
 
     Example:
 
@@ -110,7 +117,7 @@ class RoomGap:
 
 @dataclass(frozen=True, slots=True)
 class Change:
-    """The new volatile value of a sender and key; None if it was removed.
+    """The new volatile value for one sender and key. `value` is None if the value was removed.
 
     Example:
 
@@ -127,7 +134,7 @@ class Change:
 
 @dataclass(frozen=True, slots=True)
 class RoomChange:
-    """Volatile values of a room have changed. `time`: Unix seconds on the cluster's clock.
+    """Volatile values in a room have changed. `time` is on the cluster's clock, in Unix seconds.
 
     Example:
 
@@ -143,7 +150,7 @@ class RoomChange:
 
 @dataclass(frozen=True, slots=True)
 class RoomLost:
-    """The room could not be joined again after a new login.
+    """The client could not rejoin the room after logging in again.
 
     Example:
 
@@ -158,8 +165,11 @@ class RoomLost:
 
 @dataclass(frozen=True, slots=True)
 class RoomLeft:
-    """A plugin has taken the user out of the room ("removed"), or the room was closed ("closed"). It is the
-    last event of the room.
+    """The user is no longer in the room. This is the room's last event.
+
+    `reason` is `"removed"` if a plugin removed the user, or `"closed"` if the room was closed.
+
+    Example:
 
         async for event in room.events():
             if isinstance(event, RoomLeft):
@@ -172,11 +182,14 @@ class RoomLeft:
 
 @dataclass(frozen=True, slots=True)
 class SharedChange:
-    """An entry of a shared field has changed. `value` and `old`: copies of the present and the former value,
-    None if there is none.
+    """A change to a shared field or to one of its entries, passed to `Room.on` and `Client.on` listeners.
 
-    `key`: the entry's key if the field is a map, else None. `time`: for fast fields, Unix seconds on the
-    cluster's clock; else 0.
+    * `field`: the name of the field.
+    * `key`: the key of the entry if the field is a dict, otherwise None.
+    * `value`, `old`: copies of the new and the previous value, or None if there is none.
+    * `time`: for fast fields, the time on the cluster's clock in Unix seconds; otherwise 0.
+
+    Example:
 
         def draw(change: SharedChange) -> None:
             print(change.key, change.value)
@@ -192,7 +205,7 @@ class SharedChange:
 
 
 ClientEvent: TypeAlias = DirectEvent | EventsLost | LoggedInAgain
-"""What `Client.events` yields: a DirectEvent, EventsLost or LoggedInAgain.
+"""Any event yielded by `Client.events`.
 
 Example:
 
@@ -204,7 +217,7 @@ Example:
                 print("load everything again")
 """
 RoomEvent: TypeAlias = RoomMessage | RoomGap | RoomChange | RoomLost | RoomLeft
-"""What `Room.events` yields: a RoomMessage, RoomGap, RoomChange, RoomLost or RoomLeft.
+"""Any event yielded by `Room.events`.
 
 Example:
 
@@ -216,7 +229,7 @@ Example:
                 print("the room is closed")
 """
 Event: TypeAlias = ClientEvent | RoomEvent
-"""Any event of a client: a ClientEvent or a RoomEvent.
+"""Any event that a client delivers: a `ClientEvent` or a `RoomEvent`.
 
 Example:
 

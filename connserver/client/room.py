@@ -33,16 +33,18 @@ _EVENT_HEAD = ("msg", "room", "seq", "from")
 
 
 class Room(Shares[S]):
-    """A room that this client is in, returned by `Client.join`.
+    """A room that the client has joined, returned by `Client.join`.
+
+    * `name`: the room's name.
+    * `key`: this user's member key in the dicts of `shared`. Empty in a room without shared state.
+
+    The methods raise the same exceptions as `Client.call`.
+
+    Example:
 
         room = await me.join("race")
         await room.call("race.run")
         print(await room.who(), room.shared)
-
-    Its methods raise the same exceptions as `Client.call`.
-
-    `name`: the room's name. `key`: the key of this user's entries in the maps of `shared`; "" in a room
-    without a state.
     """
 
     def __init__(self, name: str, ask: Ask, most: int) -> None:
@@ -72,35 +74,36 @@ class Room(Shares[S]):
 
     @property
     def shared(self) -> S:
-        """The shared fields, by name. Updated automatically; read-only."""
+        """The room's shared state, by field name. It is kept up to date automatically; do not modify it."""
         if not self._has_values:
             self._has_values = True
             self._change({"set": {key: dict(by) for key, by in self._values.items()}})
         return super().shared
 
     def events(self) -> Stream[RoomEvent]:
-        """The events of the room, for `async for`: RoomMessage in order, RoomGap, RoomChange, RoomLost and
-        RoomLeft.
+        """Return an async iterator over the room's events.
 
-        Only one task can read them. The loop ends when the client leaves the room or is taken out of it, and
-        raises SessionOver if the session ends.
+        It yields `RoomMessage` (in order), `RoomGap`, `RoomChange`, `RoomLost` and `RoomLeft`. Only one task
+        can read it at a time. Iteration stops when the client leaves or is removed from the room, and raises
+        `SessionOver` if the session ends.
         """
         return self.stream
 
     @property
     def state(self) -> Mapping[str, Mapping[str, Value]]:
-        """The latest volatile values: key → name of the sender → value. Updated automatically; read-only."""
+        """The latest volatile values, as `state[key][sender]`. Read-only, and kept up to date."""
         return MappingProxyType(self._values)
 
     @property
     def seq(self) -> int:
-        """The `seq` of the newest event in `events()`."""
+        """The sequence number of the newest event in `events()`."""
         return max(0, self.stream.last)
 
     async def call(self, method: str, /, **fields: Value) -> Message:
-        """Call a method of the room, declared with `@method`; returns the fields of its result.
+        """Call a room method declared with `@method`, and return the fields of its result.
 
-        Raises ClientError `forbidden` when this client is not in the room any more, with the reason.
+        If the client is no longer in the room, raises `ClientError` with the error `forbidden` and the
+        reason.
         """
         return await self._request(method, fields)
 
@@ -117,15 +120,18 @@ class Room(Shares[S]):
         return f"no longer a member of {self.name}: {self._gone}"
 
     async def send(self, **fields: Value) -> int:
-        """Send an event to all members; returns its `seq`, its place in the room's order."""
+        """Broadcast a message to all members, and return its sequence number in the room."""
         return integer(await self._request("room.send", fields), "seq")
 
     async def update(self, key: str, value: Value) -> None:
-        """Set a volatile value. Members get only the latest one of each sender and key. None removes it."""
+        """Set a volatile value, or remove it with None.
+
+        Members receive only the latest value for each sender and key.
+        """
         await self._request("room.update", {"key": key, "value": value})
 
     async def who(self) -> list[str]:
-        """The names of the members, sorted."""
+        """Return the sorted names of the members."""
         names: list[str] = []
         more: Value = True
         while more:

@@ -28,7 +28,7 @@ Entry = tuple[str, str | None]
 
 
 class Shares(Generic[S]):
-    """What the cluster shares with a client, always current: the base of Room and Client."""
+    """The client's synchronised copy of shared state: the base class of `Room` and `Client`."""
 
     def __init__(self) -> None:
         self._shared: Message = {}
@@ -37,13 +37,14 @@ class Shares(Generic[S]):
 
     @property
     def shared(self) -> S:
-        """The shared fields, by name. Updated automatically; read-only."""
+        """The shared state, by field name. It is kept up to date automatically; do not modify it."""
         return cast(S, self._shared)
 
     def on(self, field: str, tell: Callable[[SharedChange], object]) -> Callable[[], None]:
-        """Call `tell` with each change of a shared field: for a map, one per entry.
+        """Subscribe to changes of a shared field, and return a function that unsubscribes.
 
-        It is first called for what is there already. The function that `on` returns ends this.
+        The listener `tell` is called immediately for the current contents, and then on every change. For a
+        dict field, it is called once per changed entry.
         """
         shared = cast(Message, self.shared)
         listeners = self._listeners.setdefault(field, [])
@@ -58,11 +59,14 @@ class Shares(Generic[S]):
         return stop
 
     def smooth(self, field: str, angles: Mapping[str, float] | None = None) -> dict[str, Any]:
-        """The entries of a field as they are to be drawn now: numbers move evenly between the values that
-        were received, a little behind. Begins with the first call.
+        """Return the entries of a shared field, interpolated for rendering at the current time.
 
-        `angles`: names of numbers that are angles, with the size of a full turn, as in `{"heading": 360}`.
-        They turn the short way, and are given from 0 to a full turn."""
+        Numbers are interpolated linearly between server snapshots, slightly behind the server. Tracking
+        starts with the first call for a field.
+
+        `angles` maps the names of angular values to the size of a full turn, as in `{"heading": 360}`. Angles
+        are interpolated along the shorter arc and normalised to the range from 0 to a full turn.
+        """
         smoother = self._smoothers.get(field)
         if smoother is None:
             smoother = self._smoothers[field] = Smoother(field)

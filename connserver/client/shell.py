@@ -47,7 +47,9 @@ ENCODINGS: Final = {"json": Encoding.JSON, "msgpack": Encoding.MSGPACK}
 
 
 class Client(Shares[S]):
-    """A user's session with a cluster, through any of its gateways.
+    """An asyncio client: one user's session with a cluster, through any of its gateways.
+
+    Example:
 
         async with Client("127.0.0.1:9000", "127.0.0.1:9001", user="ann") as me:
             room = await me.join("lobby", history=20)
@@ -55,24 +57,27 @@ class Client(Shares[S]):
             async for event in room.events():
                 print(event)
 
-    * `gateways`: `host:port` (JSON lines over TCP), `tls://…`, `ws://…` or `wss://…`. They are tried in turn.
-    * `user`, `token`: sent with `login`. If `token` is a function, it is called for each login; an exception
-      in it ends the client. It is also called when the roles of the last token are about to end; an exception
-      is logged then.
-    * `keep`: a file in which the client keeps a key that it has made. So it is the same player each time,
-      without a name or a token. With `user`, the key belongs to that one from now on.
-    * `encoding`: "json", or with WebSockets also "msgpack", which supports bytes.
-    * `login_again`: if the session has expired, log in again and join its rooms again, with the event
-      LoggedInAgain. Otherwise the client ends with SessionExpired.
-    * `patience_s`: how long a call is retried after `rate_limited`, `overloaded`, `unavailable` or `timeout`,
-      before that error is raised.
-    * `in_flight`: calls in flight at once, at most 64; further ones wait.
-    * `events`: events kept per room, and for this user, while the program does not read them.
-    * `silence_s`: a connection without messages for this long is dropped. Default: 4.5 s while the client
-      waits for an answer, else 9 s after the last event, and more the longer there was none.
+    * `gateways`: addresses, tried in turn: `host:port` (JSON lines over TCP), `tls://…`, `ws://…` or
+      `wss://…`.
+    * `user`, `token`: the credentials sent with `login`. If `token` is a function, it is called for each
+      login, and an exception from it ends the client. It is also called to refresh the token shortly before
+      its roles expire; an exception at that point is only logged.
+    * `keep`: the path of a file in which the client stores a generated device key, so that it logs in as the
+      same player every time without a name or token. If `user` is also given, the key is used for that user
+      from then on.
+    * `encoding`: `"json"` or, over WebSockets, `"msgpack"`, which supports bytes.
+    * `login_again`: when the session expires, log in again, rejoin the rooms and emit `LoggedInAgain`.
+      Otherwise the client ends with `SessionExpired`.
+    * `patience_s`: how long to keep retrying a call that fails with `rate_limited`, `overloaded`,
+      `unavailable` or `timeout` before raising the error.
+    * `in_flight`: the maximum number of concurrent calls, at most 64. Further calls are queued.
+    * `events`: the capacity of the queue of unread events, for each room and for the user.
+    * `silence_s`: how long a connection can be silent before the client drops it. The default is 4.5 s while
+      a reply is pending; otherwise it is 9 s after the last event, and grows the longer the client is idle.
     * `tls`: the TLS context for encrypted addresses.
-    * `on_state`: called when the client becomes READY, WAITING (for another connection; calls wait too) or
-      OVER.
+    * `on_state`: called when the state becomes `READY`, `WAITING` (reconnecting; calls are queued) or `OVER`.
+
+    On a client, `shared`, `on` and `smooth` refer to the shared fields of the user's own object.
     """
 
     def __init__(
@@ -147,9 +152,12 @@ class Client(Shares[S]):
     # --- login and logout -----------------------------------------------------------------------------------
 
     async def open(self, timeout_s: float | None = None) -> Self:
-        """Log in. Raises Unreachable if no gateway accepts the client in time, ClientError if the login is
-        refused, and what the `token` function raises. `timeout_s`: 5 s per address by default, and at least
-        10 s."""
+        """Connect and log in. `async with` calls this automatically.
+
+        `timeout_s` defaults to 5 s per address, with a minimum of 10 s. Raises `Unreachable` if no gateway
+        accepts the client in time, and `ClientError` if the login is rejected. Exceptions from the `token`
+        function propagate.
+        """
         if timeout_s is None:
             timeout_s = CLIENT_OPEN_S * max(2, len(self._addresses))
         if self._ready is not None:
@@ -170,7 +178,7 @@ class Client(Shares[S]):
         return self
 
     async def close(self) -> None:
-        """Log out and close. Calls in flight raise SessionClosed, and the client leaves its rooms."""
+        """Log out, leave all rooms and close the connection. Calls in flight raise `SessionClosed`."""
         if self._machine.state is not State.OVER:
             self._perform(self._machine.close(self._now()))
             await self._over.wait()
@@ -187,27 +195,30 @@ class Client(Shares[S]):
 
     @property
     def state(self) -> State:
-        """The present state."""
+        """The current connection state."""
         return self._machine.state
 
     @property
     def user(self) -> str | None:
-        """The name of the logged-in user. Guests get one from the cluster."""
+        """The name of the logged-in user. The cluster assigns names to guests."""
         return self._machine.user
 
     @property
     def oid(self) -> str | None:
-        """The id of the user's object, as 16 hex digits."""
+        """The ID of the user object, as 16 hex digits."""
         return self._machine.oid
 
     # --- calls ----------------------------------------------------------------------------------------------
 
     async def call(self, method: str, /, **fields: Value) -> Message:
-        """Call a method; returns the fields of its result.
+        """Call a method and return the fields of its result.
 
-        It runs once, even if connections break or processes crash meanwhile. To limit the wait use
-        `asyncio.timeout`. Raises Refused (a plugin refused it: `code`), another ClientError (`error`,
-        `reason`, `retry_after_ms`, `incident`), or SessionOver (`may_have_run`).
+        The method runs exactly once, even if connections drop or processes crash in the meantime. Use
+        `asyncio.timeout` to limit the wait.
+
+        Raises `Refused` if a plugin rejects the call (see its `code`), `ClientError` for other errors (see
+        `error`, `reason`, `retry_after_ms` and `incident`), and `SessionOver` if the session ends (see
+        `may_have_run`).
         """
         return await self._ask(method, fields)
 
@@ -248,10 +259,11 @@ class Client(Shares[S]):
     # --- rooms and events -----------------------------------------------------------------------------------
 
     def join(self, room: str, *, history: int = 0, **fields: Value) -> Coroutine[Any, Any, Room[Any]]:
-        """Join a room. Its last `history` events (at most 256) come first in `events()`.
+        """Join a room. Await the result to get the `Room`.
 
-        If `room` is a kind of rooms that a plugin has declared, this returns the one that was found, with its
-        state; `fields` are for the plugin.
+        The room's last `history` messages (at most 256) are replayed first in `Room.events`. If `room` names
+        a room kind declared by a plugin, the result is the room that matchmaking found, with its shared state
+        loaded. `fields` are passed to the plugin.
         """
         self._joins_called += 1
         return self._join(self._joins_called, {**fields, "room": room, "history": history})
@@ -274,10 +286,10 @@ class Client(Shares[S]):
                 self._perform(self._machine.joins_ended(name, self._now()))
 
     def room(self, name: str) -> Room[Any]:
-        """A room that this client is already in, for example because a plugin has added its user.
+        """Return a room that the client is already in, for example because a plugin added the user to it.
 
-        It can also be asked for before that. If the user is not there after 5 s, a warning is logged; after
-        ten minutes `events()` raises ClientError `not_found`.
+        It is fine to call this before the user has been added. If the user is still not a member after 5 s, a
+        warning is logged; after ten minutes, `Room.events` raises `ClientError` with the error `not_found`.
         """
         name = composed(name)
         is_new = name not in self._session.rooms
@@ -306,10 +318,11 @@ class Client(Shares[S]):
             room.stream.end(ClientError("not_found", f"{reason} within {CLIENT_ROOM_WAIT_S:g} s"))
 
     def events(self) -> Stream[ClientEvent]:
-        """Events for this user only, for `async for`: DirectEvent in order, EventsLost and LoggedInAgain.
+        """Return an async iterator over the events addressed to this user.
 
-        Only one task can read them. The loop ends when the client is closed, and raises SessionOver if the
-        session ends otherwise.
+        It yields `DirectEvent` (in order), `EventsLost` and `LoggedInAgain`. Only one task can read it at a
+        time. Iteration stops when the client is closed, and raises `SessionOver` if the session ends for any
+        other reason.
         """
         return self._session.events
 

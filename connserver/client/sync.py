@@ -17,14 +17,16 @@ T = TypeVar("T")
 
 
 class SyncClient:
-    """Calls methods of a cluster, from any thread.
+    """A blocking, thread-safe client for code that does not use asyncio, such as the views of a web app.
+
+    Example:
 
         game = SyncClient("127.0.0.1:9000", "127.0.0.1:9001", user="shop")
         print(game.call("shop.deliver", to="ann", coins=5))
 
-    It takes the same arguments as `Client`. It connects with the first call, keeps the connection, and logs
-    in again when a session has ended. Make one for the whole program: web servers that fork have one
-    connection in each process. Each call waits for at most `timeout_s`.
+    It takes the same arguments as `Client`, plus `timeout_s`, the time limit for each call. It connects on
+    the first call, keeps the connection open, and logs in again if the session ends. Create one instance for
+    the whole application; in a web server that forks, each process gets its own connection.
     """
 
     def __init__(self, *gateways: str, timeout_s: float = 10.0, **options: Any) -> None:
@@ -39,16 +41,16 @@ class SyncClient:
         self._opening: asyncio.Lock
 
     def call(self, method: str, /, **fields: Value) -> Message:
-        """Call a method; returns the fields of its result.
+        """Call a method and return the fields of its result.
 
-        It runs once, even if connections break or processes crash meanwhile. Raises the same exceptions as
-        `Client.call`; Unreachable if there is no gateway; and TimeoutError if there is no answer in time:
-        then it may have run, or may still run.
+        The method runs exactly once, even if connections drop or processes crash in the meantime. Raises the
+        same exceptions as `Client.call`, `Unreachable` if no gateway is available, and `TimeoutError` if no
+        reply arrives in time. After a timeout, the method may have run or may still run.
         """
         return self._wait(self._call(method, fields), f"{method}: no answer")
 
     def close(self) -> None:
-        """Log out and close the connection. The next call makes a new one."""
+        """Log out and close the connection. The next call reconnects."""
         with self._lock:
             loop, thread, self._loop = self._loop, self._thread, None
         if loop is not None and thread is not None and self._process == os.getpid():

@@ -1,14 +1,14 @@
-"""Ready parts for games, each added to a plugin in one line.
+"""Ready-made game features, each added to a plugin with one line.
 
-They use only what every plugin can use, so a game can also copy a part's file and change it.
+Parts use only the public plugin API, so a game can also copy a part's source file and modify it.
 
-* `Accounts`: guests who stay the same, and log in with a password or an `IdentityProvider`.
-* `Chat`: channels with moderators. `Moderation`: mutes, bans and reports for a chat of your own.
-* `Profiles`: names and pictures. `Presence`: which friends of a user are online.
-* `Leaderboard`: the best players of all partitions. `Ranking`: everyone has a place; seasons and prizes.
-* `Rounds`: rooms that start when the host says so or all are ready. `RoomList`: running matches.
-  `Invitations`: private rooms with a code.
-* `Recurring`: what happens each day or week. `Streak`: what a player gets then. `Schedule`: when that is.
+* `Accounts`: persistent guest accounts, with optional login by password or `IdentityProvider`.
+* `Chat`: moderated chat channels. `Moderation`: mutes, bans and reports for a custom chat.
+* `Profiles`: display names and avatars. `Presence`: friend lists with online status.
+* `Leaderboard`: a global top list. `Ranking`: a rank for every player, with seasons and prizes.
+* `Rounds`: lobbies with a host and a ready check. `RoomList`: a room browser. `Invitations`: private rooms
+  with invitation codes.
+* `Recurring`: scheduled jobs. `Streak`: daily or weekly rewards. `Schedule`: the times for both.
 """
 
 from connserver.parts.accounts import Accounts

@@ -27,24 +27,29 @@ MOST_BROWSERS: Final = 20
 
 
 class Accounts:
-    """Players without a web site of your own: guests at first, with a password when they want one.
+    """Persistent guest accounts that can be upgraded with a password, with no separate auth service.
+
+    Example:
 
         plugin = Plugin("game", "1.0")
         Accounts(plugin, "account")
 
-    It checks logins with `[auth] provider = "plugin"` in cluster.toml. Clients open with `keep`, which keeps
-    a key in the browser or in a file, so that they are the same player each time. They can call:
+    Set `[auth] provider = "plugin"` in `cluster.toml` so that this part authenticates logins. Clients connect
+    with the `keep` option, which stores a device key in the browser or in a file, so the device logs in as
+    the same player every time.
 
-    * `account.register` (`name`, `password`): the player can log in from elsewhere now.
-    * `account.enter` (`name`, `password`): this browser belongs to that player now. Returns `user`, with
-      which the client opens again. A refusal has the code `wrong` or, after several of them, `wait`.
-    * `account.connect` (`token`): the same for a token of one of the `providers`. An identity that is new
-      here belongs to the calling player from now on.
-    * `account.change` (`old`, `new`): another password. All other browsers are logged out.
-    * `account.show`: returns `name` and `providers`, both empty for a guest.
+    With the name `account`, clients can call:
 
-    Guests who have not come for `guest_days` are deleted. What else the game keeps of them, it deletes with
-    `@plugin.on_delete`. The stored kinds are `NAME-record`, `NAME-name` and `NAME-identity`.
+    * `account.register` (`name`, `password`): adds credentials, so the player can sign in on other devices.
+    * `account.enter` (`name`, `password`): signs this device in to that account. Returns `user`, with which
+      the client reconnects. Refused with the code `wrong` or, after several failed attempts, `wait`.
+    * `account.connect` (`token`): signs in with an ID token from one of the `providers`. An identity that has
+      not been seen before is linked to the calling player.
+    * `account.change` (`old`, `new`): changes the password and signs out all other devices.
+    * `account.show`: returns `name` and `providers`, which are both empty for a guest.
+
+    Guests who have been inactive for `guest_days` are deleted. Use `@plugin.on_delete` to delete the game's
+    other data about them. The stored kinds are `NAME-record`, `NAME-name` and `NAME-identity`.
     """
 
     def __init__(

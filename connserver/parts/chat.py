@@ -35,20 +35,27 @@ class Line(TypedDict):
 
 
 class Chat(Moderation):
-    """A chat in channels, with the last lines for those who come later, mutes, bans and reports.
+    """Chat channels with message history, mutes, bans and reports.
+
+    Example:
 
         plugin = Plugin("game", "1.0")
         chat = Chat(plugin, "chat", channels=["trade"])
 
-    Clients join the rooms `chat` and `chat:trade`. Their shared field `lines` has the last lines by number,
-    each with `user`, `name`, `picture`, `text` and `at`. Clients call `chat.say` (`room`, `text`), and what
-    `Moderation` has, such as `chat.report`. Moderators can also call `chat.remove` (`room`, `line`).
+    In this example, clients join the rooms `chat` and `chat:trade`. The shared field `lines` holds the most
+    recent messages, keyed by number, each with `user`, `name`, `picture`, `text` and `at`. Clients can call
+    `chat.say` (`room`, `text`) and the methods of `Moderation`, such as `chat.report`. Moderators can also
+    call `chat.remove` (`room`, `line`).
 
-    For teams and parties there are rooms like `chat-private:red`, into which only the plugin lets users:
-    `ctx.room("chat-private:red").join(user)`.
+    Teams and parties can use private channels such as `chat-private:red`, to which only the plugin can add
+    users: `ctx.room("chat-private:red").join(user)`.
 
-    `lines`: so many are kept, at most 200. `role` and `newcomers_wait_s`: see `Moderation`. Override `check`
-    to change or refuse texts. The stored kinds are `NAME`, `NAME-private` and those of `Moderation`.
+    * `channels`: the names of additional public channels.
+    * `lines`: the number of messages to keep per channel, at most 200.
+    * `role`, `newcomers_wait_s`: see `Moderation`.
+
+    Override `check` to filter or reject messages. The stored kinds are `NAME`, `NAME-private` and those of
+    `Moderation`.
     """
 
     def __init__(
@@ -123,9 +130,9 @@ class Chat(Moderation):
             me.lines.pop(line, None)
 
     def check(self, ctx: Context, text: str) -> str:
-        """The text that others see; Refused if nobody may see it.
+        """Validate a message from `ctx.user_name` and return the text to publish, or raise `Refused`.
 
-        Override it to look for bad words, and call this one, too. `ctx.user_name` wants to say it.
+        Override this method to add a profanity filter, and call the base implementation too.
         """
         if not 0 < len(text) <= TEXT_CHARS:
             raise Refused("bad_text", f"a text has 1 to {TEXT_CHARS} characters")

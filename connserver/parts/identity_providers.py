@@ -15,10 +15,14 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class IdentityProvider:
-    """An OpenID Connect provider whose ID tokens players can connect with.
+    """An OpenID Connect provider whose ID tokens `Accounts` accepts.
 
-    `issuer` and `audience`: what `iss` and `aud` of its tokens must be. `jwks`: the address of its keys. The
-    provider's `/.well-known/openid-configuration` has both addresses.
+    * `issuer`, `audience`: the required values of the token's `iss` and `aud` claims.
+    * `jwks`: the URL of the provider's signing keys.
+
+    The provider's `/.well-known/openid-configuration` document lists both the issuer and the JWKS URL.
+
+    Example:
 
         google = IdentityProvider(
             issuer="https://accounts.google.com",
@@ -45,9 +49,10 @@ class IdentityProvider:
             )
 
     def subject(self, token: str) -> str:
-        """The user's id at the provider; ClientError `unauthorized` if the token is not accepted.
+        """Verify a token and return the user's ID at the provider.
 
-        It can block for some seconds, while keys are fetched.
+        Raises `ClientError` with the error `unauthorized` if the token is rejected. The call can block for a
+        few seconds while it fetches the signing keys.
         """
         from connserver.config import AuthConfig
         from connserver.login_tokens.identity import Undecided

@@ -30,7 +30,9 @@ LOOK_S: Final = 600.0
 
 
 class Invitations:
-    """Private rooms for friends, with a code that can be read aloud, such as K7QX2M, and perhaps a password.
+    """Private rooms with an easily spoken invitation code, such as K7QX2M, and an optional password.
+
+    Example:
 
         plugin = Plugin("game", "1.0")
         Invitations(plugin, "friends", "match")
@@ -39,16 +41,17 @@ class Invitations:
         class Match(Rounds):
             mode: str = "duel"
 
-    Clients call two methods, and then join the `room` that these return:
+    Clients call one of two methods, then join the `room` that it returns:
 
-    * `friends.open` (`password`, and what the room's `on_join` takes, such as `mode`): makes a room, and
-      returns its code as `invitation`, too.
-    * `friends.enter` (`invitation`, `password`): refused with `no_room`, `password` if the room has one and
-      none was given, `wrong`, or `wait` after several wrong ones.
+    * `friends.open` (`password`, plus the fields that the room's `on_join` accepts, such as `mode`): creates
+      a room, and also returns its code as `invitation`.
+    * `friends.enter` (`invitation`, `password`): looks up a room by its code. Refused with `no_room`, with
+      `password` if the room requires one and none was given, with `wrong`, or with `wait` after several wrong
+      passwords.
 
-    Small letters, spaces and dashes in a code do not matter. No search finds these rooms. A player can try a
-    code every two seconds, and a million of them to find one of a thousand rooms. The stored kind is
-    `NAME-code`.
+    Case, spaces and dashes in a code are ignored. Matchmaking never sends players to these rooms. Guessing is
+    rate-limited to one code every two seconds per player; with a thousand open rooms, a hit takes about a
+    million attempts. The stored kind is `NAME-code`.
     """
 
     def __init__(self, plugin: Plugin, name: str, room: str) -> None:

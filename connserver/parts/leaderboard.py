@@ -27,7 +27,9 @@ SHOWN: Final = 100
 
 
 class Leaderboard:
-    """The best players of all partitions, with their exact places.
+    """A global leaderboard of the top players, with exact ranks.
+
+    Example:
 
         best = Leaderboard(plugin, "best")
 
@@ -35,12 +37,14 @@ class Leaderboard:
         def over(ctx: Context, me: Object, score: int) -> None:
             best.submit(ctx, ctx.user_name, score)
 
-    Clients call `best.top` (`count`, `after`) and `best.around` (`count` before and after the caller). Both
-    return `rows`, a list of `{place, name, score}`; `around` has no rows if the caller has no place. If
-    `submit` got a profile, the row also has `shown` and `picture`.
+    Clients call `best.top` (`count`, `after`) and `best.around` (`count` rows on each side of the caller).
+    Both return `rows`, a list of `{place, name, score}`; `around` returns no rows if the caller is not on the
+    board. If `submit` was given a profile, the row also contains `shown` (the display name) and `picture`.
 
-    `places`: so many players have a place, at most 3,000. `lowest`: the lowest score is the best. The stored
-    kinds are `NAME-board` and `NAME-door`.
+    * `places`: the size of the board, at most 3,000.
+    * `lowest`: whether lower scores rank higher.
+
+    The stored kinds are `NAME-board` and `NAME-door`.
     """
 
     def __init__(self, plugin: Plugin, name: str, *, places: int = 1000, lowest: bool = False) -> None:
@@ -166,22 +170,24 @@ class Leaderboard:
     def submit(
         self, ctx: Context, player: str, score: int, *, profile: Mapping[str, Any] | None = None
     ) -> None:
-        """Enter the score of a player, such as `member.name`. Each player keeps only the best one.
+        """Submit a score. Only each player's best score is kept.
 
-        Other names are possible, too, such as those of teams; at most 256 characters. `profile`: how the
-        player is shown, such as `member.profile`. If names and pictures are longer than 64 characters on
-        average, a board of 3,000 places has fewer.
+        * `player`: a name of up to 256 characters, such as `member.name` or the name of a team.
+        * `profile`: the display name and picture, such as `member.profile`.
+
+        If the names and picture of an entry average more than 64 characters, a board of 3,000 places holds
+        fewer entries.
         """
         if not 0 < len(player) <= KEY_CHARS:
             raise ValueError(f"a name on a leaderboard has 1 to {KEY_CHARS} characters, not {player!r}")
         self._send(ctx, player, score, profile or {})
 
     def remove(self, ctx: Context, player: str) -> None:
-        """Take a player out, for example one that has cheated."""
+        """Remove a player from the board, for example for cheating."""
         self._take_out(ctx, player)
 
     def clear(self, ctx: Context) -> None:
-        """Take all players out: a new season begins."""
+        """Remove all players, for example to start a new season."""
         self._take_out(ctx, None)
 
 

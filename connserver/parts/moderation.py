@@ -48,7 +48,9 @@ class Report(TypedDict):
 
 
 class Moderation:
-    """Mutes and bans players for a time, and lets players report others.
+    """Temporary or permanent mutes and bans, and player reports.
+
+    Example:
 
         plugin = Plugin("game", "1.0")
         moderation = Moderation(plugin, "moderation")
@@ -58,21 +60,25 @@ class Moderation:
             moderation.check_speech(ctx, me, text)  # refuses players who are muted
             ctx.room("market").send(text=text)
 
-    `Chat` has all of this, too, and channels. Names are the login names of players. Clients call:
+    `Chat` includes all of this and adds channels. Players are identified by login name. Clients can call:
 
-    * `moderation.report` (`name`, `because`), for everybody.
-    * `moderation.mute` and `moderation.ban` (`name`, `minutes`, `because`), for users with the `role`.
-      Without `minutes` it is for ever, and with 0 minutes it ends now. They cannot do it to each other.
-    * `moderation.reports` (`after`, `count`), for them: the players who were reported, the last one first, as
-      `reports`, and `next` for the next page. `moderation.dismiss` (`name`) takes one off the list; a mute or
-      a ban does it, too.
+    * `moderation.report` (`name`, `because`): reports a player. Available to everyone.
+    * `moderation.mute` and `moderation.ban` (`name`, `minutes`, `because`): for moderators, the users with
+      the given `role`. Omit `minutes` for a permanent penalty, or pass 0 to lift one. Moderators cannot
+      penalise each other.
+    * `moderation.reports` (`after`, `count`): for moderators. Returns the reported players as `reports`, most
+      recent first, and the cursor `next` for the following page.
+    * `moderation.dismiss` (`name`): for moderators. Removes a player from that list, as a mute or ban also
+      does.
 
-    Operators do the same with `cs-cluster user mute`, `ban` and `reports`. A ban ends all sessions of a
-    player. Then logins are refused with `unauthorized`, the code `banned`, the reason, and `retry_after_ms`
-    until its end. The player gets the event `moderation.penalty` (`penalty`, `until`, `because`).
+    Operators can do the same with `cs-cluster user mute`, `ban` and `reports`. The penalised player receives
+    the event `moderation.penalty` (`penalty`, `until`, `because`). A ban ends all of the player's sessions,
+    and further logins are rejected with `unauthorized`, the code `banned`, the reason, and the remaining time
+    in `retry_after_ms`.
 
-    `newcomers_wait_s`: so long after their first login, players cannot speak: they are refused with the code
-    `new`, and `retry_after_ms`. So a banned guest who comes back as a new player has to wait.
+    `newcomers_wait_s` keeps players from posting for that long after their first login, which makes ban
+    evasion with a new guest account less useful. Their messages are refused with the code `new` and
+    `retry_after_ms`.
 
     The stored kinds are `NAME-conduct`, `NAME-desk` and `NAME-case`.
     """
@@ -265,20 +271,23 @@ class Moderation:
         self._check_speech = check_speech
 
     def mute(self, ctx: Context, player: Any, *, for_s: float | None = None, because: str = "") -> Reply:
-        """Let a player say nothing for this time, or for ever; with 0 it ends.
+        """Mute a player for `for_s` seconds. None is permanent, and 0 lifts the mute.
 
-        `player`: a user object or a reference to one, such as `ctx.objects.user(name)`.
+        `player` is a user object or a reference to one, such as `ctx.objects.user(name)`.
         """
         return self._give(ctx, player, "mute", for_s, because, by="game")
 
     def ban(self, ctx: Context, player: Any, *, for_s: float | None = None, because: str = "") -> Reply:
-        """End the sessions of a player, and refuse new ones for this time, or for ever; with 0 it ends."""
+        """End a player's sessions and reject logins for `for_s` seconds.
+
+        None is permanent, and 0 lifts the ban.
+        """
         return self._give(ctx, player, "ban", for_s, because, by="game")
 
     def check_speech(self, ctx: Context, me: Any, text: str) -> None:
-        """Refused with the code `muted` or `new` if the player `me` must not talk now.
+        """Raise `Refused` with the code `muted` or `new` if the player `me` may not post now.
 
-        Otherwise the text is kept, as evidence if somebody reports the player.
+        Otherwise, record the text as evidence in case the player is reported.
         """
         self._check_speech(ctx, me, text)
 

@@ -24,14 +24,16 @@ class Friend(TypedDict):
 
 
 class Presence:
-    """Which friends of a user are online.
+    """Friend lists with online status.
+
+    Example:
 
         plugin = Plugin("game", "1.0")
         Presence(plugin, "friends")
 
-    Clients call `friends.add` and `friends.remove` with the `name` of another user, and `friends.list`, which
-    returns `friends`, a list of `{name, online}`. `online` is null until that user has added the caller, too.
-    The event `friends.changed` has the same two fields. A user can add 2,000 others.
+    Clients call `friends.add` and `friends.remove` with another user's `name`. `friends.list` returns
+    `friends`, a list of `{name, online}`, where `online` is null until the friendship is mutual. The event
+    `friends.changed` carries the same two fields. A user can add up to 2,000 friends.
 
     The stored kind is `NAME-list`.
     """

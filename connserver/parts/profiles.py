@@ -21,7 +21,9 @@ GUEST: Final = "player-"
 
 
 class Profiles:
-    """Names and pictures of players, for rooms, chats and leaderboards.
+    """Display names and avatars for rooms, chat and leaderboards.
+
+    Example:
 
         plugin = Plugin("game", "1.0")
         profiles = Profiles(plugin, "profile", pictures=["fox", "owl"])
@@ -35,13 +37,15 @@ class Profiles:
 
             on_profile = on_join
 
-    `member.profile` has `name` and `picture`. Clients call `profile.set` with one or both, and `profile.get`,
-    also with the login name of another `user`. Both return the two fields.
+    `member.profile` contains `name` and `picture`. Clients call `profile.set` with either or both, and
+    `profile.get`, optionally with the login name of another `user`. Both methods return the two fields.
 
-    What a player has not chosen comes from the token of the login, if that has the claims `name` and
-    `picture`; else guests are called "Guest" and a number, and others by their login name. Players can choose
-    only from `pictures`, because the address of another site could count who sees it. Override `check` to
-    refuse names. The stored kind is `NAME-card`.
+    Values that the player has not set come from the `name` and `picture` claims of the login token, if
+    present. Failing that, guests are named "Guest" plus a number, and other users are shown by login name.
+    Players can only choose an avatar from `pictures`, because an arbitrary URL would let another site track
+    who views it.
+
+    Override `check` to reject names. The stored kind is `NAME-card`.
     """
 
     def __init__(self, plugin: Plugin, name: str, *, pictures: Iterable[str] = ()) -> None:
@@ -117,13 +121,13 @@ class Profiles:
         self._of = of
 
     def of(self, ctx: Context, me: Any) -> dict[str, str]:
-        """The `name` and `picture` of a user, in a callback on its object `me`."""
+        """Return a user's `name` and `picture`, from a handler running on that user's object, `me`."""
         return self._of(ctx, me)
 
     def check(self, ctx: Context, name: str) -> str:
-        """The name that a player gets who wants to be called `name`; Refused if it is not allowed.
+        """Validate a requested display name and return the name to use, or raise `Refused`.
 
-        Override it to look for bad words, and call this one, too.
+        Override this method to add a profanity filter, and call the base implementation too.
         """
         if len(name) not in NAME_CHARS or not is_displayable(name) or invisible_in(name):
             least, most = NAME_CHARS.start, NAME_CHARS.stop - 1

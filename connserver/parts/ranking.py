@@ -31,7 +31,9 @@ COLUMNS: Final = ("players", "scores", "times", "shown", "pictures")
 
 
 class Ranking:
-    """A leaderboard on which everyone has a place, if you like with seasons and prizes.
+    """A leaderboard that ranks every player, with optional seasons and prizes.
+
+    Example:
 
         @plugin.internal
         def win(ctx: Context, me: Object, place: int, score: int) -> None:
@@ -44,17 +46,18 @@ class Ranking:
         def done(ctx: Context, me: Object, points: int) -> None:
             week.submit(ctx, me.named, points)
 
-    Clients call `week.top` (`count`, `after`, `previous`) and `week.around` (`count` before and after the
-    caller). Both return `rows`, a list of `{place, name, score}`, and `players`, how many have a place; with
-    seasons also `ends`, in Unix seconds. `previous`: the season before. If `submit` got a profile, the row
-    also has `shown` and `picture`.
+    Clients call `week.top` (`count`, `after`, and `previous` for the previous season) and `week.around`
+    (`count` rows on each side of the caller). Both return `rows`, a list of `{place, name, score}`, and
+    `players`, the number of ranked players. With seasons, they also return `ends` in Unix seconds. If
+    `submit` was given a profile, the row also contains `shown` (the display name) and `picture`.
 
-    * `keep`: which score counts, the "best" (default) or "latest" of a player, or the "sum" of all.
-    * `lowest`: the lowest score is the best.
-    * `season`: when a new season begins, with an empty board.
-    * `prize`: an internal method that runs once for each of the `winners`, a minute after the season.
+    * `keep`: which score is ranked: a player's `"best"` or `"latest"` score, or the `"sum"` of all of them.
+    * `lowest`: whether lower scores rank higher.
+    * `season`: the schedule on which a new season starts with an empty board.
+    * `prize`: an internal method that runs once for each of the top `winners` players, one minute after the
+      season ends.
 
-    If only the best of a great many players need a place, `Leaderboard` costs less. The stored kinds are
+    `Leaderboard` is cheaper if there are many players and only the top ones need a rank. The stored kinds are
     `NAME-ranking`, `NAME-page` and `NAME-standing`.
     """
 
@@ -402,9 +405,10 @@ class Ranking:
     def submit(
         self, ctx: Context, player: str, score: int, *, profile: Mapping[str, Any] | None = None
     ) -> None:
-        """Enter a score of a player, such as `member.name`, or of a team; at most 256 characters.
+        """Submit a score.
 
-        `profile`: how the player is shown, such as `member.profile`.
+        * `player`: a name of up to 256 characters, such as `member.name` or the name of a team.
+        * `profile`: the display name and picture, such as `member.profile`.
         """
         if not 0 < len(player) <= KEY_CHARS:
             raise ValueError(f"a name on a leaderboard has 1 to {KEY_CHARS} characters, not {player!r}")
@@ -420,15 +424,18 @@ class Ranking:
         after: int = 0,
         previous: bool = False,
     ) -> Reply:
-        """Read the board: the internal method `then` gets what clients get from `week.top` as `result`."""
+        """Read the board from a handler.
+
+        The internal method `then` receives, as `result`, the data that clients get from `week.top`.
+        """
         return self._look(ctx, previous, then, {"after": after, "count": count})
 
     def remove(self, ctx: Context, player: str) -> None:
-        """Take a player out of the present season, for example one that has cheated."""
+        """Remove a player from the current season, for example for cheating."""
         self._take(ctx, player)
 
     def clear(self, ctx: Context) -> None:
-        """Take all players out of the present season."""
+        """Remove all players from the current season."""
         self._take_all(ctx)
 
 

@@ -14,15 +14,17 @@ from connserver.parts.schedules import Schedule
 
 
 class Recurring:
-    """Runs a function at each time of a schedule, once in the whole cluster.
+    """A scheduled job that runs once per occurrence across the whole cluster.
+
+    Example:
 
         def begin(ctx: Context) -> None:
             ctx.room("lobby").send(text="Happy hour!")
 
         Recurring(plugin, "happy-hour", Schedule("friday 18:00", "Europe/Berlin"), begin)
 
-    It begins with the first login. If the cluster is down at that time, the function runs once as soon as it
-    is up. The stored kinds are `NAME-clock` and `NAME-known`.
+    The schedule is activated by the first login. If the cluster is down at a scheduled time, the function
+    runs once as soon as the cluster is back. The stored kinds are `NAME-clock` and `NAME-known`.
     """
 
     def __init__(
@@ -72,7 +74,9 @@ class Recurring:
 
 
 class Streak:
-    """What a player gets once a day, week or month, and how often in a row.
+    """A daily, weekly or monthly reward that counts each player's consecutive claims.
+
+    Example:
 
         daily = Streak(plugin, "daily", Schedule("00:00", "Europe/Berlin"))
 
@@ -110,8 +114,9 @@ class Streak:
         self._claim = claim
 
     def claim(self, ctx: Context, me: Any) -> int:
-        """1 at the first time, 2 on the next day, and so on; 0 if the player has had it today.
+        """Claim the current period's reward and return the streak length, or 0 if it was already claimed.
 
-        `me`: the user object of this callback. If the callback fails, the player can claim it again.
+        The first claim returns 1, a claim in the following period returns 2, and so on. `me` is the user
+        object that the handler is running on. If the handler fails, the claim is rolled back.
         """
         return self._claim(ctx, me)

@@ -20,7 +20,9 @@ SHOWN: Final = 100
 
 
 class RoomList:
-    """A list of rooms for everyone, such as running matches to watch or to join.
+    """A public, paginated room browser, for example of running matches to join or spectate.
+
+    Example:
 
         plugin = Plugin("game", "1.0")
         running = RoomList(plugin, "matches", by="mode")
@@ -39,12 +41,12 @@ class RoomList:
             def on_end(self, ctx: Context) -> None:
                 running.hide(ctx, self)
 
-    Clients call `matches.list` (`count`, `after`, `only`). It returns `rooms`, the newest first, each with
-    `room`, its name, and what `show` has said; and `next`, the `after` of the next page, 0 at the end.
-    `only`: a value of the field `by`, such as "duel".
+    Clients call `matches.list` (`count`, `after`, `only`). It returns `rooms`, newest first, each with its
+    name in `room` and the data passed to `show`. It also returns `next`, the value of `after` for the
+    following page, or 0 on the last page. `only` filters on the field named by `by`, as in `only="duel"`.
 
-    It has 10,000 rooms, or fewer if more than 70 characters are said about each; a new one replaces the
-    oldest. The stored kind is `NAME-rooms`.
+    The list holds 10,000 rooms, or fewer if the data averages more than 70 characters per room. When it is
+    full, a new room replaces the oldest. The stored kind is `NAME-rooms`.
     """
 
     def __init__(self, plugin: Plugin, name: str, *, by: str = "") -> None:
@@ -107,11 +109,11 @@ class RoomList:
         self._tell = tell
 
     def show(self, ctx: Context, room: RoomObject, **about: Any) -> None:
-        """Add a room to the list, or change what is said about it."""
+        """Add a room to the list, or replace its data."""
         self._tell(ctx, room, about)
 
     def hide(self, ctx: Context, room: RoomObject) -> None:
-        """Take a room off the list, if it is there."""
+        """Remove a room from the list. Does nothing if the room is not listed."""
         self._tell(ctx, room, None)
 
 

@@ -19,7 +19,9 @@ HOOKS: Final = ("on_join", "on_start", "on_lost", "on_back", "on_leave")
 
 
 class Rounds(RoomObject):
-    """The base class of rooms that start when the host says so or all are ready, and again for a rematch.
+    """A base class for rooms with a host, a ready check and rematches.
+
+    Example:
 
         plugin = Plugin("game", "1.0")
 
@@ -31,22 +33,27 @@ class Rounds(RoomObject):
                 self.points = dict.fromkeys(self.ready, 0)
                 ctx.timer("end").set(self.end_round, after_s=3)
 
-    All members see `host` (a key), `playing`, and `ready`, which has each member that is there, by key.
-    Clients call these methods, with the `room`; pages offer the buttons that they want:
+    Clients call these methods on the room; a game's UI can offer any subset of them:
 
-    * `round.ready` (`ready`, by default true): when all are ready, the round begins.
-    * `round.start`: the host begins it. Refused with `not_host`, or `too_few` if fewer are there than
-      `members` says.
-    * `round.remove` (`player`, a key): the host takes a member out, who cannot come back.
+    * `round.ready` (`ready`, true by default): sets the member's ready flag. The round starts when everyone
+      is ready.
+    * `round.start`: lets the host start the round. Refused with `not_host`, or with `too_few` if the room has
+      fewer than the minimum number of `members`.
+    * `round.remove` (`player`, a member key): lets the host kick a member, who cannot rejoin.
 
-    While a round is on, all three are refused with `playing`. The host is who came first and is still there.
-    With a number as `wait_s` the first round can begin by itself. A subclass that has `on_join`, `on_start`,
-    `on_lost`, `on_back` or `on_leave` calls `super().on_join(ctx, member)` there.
+    During a round, all three are refused with `playing`. The host is the earliest member who is still
+    present. If `wait_s` is a number, the first round can also start automatically.
+
+    A subclass that overrides `on_join`, `on_start`, `on_lost`, `on_back` or `on_leave` must call the base
+    implementation, as in `super().on_join(ctx, member)`.
     """
 
     host: str = shared("")
+    """The member key of the host. Shared with all members."""
     playing: bool = shared(False)
+    """Whether a round is in progress. Shared with all members."""
     ready: dict[str, bool] = shared({})
+    """The ready flag of each member who is present, by member key. Shared with all members."""
     removed: list[str] = []  # noqa: RUF012  # copied for each object
 
     def __init_subclass__(cls, **more: Any) -> None:
@@ -62,10 +69,10 @@ class Rounds(RoomObject):
     # --- for the game ---
 
     def begin_round(self, ctx: Context) -> None:
-        """A round begins: override this."""
+        """Called when a round starts. Override it to set up the round."""
 
     def end_round(self, ctx: Context) -> None:
-        """The round is over: call this. Then the members can begin another one."""
+        """End the round and clear the ready flags. Call it to let the members start a rematch."""
         self.playing = False
         self.ready = dict.fromkeys(self.ready, False)
 
@@ -73,20 +80,20 @@ class Rounds(RoomObject):
 
     @method("round.ready")
     def be_ready(self, ctx: Context, member: Member, ready: bool = True) -> None:
-        """A member is ready, or not any more."""
+        """Handle `round.ready`: set or clear the member's ready flag."""
         self._refuse_while_playing()
         self.ready[member.key] = ready
         self._begin_if_ready(ctx)
 
     @method("round.start")
     def start(self, ctx: Context, member: Member) -> None:
-        """The host does not wait for the others."""
+        """Handle `round.start`: let the host start without waiting for the ready check."""
         self._require_host(member)
         ctx.room().start()
 
     @method("round.remove")
     def remove(self, ctx: Context, member: Member, player: str) -> None:
-        """The host takes a member out."""
+        """Handle `round.remove`: let the host kick a member."""
         self._require_host(member)
         found = [one for one in ctx.room().members() if one.key == player]
         if not found:
@@ -106,29 +113,29 @@ class Rounds(RoomObject):
     # --- who is there ---
 
     def on_join(self, ctx: Context, member: Member) -> None:
-        """The first one is host."""
+        """Add the member to the ready check. The first member to join becomes the host."""
         if member.user in self.removed:
             raise Refused("removed", "the host has taken you out")
         self.ready.setdefault(member.key, False)
         self.host = self.host or member.key
 
     def on_start(self, ctx: Context) -> None:
-        """By the host, because all are ready, or after `wait_s`."""
+        """Start a round: the host started it, everyone is ready, or `wait_s` has elapsed."""
         self.playing = True
         self.ready = dict.fromkeys(self.ready, False)
         self.begin_round(ctx)
 
     def on_lost(self, ctx: Context, member: Member) -> None:
-        """Most come back within seconds."""
+        """Give the member 15 seconds to reconnect before dropping them from the ready check and as host."""
         ctx.timer("round.away").set(self._forget_lost, after_s=AWAY_S)
 
     def on_back(self, ctx: Context, member: Member) -> None:
-        """It is the last one now, if it was away for long."""
+        """Return a member who was dropped to the ready check, last in line to become host."""
         self.ready.setdefault(member.key, False)
         self.host = self.host or member.key
 
     def on_leave(self, ctx: Context, member: Member) -> None:
-        """Perhaps all others are ready, or need a new host."""
+        """Choose a new host if necessary, and start the round if all remaining members are ready."""
         self._forget(ctx, [member.key])
 
     def _forget_lost(self, ctx: Context) -> None:

@@ -15,19 +15,22 @@ _FORM: Final = re.compile(r"(?:(\w+) )?([01]\d|2[0-3]):([0-5]\d)")
 
 
 class Schedule(Struct, frozen=True):
-    """Times that come again, each day, week or month, also when clocks are changed.
+    """A daily, weekly or monthly schedule in local time, which follows daylight saving time.
 
-    `when`: "08:00" is each day, "monday 08:00" each week, and "1 08:00" the first of each month (1 to 28).
-    `zone`: the place whose clocks count.
+    * `when`: `"08:00"` is every day, `"monday 08:00"` every week, and `"1 08:00"` the first of every month
+      (days 1 to 28).
+    * `zone`: the IANA time zone.
+
+    A time that is skipped when the clocks go forward occurs an hour later. A time that is repeated when the
+    clocks go back occurs only the first time.
+
+    Example:
 
         monday = Schedule("monday 08:00", "Europe/Berlin")
 
         @plugin.method("week.left")
         def left(ctx: Context, me: Object) -> dict[str, float]:
             return {"began": monday.last(ctx.now), "ends": monday.next(ctx.now)}
-
-    A time that does not exist, because clocks go forward, is an hour later. Of one that comes twice, the
-    first counts.
     """
 
     when: str
@@ -47,11 +50,11 @@ class Schedule(Struct, frozen=True):
             ) from None
 
     def last(self, now: float) -> float:
-        """The last of these times up to `now`, in Unix seconds. It names the day, week or month."""
+        """Return the latest occurrence at or before `now`, in Unix seconds. It identifies the period."""
         return max(at for at in self._around(now) if at <= now)
 
     def next(self, now: float) -> float:
-        """The first of these times after `now`, in Unix seconds."""
+        """Return the first occurrence after `now`, in Unix seconds."""
         return min(at for at in self._around(now) if at > now)
 
     def _around(self, now: float) -> tuple[float, ...]:

@@ -1,7 +1,7 @@
-"""The API of plugins: declaring kinds of objects and callbacks, and the context that a callback gets.
+"""The plugin API: decorators that declare object kinds and handlers, and the context passed to handlers.
 
-Plugins import `connserver` and nothing else of this project. This package is only the interface: the
-package `partition` executes the callbacks.
+Plugins import these names from `connserver`. This package defines only the interface; the `partition` package
+runs the handlers.
 """
 
 from connserver.plugin.context import Bot, Context, Log, Objects, Room, Timer

@@ -1,7 +1,7 @@
-"""The context `ctx` of a callback: reads and changes objects, sends events, calls other objects.
+"""The context (`ctx`) through which a handler reads and writes objects, sends events and makes calls.
 
-Invariant: a callback is one transaction over one partition. When it returns, all its changes and
-messages take effect together; when it raises, none does.
+Invariant: a handler is one transaction on one partition. If it returns, all of its changes and messages take
+effect atomically; if it raises, none of them do.
 """
 
 from __future__ import annotations
@@ -19,15 +19,21 @@ from connserver.plugin.rooms import Member
 K = TypeVar("K", bound=Object)
 
 Target = Object | Ref[Object] | str | int
-"""An object, a reference to it, or its id as a number or 16 hex digits."""
+"""Identifies an object: the object itself, a `Ref`, or its ID as an integer or 16 hex digits."""
 
 Callback = Callable[..., Any] | str
-"""A function declared with `@plugin.internal` or a method of a room, `self.ring`; or the full name,
-"plugin.function" or "plugin.room.method"."""
+"""Identifies an internal method.
+
+Either a function declared with `@plugin.internal`, a method of a room such as `self.ring`, or the full name
+as a string: `"plugin.function"` or `"plugin.room.method"`.
+"""
 
 
 class Context(ABC):
-    """What a callback can read and do. Valid until the callback returns.
+    """The first argument of a handler: its access to objects, rooms, timers and the calling client.
+
+    A handler runs as one transaction on one partition. If it returns, all of its changes and messages take
+    effect atomically; if it raises, none of them do. The context is valid only until the handler returns.
 
     Example:
 
@@ -45,154 +51,171 @@ class Context(ABC):
     __slots__ = ()
 
     now: float
-    """The time in Unix seconds, by the cluster's clock. In tests the clock is virtual."""
+    """The current time on the cluster's clock, in Unix seconds. Tests use a fake clock."""
     dt: float
-    """Seconds since the previous tick in a callback of `@plugin.every`; in others 0."""
+    """Seconds since the previous tick in an `@every` or `@plugin.every` handler; 0 in other handlers."""
 
     @property
     @abstractmethod
     def objects(self) -> Objects:
-        """The objects of this partition."""
+        """The objects in this handler's partition."""
 
     @property
     @abstractmethod
     def log(self) -> Log:
-        """The plugin's log. Lines are written at once, even if the callback raises later."""
+        """The plugin's logger. Entries are written immediately, even if the handler later raises."""
 
     @property
     @abstractmethod
     def partition(self) -> int:
-        """The number of the partition whose objects this callback can read and change."""
+        """The number of the partition whose objects this handler can read and write."""
 
     @property
     @abstractmethod
     def random(self) -> Random:
-        """Random numbers. A test that runs again gets the same ones."""
+        """A random number generator. In tests it is seeded, so every run gets the same sequence."""
 
     @property
     @abstractmethod
     def user(self) -> Ref[Object] | None:
-        """The user object of the calling client; None without a client, for example in a timer."""
+        """A reference to the calling client's user object, or None if there is no client (as in a timer)."""
 
     @property
     @abstractmethod
     def user_name(self) -> str:
-        """The login name of the calling client; "" without a client."""
+        """The login name of the calling client, or an empty string if there is no client."""
 
     @property
     @abstractmethod
     def roles(self) -> frozenset[str]:
-        """The roles of the calling client: those of its login and those given by `cs-cluster user role`."""
+        """The calling client's roles: those from its login plus those granted with `cs-cluster user role`."""
 
     @abstractmethod
     def roles_of(self, user: Target) -> frozenset[str]:
-        """The roles that a user of this partition has, such as `me`; WrongPartition for others.
+        """Return the roles of a user in this partition, such as `me`.
 
-        These are the roles given by `cs-cluster user role`, and while the user is logged in, those of the
-        logins.
+        The result contains the roles granted with `cs-cluster user role` and, while the user is logged in,
+        the roles from the user's logins. Raises `WrongPartition` for a user in another partition.
         """
 
     @property
     @abstractmethod
     def claims(self) -> Mapping[str, Any]:
-        """What the login of the calling client says about its user.
+        """The claims about the user that came with the calling client's login.
 
-        From a token these are `name` and `picture`, if it has them; from a `@plugin.login` callback, the
-        `claims` of its Login. Empty without a client, and in partitions other than that of the user.
+        For a token login, these are the token's `name` and `picture` claims, if present. For a
+        `@plugin.login` handler, they are the `claims` of the `Login` it returned. The mapping is empty if
+        there is no client, and in every partition except the user's own.
         """
 
     @property
     @abstractmethod
     def session(self) -> int:
-        """The id of the calling client's session; 0 without a client."""
+        """The ID of the calling client's session, or 0 if there is no client."""
 
     @abstractmethod
     def room(self, name: str | None = None) -> Room:
-        """The room of this name, in any partition. Without a name: the room whose object `me` is."""
+        """Return the room with this name, which can be in any partition.
+
+        Without a name, return the current room: the one whose room object the handler is running on.
+        """
 
     @abstractmethod
     def online(self, user: Target) -> bool:
-        """Whether a client of this user is connected.
+        """Return whether the user has a connected client.
 
-        Only for users of this partition, such as `me`; WrongPartition for others. Of members of a room,
-        `Room.members` tells it.
+        Works only for users in this partition, such as `me`, and raises `WrongPartition` for others. For the
+        members of a room, use `Room.members` and read `Member.online`.
         """
 
     @abstractmethod
     def view(self, center: tuple[float, float] | None, radius: float = 0.0) -> None:
-        """Limit what the calling user receives to a circle around `center`.
+        """Set the calling user's area of interest to a circle around `center`.
 
-        Only values with a place are limited (`Room.update` with `at`, and fields with `shared(at=…)`). The
-        client receives a value when it enters the circle, and null when it leaves it. `center` None removes
-        the limit. The view holds for all rooms and sessions of the user, so a second window does not show
-        more. Set in `on_join`, it holds for the first state, too. It costs no commit, and after a failover it
-        can be some seconds old, so set it with each move. ValueError if the callback was not called by a
-        client.
+        The view filters only values that have a position: `Room.update` with `at`, and fields declared with
+        `shared(at=…)`. The client receives a value when it enters the circle, and null when it leaves. Pass
+        None as `center` to remove the view.
+
+        A view applies to all of the user's rooms and sessions, so opening a second window reveals nothing
+        extra. A view set in `on_join` also filters the initial state.
+
+        Setting a view needs no commit. After a failover it can be a few seconds out of date, so set it on
+        every move. Raises `ValueError` if the handler was not called by a client.
         """
 
     @abstractmethod
     def bot(self, name: str) -> Bot:
-        """This plugin's bot of this name: a session without a client."""
+        """Return this plugin's bot with the given name. A bot is a session without a client."""
 
     @abstractmethod
     def tell(self, user: Target, msg: str, /, **fields: Any) -> None:
-        """Send the event `msg` to all sessions of a user. The user object can be in any partition."""
+        """Send the event `msg` to all sessions of a user, who can be in any partition."""
 
     @abstractmethod
     def kick(self, user: Target, *, others: bool = False) -> None:
-        """End all sessions of a user, who can log in again. `others`: except the one that calls.
+        """End all sessions of a user, who can be in any partition. The user can log in again.
 
-        Their clients get the close code 4003. The user object can be in any partition.
+        The clients are disconnected with close code 4003. With `others=True`, the calling session is kept.
         """
 
     @abstractmethod
     def update_profile(self, user: Target) -> None:
-        """Tell the rooms of a user that its profile has changed (`@plugin.profile`): `on_profile` runs there.
+        """Notify a user's rooms that the user's profile (see `@plugin.profile`) has changed.
 
-        The user object can be in any partition.
+        `RoomObject.on_profile` runs in each of those rooms. The user can be in any partition.
         """
 
     @abstractmethod
     def call(
         self, target: Target, callback: Callback, /, *, then: Callback | None = None, **arguments: Any
     ) -> Reply:
-        """Call an internal method on an object of any partition, exactly once, after this callback succeeded.
+        """Call an internal method on an object in any partition.
 
-        `then`: an internal method that runs on `me` afterwards; it gets the `result` and those of the
-        `arguments` that it declares. Wrong arguments raise here. To answer the client with what `then`
-        returns, or without `then` with what the called method returns, return the Reply.
+        The call runs exactly once, after this handler succeeds. Invalid arguments raise immediately, in the
+        calling handler.
+
+        `then` is an internal method that runs on `me` when the call completes. It receives the `Result` as
+        `result`, plus any of the `arguments` that it declares as parameters.
+
+        Return the `Reply` from a method to answer the client with the return value of `then` or, if there is
+        no `then`, of the called method.
         """
 
     @abstractmethod
     def each(
         self, kind: type[Object], callback: Callback, /, *, then: Callback | None = None, **arguments: Any
     ) -> None:
-        """Call an internal method on all objects of a kind, in all partitions, once on each.
+        """Call an internal method once on every object of a kind, across all partitions.
 
-        It runs in the background and can take long; failures of processes do not stop it. Objects that are
-        created meanwhile may be left out, and one on which the method fails is skipped. `then`: as in `call`;
-        its `result` has the numbers `objects` and `failed`.
+        The job runs in the background, can take a long time, and survives process failures. Objects created
+        while it runs may be missed, and an object on which the method fails is skipped.
+
+        `then` works as in `ctx.call`; its `result` contains the counts `objects` and `failed`.
         """
 
     @abstractmethod
     def timer(self, name: str, on: Target | None = None) -> Timer:
-        """The timer of this name on an object of this partition, by default `me`. It survives failovers."""
+        """Return the named timer of the object `on` (default: `me`), which must be in this partition.
+
+        Timers survive failovers.
+        """
 
     @abstractmethod
     def background(self, function: Callback, /, *, then: Callback | None = None, **arguments: Any) -> Reply:
-        """Run a function declared with `@plugin.background`, which can block, in another thread.
+        """Run a `@plugin.background` function in another thread, where it is allowed to block.
 
-        `then`: an internal method that runs on `me` afterwards; it gets the `result` and those of the
-        `arguments` that it declares. If the worker crashes, the work is lost and `then` does not run.
+        `then` is an internal method that runs on `me` when the function finishes. It receives the `Result` as
+        `result`, plus any of the `arguments` that it declares as parameters. If the worker crashes, the work
+        is lost and `then` does not run.
 
-        To answer the client with what `then` returns, or without `then` with what the function returns,
-        return the Reply. Then do nothing else in the same method: if the worker crashes before the client has
-        its answer, the method runs again.
+        Return the `Reply` from a method to answer the client with the return value of `then` or, if there is
+        no `then`, of the function. Such a method should have no other effects, because it runs again if the
+        worker crashes before the client receives the reply.
         """
 
 
 class Objects(ABC):
-    """The objects of the callback's partition.
+    """Access to the objects in the handler's partition, available as `ctx.objects`.
 
     Example:
 
@@ -217,49 +240,53 @@ class Objects(ABC):
     def get(self, target: Target, kind: type[K]) -> K | None: ...
     @abstractmethod
     def get(self, target: Target, kind: type[Any] | None = None) -> Any:
-        """The object, or None if it does not exist or is not of `kind`.
+        """Return the object, or None if it does not exist or is not an instance of `kind`.
 
-        WrongPartition if it is in another partition: use `ctx.call` there.
+        Raises `WrongPartition` if the object is in another partition; use `ctx.call` to reach it.
         """
 
     @abstractmethod
     def create(self, kind: type[K], /, *, near: Target | None = None, **fields: Any) -> K:
-        """Create an object in this partition. Fields without a default must be given.
+        """Create an object in this partition. Fields without a default are required.
 
-        `near`: an object beside which it must be; WrongPartition if that is in another partition.
+        `near` names an object with which the new one must be colocated. Raises `WrongPartition` if that
+        object is in another partition.
         """
 
     @abstractmethod
     def create_named(self, kind: type[K], name: str, /, **fields: Any) -> K:
-        """Create an object whose id is the hash of its kind and name.
+        """Create a named object: one whose ID is the hash of its kind and name.
 
-        ClientError `conflict` if it exists. WrongPartition if its id is in another partition: use
-        `ctx.call` on `named(…)`, with a method declared by `@plugin.internal(create=True)`.
+        Raises `ClientError` with the error `conflict` if the object exists, and `WrongPartition` if its ID
+        belongs to another partition. To create it there, use `ctx.call` on `ctx.objects.named(…)` with a
+        method declared as `@plugin.internal(create=True)`.
         """
 
     @abstractmethod
     def delete(self, target: Target, /) -> None:
-        """Delete an object of this partition, if it exists."""
+        """Delete an object in this partition. Does nothing if the object does not exist."""
 
     @abstractmethod
     def where(self, kind: type[K], /, **fields: Any) -> list[K]:
-        """The objects of a kind in this partition whose fields have these values, ordered by id.
+        """Return the objects of a kind in this partition whose fields equal these values, ordered by ID.
 
-        Includes changes that this callback made. Fast for indexed fields; other fields are compared
-        object by object.
+        The query sees changes made earlier in this handler. It is fast on indexed fields; other fields are
+        compared by scanning the objects.
         """
 
     @abstractmethod
     def named(self, kind: type[K], name: str, /) -> Ref[K]:
-        """A reference to the object of this kind and name, in any partition. It need not exist."""
+        """Return a reference to a named object, which can be in any partition and need not exist."""
 
     @abstractmethod
     def user(self, name: str, /) -> Ref[Any]:
-        """A reference to the user object of this login name, in any partition. It need not exist."""
+        """Return a reference to a user object by login name. It can be in any partition, or not exist."""
 
 
 class Room(ABC):
-    """A room: sends to its members, and adds and removes members.
+    """A handle for sending to a room and managing its members, returned by `ctx.room()`.
+
+    Methods that refer to the *current room* work only in a handler that is running on that room's object.
 
     Example:
 
@@ -275,69 +302,81 @@ class Room(ABC):
 
     @abstractmethod
     def send(self, **fields: Any) -> None:
-        """Send the event `room.message` with these fields to all members, who receive all in one order."""
+        """Broadcast a `room.message` event with these fields. All members see messages in the same order."""
 
     @abstractmethod
     def update(self, key: str, value: Any, *, at: tuple[float, float] | None = None) -> None:
-        """Set the volatile value `key` of the calling user, of which members receive the latest state.
+        """Set the calling user's volatile value `key`, or remove it if `value` is None.
 
-        None removes it. `at`: its place; members with a view (`ctx.view`) receive it only if the place is
-        inside. Updates cost no commit, and members can miss some. At most 8 KiB. The value is removed
-        when the user leaves the room; if the caller is not a member, the value belongs to the room.
+        Updates need no commit. Members receive the latest value and may miss intermediate ones. A value can
+        be at most 8 KiB. It is removed when the user leaves the room; if the caller is not a member, the
+        value belongs to the room instead.
+
+        `at` gives the value a position. Members with a view (`ctx.view`) receive the value only while that
+        position is inside the view.
         """
 
     @abstractmethod
     def join(self, user: Target, *others: Target, then: Callback | None = None, **fields: Any) -> Reply:
-        """Make all sessions of a user members of the room, or with "match" of one that is found for it.
+        """Add all sessions of a user to the room.
 
-        `others`: they come along, so a room is found that has places for all. If they are in the room that
-        `me` is, they come with the client that is there, and not with all of theirs. `fields`: for rooms that
-        are objects, what a client would send in its `room.join`.
+        If the room's name is that of a room kind with matchmaking, such as `"match"`, matchmaking picks the
+        room.
 
-        `then`: an internal method that runs on `me` afterwards. Its `result` has the `room`, or says why the
-        first user is not in, such as `refused` by `on_join`. It also gets those of the `fields` that it
-        declares. A method can return the Reply to answer the client with that; then only this client joins.
+        * `others`: users who join as a party with `user`; matchmaking picks a room with enough seats for
+          everyone. Those who are in the current room bring only the client that is there, not all of their
+          sessions.
+        * `fields`: for rooms with a room object, the fields that a client would send with `room.join`.
+        * `then`: an internal method that runs on `me` afterwards. Its `result` contains the name of the
+          `room`, or the error that kept the first user out, such as `refused` from `on_join`. It also
+          receives any of the `fields` that it declares as parameters.
+
+        A method can return the `Reply` to answer the client with the outcome. In that case only the calling
+        client joins.
         """
 
     @abstractmethod
     def leave(self, user: Target) -> None:
-        """Remove all sessions of a user from the room. Their clients get `room.left`."""
+        """Remove all sessions of a user from the room. The clients receive `room.left`."""
 
     @abstractmethod
     def members(self) -> list[Member]:
-        """The members of the room whose object `me` is, in the order of their names."""
+        """Return the members of the current room, sorted by name."""
 
     @abstractmethod
     def spectators(self) -> list[Member]:
-        """Those who watch the room whose object `me` is, see `on_watch`; in the order of their names."""
+        """Return the spectators of the current room (see `RoomObject.on_watch`), sorted by name."""
 
     @abstractmethod
     def member(self, user: Target) -> Member | None:
-        """A user as a member of the room whose object `me` is; None if the user is not in it."""
+        """Return the user's `Member` in the current room, or None if the user is not a member."""
 
     @abstractmethod
     def start(self) -> None:
-        """Start the room whose object `me` is: `on_start` runs, and again each time that this is called.
+        """Start the current room. `on_start` runs on every call, so a room can be started repeatedly.
 
-        Raises Refused with the code `too_few` if fewer members are connected than `@plugin.room` wants. All
-        stay in, also those that are not connected.
+        Raises `Refused` with the code `too_few` if fewer members are connected than the minimum set in
+        `@plugin.room`. Disconnected members stay in the room.
         """
 
     @abstractmethod
     def close(self) -> None:
-        """Take all members out of the room, and delete it with its object.
+        """Remove all members, then delete the room and its object.
 
-        Their clients get `room.left`. `on_leave` runs for each of them, and then `on_end`.
+        The clients receive `room.left`. `on_leave` runs for each member, followed by `on_end`.
         """
 
 
 class Bot(ABC):
-    """A bot of this plugin: a user with a session that has no client.
+    """A user controlled by the plugin, with a session but no client. Returned by `ctx.bot()`.
 
-    Its first `join` creates it. It survives failovers and exists until `remove`, or until its plugin is
-    detached. Members of its rooms see it in `room.who` and as `from` of its events. The methods take
-    effect exactly once, after the callback succeeded; they do nothing if the bot does not exist or is not
-    in the room. A bot has no presence callbacks and receives no events of `ctx.tell`.
+    The first `join` creates the bot. It survives failovers and exists until `remove` is called or its plugin
+    is detached. Other members see it in `room.who` and in the `from` field of its events.
+
+    Each method takes effect exactly once, after the handler succeeds, and does nothing if the bot does not
+    exist or is not in the room. Bots trigger no presence handlers and receive no `ctx.tell` events.
+
+    Example:
 
         @plugin.method("quiz.begin")
         def begin(ctx: Context, me: Object) -> None:
@@ -354,11 +393,11 @@ class Bot(ABC):
 
     @abstractmethod
     def join(self, room: str, *, hears: Callback | None = None) -> None:
-        """Make the bot a member of a room.
+        """Add the bot to a room.
 
-        `hears`: an internal method that runs on the bot's user object for each event of the room, except
-        those sent by bots. It gets those of the arguments `room`, `sender`, `seq` and `fields` that it
-        declares. The bot is the caller there, so `ctx.room(room).send(…)` sends as the bot.
+        `hears` is an internal method that runs on the bot's user object for each event in the room, except
+        events sent by bots. It receives whichever of the arguments `room`, `sender`, `seq` and `fields` it
+        declares. The bot is the caller of that method, so `ctx.room(room).send(…)` sends as the bot.
         """
 
     @abstractmethod
@@ -367,19 +406,21 @@ class Bot(ABC):
 
     @abstractmethod
     def send(self, room: str, /, **fields: Any) -> None:
-        """Send the event `room.message` as the bot to a room that it is in."""
+        """Broadcast a `room.message` event from the bot to a room it has joined."""
 
     @abstractmethod
     def update(self, room: str, key: str, value: Any, *, at: tuple[float, float] | None = None) -> None:
-        """Set a volatile value of the bot in a room that it is in, like `Room.update`."""
+        """Set one of the bot's volatile values in a room it has joined. See `Room.update`."""
 
     @abstractmethod
     def remove(self) -> None:
-        """End the bot's session, which leaves its rooms. Its user object stays."""
+        """End the bot's session and remove it from its rooms. Its user object is kept."""
 
 
 class Timer(ABC):
-    """A timer on an object. It survives failovers. An object has at most one timer of each name.
+    """A persistent one-shot timer attached to an object, returned by `ctx.timer()`.
+
+    Timers survive failovers. An object has at most one timer with a given name.
 
     Example:
 
@@ -404,19 +445,19 @@ class Timer(ABC):
         at: float | None = None,
         **arguments: Any,
     ) -> None:
-        """Run an internal method on the object after `after_s` seconds, or at the Unix time `at`.
+        """Schedule an internal method to run on the object in `after_s` seconds, or at the Unix time `at`.
 
-        Replaces the previous setting of this timer. In a room, the method can be one of its own:
-        `ctx.timer("bell").set(self.ring, after_s=3)`.
+        This replaces any previous schedule of the timer. In a room, the callback can be one of the room's own
+        methods: `ctx.timer("bell").set(self.ring, after_s=3)`.
         """
 
     @abstractmethod
     def cancel(self) -> None:
-        """Stop the timer, if it is set."""
+        """Cancel the timer. Does nothing if it is not set."""
 
 
 class Log(ABC):
-    """The plugin's log: each line has a text, and values by name.
+    """The plugin's structured logger, available as `ctx.log`. An entry has a message and named values.
 
     Example:
 
@@ -429,16 +470,16 @@ class Log(ABC):
 
     @abstractmethod
     def debug(self, text: str, /, **facts: Any) -> None:
-        """Details for the search for a mistake."""
+        """Log details that are useful for debugging."""
 
     @abstractmethod
     def info(self, text: str, /, **facts: Any) -> None:
-        """Something has happened."""
+        """Log a normal event."""
 
     @abstractmethod
     def warning(self, text: str, /, **facts: Any) -> None:
-        """Something needs attention, but works."""
+        """Log a condition that needs attention but is not a failure."""
 
     @abstractmethod
     def error(self, text: str, /, **facts: Any) -> None:
-        """Something has failed."""
+        """Log a failure."""

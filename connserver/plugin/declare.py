@@ -1,7 +1,7 @@
-"""`Plugin`: declares a plugin's kinds of objects and callbacks with decorators.
+"""`Plugin`, whose decorators declare a plugin's object kinds and handlers.
 
-The decorators record each declaration with its file and line, and refuse what is wrong by itself.
-Whether the declarations fit together is checked when the plugin is loaded (`partition/callbacks/`).
+Each decorator records its declaration with the file and line, and rejects arguments that are invalid on their
+own. Consistency between declarations is checked when the plugin is loaded (`partition/callbacks/`).
 """
 
 from __future__ import annotations
@@ -115,9 +115,11 @@ class BackgroundDeclaration:
 
 
 class Plugin:
-    """A plugin: its methods declare kinds of objects, rooms and callbacks. Create one per folder.
+    """The registry of a plugin's object kinds, rooms and handlers, which are declared with its decorators.
 
-    `name` and `version` must be those of plugin.toml.
+    Create one `Plugin` per plugin directory. `name` and `version` must match `plugin.toml`.
+
+    Example:
 
         plugin = Plugin("garden", "1.0")
 
@@ -159,16 +161,17 @@ class Plugin:
     def kind(
         self, name: str, *, schema: int = 1, index: Iterable[str] = (), unique: Iterable[str] = ()
     ) -> Callable[[C], C]:
-        """Declare a subclass of `Object` as a kind of object.
+        """Register a subclass of `Object` as a kind (a type of persistent object).
 
-        The types of fields, and also of arguments: `str`, `int` (within ±(2^53-1)), `float`, `bool`, `bytes`,
-        `None`, `Any`, `Ref`, `list[…]`, `dict[str, …]`, `TypedDict`, `Literal` and `A | B`. The keys of a map
-        can be any text of up to 256 characters, such as names of users.
+        Fields, like method arguments, can have these types: `str`, `int` (within ±(2^53-1)), `float`, `bool`,
+        `bytes`, `None`, `Any`, `Ref`, `list[…]`, `dict[str, …]`, `TypedDict`, `Literal` and unions (`A | B`).
+        A dict key can be any string of up to 256 characters, such as a user name.
 
-        * `schema`: the version of its fields; raise it when they change, and declare a migration (`migrate`).
-        * `index`: fields by which `ctx.objects.where` finds objects fast.
-        * `unique`: fields that must differ between all objects of the kind in one partition, except None; a
-          second object with the same value is refused with `conflict`.
+        * `schema`: the schema version. Increment it when the fields change, and declare a migration with
+          `@plugin.migrate`.
+        * `index`: fields to index, which makes `ctx.objects.where` queries on them fast.
+        * `unique`: fields whose values must be unique among the objects of this kind within one partition.
+          None is exempt. A duplicate is rejected with the error `conflict`.
         """
         source = caller()
         if not _kind_name(name) or name == "user":
@@ -213,35 +216,41 @@ class Plugin:
         index: Iterable[str] = (),
         unique: Iterable[str] = (),
     ) -> Callable[[R], R]:
-        """Declare a subclass of `RoomObject` as a kind of room, which clients join by its name.
+        """Register a subclass of `RoomObject` as a room kind, which clients join by name.
 
-        All who join "lobby" are in one room. With `members=(1, 4)`, a join of "match" finds a room with a
-        free place, or creates one; its name is "match:…". A join of "match:friends" is always of that room,
-        which no search finds. A user who is in such a room already, perhaps in another tab, comes back to it.
+        Without `members`, everyone who joins `"lobby"` ends up in the same room. Setting `members`, for
+        example to `(1, 4)`, enables matchmaking: joining `"match"` finds a room with a free seat or creates
+        one, named `"match:…"`. Joining an explicit name such as `"match:friends"` always leads to that room,
+        and matchmaking never sends anyone there. A user who is already in a room of this kind, perhaps in
+        another tab, returns to it. If `on_join` refuses a user sent by matchmaking, matchmaking tries the
+        next room.
 
-        A room starts (`on_start`) when it is full, or `wait_s` after the first join, as soon as the least
-        number of members is there. Who is not connected then is taken out before. With `wait_s=None` it
-        starts when one of its methods calls `ctx.room().start()`. If `on_join` refuses a user whom a search
-        has sent, the search goes on to the next room.
+        A room starts (`on_start`) when it is full, or once `wait_s` has elapsed since the first join and the
+        minimum number of members is present. Members who are disconnected at that point are removed first.
 
-        * `members`: the least and the greatest number.
-        * `by`: fields of the class by which rooms are found, such as `["mode"]`: a join with `mode="duel"`
-          finds a room with this value or creates it, and one without `mode` means the field's default.
-        * `late`: whether users can join after the start; who has been a member since can always come back, by
-          the room's name.
-        * `kept_s`: how long the room exists without members; by default 0 with `members`, else ten minutes.
-        * `names=False`: clients get no login names of other members, and `member.key` has nothing of the
-          name, but differs in each room. The plugin still has `member.name`, and must not share it. Rooms
-          that exist already stay as they are.
-        * `live=True`: for rooms in which seconds count although little is sent, such as a quiz. While clients
-          are there, they notice a dead connection after three seconds.
-        * `open=False`: clients cannot join by themselves; `ctx.room("team:red").join(user)` lets a user in.
-        * `create=False`: clients cannot create a room by its name. So nobody comes into an empty "match:k3f9"
-          when that match is over, and a name with a mistake is refused with `closed`.
-        * `schema`, `index` and `unique`: as in `kind`.
+        * `members`: the minimum and maximum number of members.
+        * `by`: fields of the class that matchmaking filters on, such as `["mode"]`. A join with `mode="duel"`
+          finds or creates a room with that value; a join without `mode` uses the field's default.
+        * `wait_s`: how long to wait for more members before starting. With None, the room starts only when
+          one of its methods calls `ctx.room().start()`.
+        * `late`: whether users can join after the start. Anyone who has been a member since the start can
+          always rejoin by the room's name.
+        * `kept_s`: how long an empty room is kept. The default is 0 if `members` is set, otherwise ten
+          minutes.
+        * `names=False`: hides login names from other members. `member.key` is then unrelated to the name and
+          differs in every room. The plugin can still read `member.name`, and must not put it in shared state.
+          Changing this option does not affect existing rooms.
+        * `live=True`: for time-critical rooms with little traffic, such as a quiz. Clients in the room detect
+          a dead connection after three seconds.
+        * `open=False`: clients cannot join on their own; the plugin adds users with
+          `ctx.room("team:red").join(user)`.
+        * `create=False`: clients cannot create a room by joining its name. This keeps players out of an empty
+          `"match:k3f9"` after that match has ended, and a mistyped name is refused with `closed`.
+        * `schema`, `index` and `unique`: as in `@plugin.kind`.
 
-        Kinds can inherit from one class, and from each other, also their methods and `every`. A method that
-        is overridden keeps its declaration; `go = None` removes it.
+        Room kinds can inherit from a common base class or from each other, including their `@method` and
+        `@every` handlers. An overriding method keeps the inherited declaration; assigning None (`go = None`)
+        removes the method.
         """
         source = caller()
         by = texts(by)
@@ -268,15 +277,16 @@ class Plugin:
         return declare
 
     def method(self, name: str, *, roles: Iterable[str] = (), rate_hz: float = 0.0) -> Callable[[F], F]:
-        """Declare a method that clients call by a message with `msg` = `name`, such as "chat.say".
+        """Declare a method that clients call by sending a message whose `msg` is `name`, such as `chat.say`.
 
-        * `roles`: the client must have one of them, if any are given; it has the roles of its login and
-          those that an operator gave its user (`cs-cluster user role`).
-        * `rate_hz`: the highest rate of calls per second and session, of which a quarter can come at once;
-          0: only the session's limit holds.
+        * `roles`: if not empty, the client needs at least one of these roles. A client has the roles from its
+          login plus those that an operator granted with `cs-cluster user role`.
+        * `rate_hz`: a rate limit in calls per second per session, with bursts of up to `rate_hz / 4` calls.
+          With 0, only the session's overall rate limit applies.
 
-        A returned map has the fields of the reply; any other value is its field `result`. A map whose keys
-        are data, such as names of users, must be inside a field: `return {"scores": me.scores}`.
+        If the method returns a dict, its items become the fields of the reply; any other value is sent in the
+        field `result`. A dict whose keys are data, such as user names, must be nested in a field:
+        `return {"scores": me.scores}`.
         """
         source = caller()
         check_method_name(name, source)
@@ -302,10 +312,11 @@ class Plugin:
     @overload
     def internal(self, function: None = None, *, create: bool = False) -> Callable[[F], F]: ...
     def internal(self, function: F | None = None, *, create: bool = False) -> F | Callable[[F], F]:
-        """Declare a method that only plugins can call: by `ctx.call`, as `then`, or by a timer.
+        """Declare an internal method, which plugins can call but clients cannot.
 
-        `create`: if it is called on a named object that does not exist (`ctx.objects.named`), the object
-        is created first, with default values.
+        Internal methods are invoked with `ctx.call`, as a `then` continuation, or by a timer. With
+        `create=True`, calling the method on a named object that does not exist (see `ctx.objects.named`)
+        first creates the object with default values.
         """
 
         def declare(function: F) -> F:
@@ -322,14 +333,14 @@ class Plugin:
     def every(
         self, *, hz: float, kind: type[Object] | None = None, where: Mapping[str, Any] | None = None
     ) -> Callable[[F], F]:
-        """Declare a callback that runs `hz` times a second in each partition that has objects of `kind`.
+        """Declare a tick handler that runs `hz` times a second in each partition with objects of `kind`.
 
-        With a second parameter, `def grow(ctx, me: Tree)`, it runs on each object of the kind, each time as
-        a transaction of its own.
+        If the handler has a second parameter, as in `def grow(ctx, me: Tree)`, it runs once per object, each
+        time in a separate transaction.
 
-        `where`: values of indexed fields; only objects that have them count. Without `kind`, objects of
-        all kinds of this plugin count. User objects are then left out if the plugin has other kinds,
-        because users are spread over all partitions.
+        * `kind`: the kind to tick. By default, all of the plugin's kinds are considered. User objects are
+          then excluded if the plugin has other kinds, because users are spread over every partition.
+        * `where`: values of indexed fields. Only matching objects are considered.
         """
         source = caller()
         if not 0 < hz <= 1000:
@@ -373,15 +384,16 @@ class Plugin:
         renamed: Mapping[str, str] | None = None,
         dropped: Iterable[str] = (),
     ) -> Callable[[F], F] | None:
-        """Declare a migration: a function that gets the fields of schema `to - 1` and returns those of `to`.
+        """Declare a schema migration: a function that converts stored fields from schema `to - 1` to `to`.
 
-        An object is migrated when it is read. `down`: migrates back from `to + 1`, which a rollback of the
-        plugin needs. The function gets all that is stored, also fields that the kind does not declare any
-        more, and what it returns stays stored.
+        Objects are migrated lazily, when they are read. The function receives a dict of all stored fields,
+        including any that the kind no longer declares, and everything it returns is kept. With `down=True` it
+        converts from `to + 1` back to `to`, which is needed to roll the plugin back.
 
-        Renaming and deleting need no function, and work in both directions: write a line
-        `plugin.migrate(Player, to=2, renamed={"ships": "fleet"}, dropped=["nick"])`. A member `wins` of the
-        TypedDicts in a list or map is "merchants.*.wins".
+        Renaming and dropping fields needs no function and works in both directions. Call `migrate` as a
+        statement: `plugin.migrate(Player, to=2, renamed={"ships": "fleet"}, dropped=["nick"])`. Use a path
+        for nested fields: `"merchants.*.wins"` is the key `wins` of every `TypedDict` in the list or dict
+        `merchants`.
         """
         source = caller()
         if to < 1:
@@ -427,57 +439,63 @@ class Plugin:
         )
 
     def login(self, function: F) -> F:
-        """Declare the callback that checks logins if `[auth] provider = "plugin"` is configured.
+        """Declare the handler that authenticates logins when `[auth] provider = "plugin"` is configured.
 
-        Example: `def check(ctx, user: str, token: str)`. It gets the fields of the `login` message that it
-        declares, and must declare `user`. It runs in the user's partition; the user object need not exist
-        yet. To accept, return `Login(roles=[…])`. If it returns None or raises `Refused(code)`, the client
-        gets `unauthorized`. Only one attached plugin can have a login callback.
+        A typical signature is `def check(ctx, user: str, token: str)`. The handler receives the fields of the
+        `login` message that it declares as parameters, and must declare `user`. It runs in the user's
+        partition, where the user object may not exist yet.
+
+        Return `Login(roles=[…])` to accept the login. If the handler returns None or raises `Refused(code)`,
+        the client receives `unauthorized`. Only one attached plugin can have a login handler.
         """
         self.logins.append(self._hook(function))
         return function
 
     def admit(self, function: F) -> F:
-        """Declare a callback that can refuse logins, whatever `[auth] provider` has checked them.
+        """Declare a handler that can reject a login after any `[auth] provider` has authenticated it.
 
-        `def open_hours(ctx: Context, user: str)`. If it raises `Refused(code, reason)`, the client gets
-        `unauthorized` with both, and with `retry_after_ms` if that is set. It runs in the user's partition at
-        each login; the user object need not exist yet. Sessions that are open go on: `ctx.kick` ends them.
+        The signature is `def open_hours(ctx: Context, user: str)`. The handler runs at every login, in the
+        user's partition, where the user object may not exist yet. If it raises `Refused(code, reason)`, the
+        client receives `unauthorized` with that code and reason, and with `retry_after_ms` if set.
+
+        Existing sessions are not affected; end them with `ctx.kick`.
         """
         self.admissions.append(self._hook(function))
         return function
 
     def on_join(self, function: F) -> F:
-        """Declare a callback that runs on the user object after a session of the user began."""
+        """Declare a handler that runs on the user object after one of the user's sessions starts."""
         return self._presence("on_join", function)
 
     def on_leave(self, function: F) -> F:
-        """Declare a callback that runs on the user object after a logout or a kick by an operator."""
+        """Declare a handler that runs on the user object after a logout or a kick by an operator."""
         return self._presence("on_leave", function)
 
     def on_expire(self, function: F) -> F:
-        """Declare a callback that runs on the user object when a session ends by itself.
+        """Declare a handler that runs on the user object when a session expires.
 
-        It was lost and not resumed in time, or its last login is older than `[auth] session_max_age_s`.
+        A session expires if it is not resumed in time after a disconnect, or if its last login is older than
+        `[auth] session_max_age_s`.
         """
         return self._presence("on_expire", function)
 
     def on_lost(self, function: F) -> F:
-        """Declare a callback that runs on the user object when the user's last connection is gone.
+        """Declare a handler that runs on the user object when the user's last connection drops.
 
-        A session of the user can still be resumed. `ctx.online(me)` says whether a client is connected.
+        The session can still be resumed. Use `ctx.online(me)` to check whether a client is connected.
         """
         return self._presence("on_lost", function)
 
     def on_back(self, function: F) -> F:
-        """Declare a callback that runs on the user object when a user that was lost is connected again."""
+        """Declare a handler that runs on the user object when a disconnected user reconnects."""
         return self._presence("on_back", function)
 
     def on_delete(self, function: F) -> F:
-        """Declare a callback that runs in the partition of a user whose object was deleted.
+        """Declare a cleanup handler that runs in a user's partition after the user object is deleted.
 
-        `def clean(ctx: Context, user: str)`: it gets the login name, and deletes what else the user had.
-        Objects of guests are deleted with their last session; plugins and operators can delete others.
+        The signature is `def clean(ctx: Context, user: str)`, where `user` is the login name. Use it to
+        delete the user's other data. A guest's user object is deleted when the last session ends; plugins and
+        operators can delete other users.
         """
         self.deletions.append(self._hook(function))
         return function
@@ -496,11 +514,11 @@ class Plugin:
         return function
 
     def profile(self, function: F) -> F:
-        """Declare what rooms know of a user: the callback returns a map, which is `member.profile` there.
+        """Declare a handler that returns a user's profile: a dict that rooms see as `member.profile`.
 
-        `def card(ctx: Context, me: Player) -> dict[str, str]`. It runs on the user object when the user joins
-        a room or connects again, and after `ctx.update_profile`. The maps of several callbacks are merged;
-        together they can have 4 KiB.
+        The signature is `def card(ctx: Context, me: Player) -> dict[str, str]`. The handler runs on the user
+        object when the user joins a room or reconnects, and after `ctx.update_profile`. The dicts from
+        multiple handlers are merged, up to 4 KiB in total.
         """
         self.profiles.append(self._hook(function))
         return function
@@ -514,28 +532,28 @@ class Plugin:
         key: Callable[[HttpRequest], str] | None = None,
         create: bool = False,
     ) -> Callable[[F], F]:
-        """Declare a callback that answers HTTP requests, which every gateway takes at its port.
+        """Declare an HTTP endpoint, such as a webhook. Every gateway serves it on its own port.
 
-        The parameters say on which object it runs:
+        The handler's signature determines which object it runs on:
 
-        * `(ctx, request)`: on none. It can call others with `ctx.call`.
-        * `(ctx, me, request)` with `on`: on the object of this name, or of the name that `on(request)`
-          returns. The annotation of `me` is its kind; user objects have the login name. `create`: if there is
-          none, it is created first, with default values; else the answer is 404.
-        * `(ctx, me, request)` without `on`: on the user object of the client, which needs a token in the
-          header `Authorization: Bearer …`.
+        * `(ctx, request)`: no object. The handler can reach objects with `ctx.call`.
+        * `(ctx, me, request)` with `on`: the object named `on`, or named by the result of `on(request)`. The
+          annotation of `me` gives the kind; user objects are named by login name. If the object does not
+          exist, the response is 404, unless `create=True` creates it with default values.
+        * `(ctx, me, request)` without `on`: the caller's user object. The request needs a token in an
+          `Authorization: Bearer …` header.
 
-        `key(request)` returns what identifies a request that can come several times, such as the number of a
-        payment. Then the callback runs once for each key within 30 days, and the stored answer is given
-        again. Without `key`, the header `Idempotency-Key` does the same for a day. What was refused or has
-        failed has changed nothing, and runs again.
+        `key(request)` returns an idempotency key for requests that may be delivered more than once, such as a
+        payment ID. The handler then runs once per key within 30 days, and duplicates receive the stored
+        response. Without `key`, an `Idempotency-Key` header has the same effect for one day. A request that
+        was refused or failed has changed nothing, and runs again if repeated.
 
-        `on` and `key` see each request first. They can raise `Refused`, for example if a signature is wrong,
-        and cannot use `ctx`.
+        `on` and `key` are called before the handler and have no access to `ctx`. They can raise `Refused`,
+        for example to reject an invalid signature.
 
-        A returned text or `bytes` is the body of the answer, and any other value is sent as JSON;
-        `HttpResponse` has a status and headers, too. The Reply of `ctx.call` or `ctx.background` answers
-        later, as in `method`.
+        A returned string or `bytes` value becomes the response body; any other value is sent as JSON. Return
+        an `HttpResponse` to set the status and headers. Returning the `Reply` from `ctx.call` or
+        `ctx.background` defers the response, as in `@plugin.method`.
         """
         source = caller()
 
@@ -548,7 +566,7 @@ class Plugin:
         return declare
 
     def background(self, function: F) -> F:
-        """Declare a function for `ctx.background`. It can block, and gets only its arguments, no `ctx`."""
+        """Declare a function for `ctx.background`. It may block, and receives its arguments but no `ctx`."""
         name = f"{self.name}.{function.__name__}"
         self.backgrounds.append(
             BackgroundDeclaration(name=name, function=plain(function, name), source=source_of(function))

@@ -1,4 +1,4 @@
-"""What a plugin gets and returns in the callbacks that answer HTTP requests (`@plugin.http`)."""
+"""The request and response types of HTTP handlers (`@plugin.http`)."""
 
 from __future__ import annotations
 
@@ -32,10 +32,14 @@ _OWN_HEADERS: Final = frozenset(
 
 @dataclass(frozen=True, slots=True)
 class HttpRequest:
-    """An HTTP request to a gateway, as a callback of `@plugin.http` gets it.
+    """An HTTP request, as passed to a `@plugin.http` handler.
 
-    `target`: path and query as they were sent. `headers`: with their names in small letters. `body`: the raw
-    bytes, for signatures.
+    * `method`: the HTTP method.
+    * `target`: the path and query string, exactly as sent.
+    * `headers`: the request headers, with lowercase names.
+    * `body`: the raw body, for example for verifying a signature.
+
+    Example:
 
         @plugin.http("POST", "/news")
         def news(ctx: Context, request: HttpRequest) -> None:
@@ -51,16 +55,19 @@ class HttpRequest:
 
     @property
     def path(self) -> str:
-        """The path without the query, decoded."""
+        """The URL-decoded path, without the query string."""
         return path_of(self.target)
 
     @property
     def query(self) -> dict[str, str]:
-        """The parameters after the `?`. If one is there several times, the last counts."""
+        """The query parameters. If a parameter is repeated, the last value wins."""
         return dict(parse_qsl(urlsplit(self.target).query, keep_blank_values=True))
 
     def json(self) -> Any:
-        """The body as JSON; ClientError `bad_message`, which answers the request with 400, if it is none."""
+        """Parse the body as JSON.
+
+        Invalid JSON raises `ClientError` with the error `bad_message`, which results in a 400 response.
+        """
         try:
             return json.loads(self.body)
         except (ValueError, RecursionError):
@@ -69,9 +76,12 @@ class HttpRequest:
 
 @dataclass(frozen=True, slots=True)
 class HttpResponse:
-    """The answer to an HTTP request, where a returned value alone does not say enough.
+    """An HTTP response with an explicit status or headers, returned from a `@plugin.http` handler.
 
-    `body`: text, bytes, or anything else, which is sent as JSON. ValueError if it cannot be sent.
+    `body` can be a string, bytes, or any other value, which is sent as JSON. Raises `ValueError` if the
+    response cannot be sent, for example because the status is outside 200 to 599 or a header is invalid.
+
+    Example:
 
         @plugin.http("GET", "/hall-of-fame.csv")
         def hall_of_fame(ctx: Context, request: HttpRequest) -> HttpResponse:
@@ -96,7 +106,7 @@ class HttpResponse:
                 raise ValueError(f"the gateway sets the header {name} itself; leave it out")
 
     def to_message(self) -> Message:
-        """The result that stands for it, also on its way through calls."""
+        """Return the response encoded as a handler result, the form in which it is passed through calls."""
         headers: dict[str, Value] = {**self.headers}
         return {RESPONSE: {"status": int(self.status), "headers": headers, "body": outgoing(self.body)}}
 

@@ -24,11 +24,15 @@ UNCHANGEABLE = frozenset({str, int, float, bool, bytes, type(None), Ref})
 
 
 class Object:
-    """The base class of kinds: annotate the fields in a subclass, and declare it with `@plugin.kind`.
+    """The base class of persistent objects. Subclass it, annotate the fields, and apply `@plugin.kind`.
 
-    A field with a default is optional; a list or map as default is copied for each object. Values are
-    checked against the annotations when the callback ends. A callback gets objects as `me` and from
-    `ctx.objects`, and must not keep them after it ends; keep a `Ref` instead.
+    A field with a default is optional. List and dict defaults are copied for each object. Values are
+    validated against the annotations when the handler returns.
+
+    A handler receives objects as `me` and from `ctx.objects`. It must not keep them after it returns; keep a
+    `Ref` instead.
+
+    Example:
 
         @plugin.kind("tree", index=["owner"])
         class Tree(Object):
@@ -55,7 +59,7 @@ class Object:
 
     @property
     def oid(self) -> ObjectId:
-        """The object's 64-bit id."""
+        """The object's 64-bit ID."""
         return ObjectId(self._oid)
 
     @property
@@ -65,7 +69,7 @@ class Object:
 
     @property
     def named(self) -> str:
-        """The name whose hash is the id: the login name for a user object; "" if the object has no name."""
+        """The name from which the ID is derived: the login name for a user object, empty if unnamed."""
         return self._named
 
     def __eq__(self, other: object) -> bool:
@@ -89,10 +93,12 @@ class Transient:
 
 
 def transient(default: T) -> T:
-    """Declare a field that is not in the log, for values that change often: `x: float = transient(0.0)`.
+    """Declare a field that bypasses the write-ahead log, for values that change often.
 
-    A callback that changed only transient fields needs no commit. After a failover these fields have the
-    values of some five seconds before, or their defaults if an object's transient fields exceed 64 KiB.
+    A handler that changes only transient fields needs no commit. After a failover, these fields roll back by
+    about five seconds, or reset to their defaults if the object's transient fields exceed 64 KiB.
+
+    Example:
 
         @plugin.kind("runner")
         class Runner(Object):

@@ -16,11 +16,15 @@ K = TypeVar("K", covariant=True)
 
 
 class Ref(str, Generic[K]):
-    """A reference to an object in any partition: its id as text. `Ref[Player]` refers to a Player.
+    """A reference to an object in any partition: a string that holds the object's ID.
 
-    `Ref(value)` accepts an object, or an id as a number, 16 hex digits or decimal `partition:local`;
-    ValueError for other text. `named`: the name whose hash is the id, if `ctx.objects.named` or `user` made
-    the reference; "" after it was stored or sent.
+    Use a type argument to name the kind, as in `Ref[Player]`. `Ref(value)` accepts an object, or an ID as an
+    integer, 16 hex digits or decimal `partition:local`. Any other string raises `ValueError`.
+
+    The `named` attribute is the name from which the ID was derived, if the reference came from
+    `ctx.objects.named` or `ctx.objects.user`. It is empty once the reference has been stored or sent.
+
+    Example:
 
         @plugin.kind("player")
         class Player(Object):
@@ -50,7 +54,7 @@ class Ref(str, Generic[K]):
 
     @property
     def oid(self) -> ObjectId:
-        """The 64-bit id."""
+        """The 64-bit ID of the referenced object."""
         return ObjectId(int(self, 16))
 
     def __repr__(self) -> str:

@@ -1,7 +1,7 @@
-"""What plugins return and get: `Reply` and `Result` of calls to other objects, and `Login`.
+"""`Reply` and `Result`, for calls to other objects, and `Login`, for login handlers.
 
-Invariant: a `Result` has all fields of an error, so a `then` that returns its `result` gives the client
-the same reply as the called method.
+Invariant: a `Result` carries every field of an error, so a `then` handler that returns its `result` gives the
+client the same reply as the called method would.
 """
 
 from __future__ import annotations
@@ -18,9 +18,12 @@ from connserver.plugin.values import outgoing_fields
 
 @dataclass(frozen=True, slots=True)
 class Reply:
-    """A reply that is still pending: `ctx.call` returns it, and a callback returns it to the client.
+    """A deferred reply. Return it from a method to answer the client when the pending call completes.
 
-    `call`: the number of the call in this callback, from 0.
+    `ctx.call`, `ctx.background` and `Room.join` return one. The `call` attribute is the zero-based index of
+    the call within the handler.
+
+    Example:
 
         @plugin.method("shop.ask")
         def ask(ctx: Context, me: Object, seller: Ref[Object]) -> Reply:
@@ -36,11 +39,14 @@ class Reply:
 
 @dataclass(frozen=True, slots=True)
 class Login:
-    """The return value of a `@plugin.login` callback that accepts a login; the session gets these roles.
+    """The value that a `@plugin.login` handler returns to accept a login.
 
-    `until`: when they end, in Unix seconds, if the client does not log in again before; None: never.
-    `claims`: what else is known about the user, for `ctx.claims`; at most 4 KiB. ValueError for more than 32
-    roles or an invalid name.
+    * `roles`: the roles granted to the session. More than 32 roles, or an invalid role name, raises
+      `ValueError`.
+    * `until`: when the roles expire unless the client logs in again, in Unix seconds. None means never.
+    * `claims`: additional data about the user, exposed as `ctx.claims`. At most 4 KiB.
+
+    Example:
 
         PASSWORDS = {"ann": "secret"}
 
@@ -77,11 +83,17 @@ class Login:
 
 @dataclass(frozen=True, slots=True)
 class Result:
-    """The result of a call to another object: its `value`, or an `error`.
+    """The outcome of a call, passed to its `then` handler: either a value or an error.
 
-    `value`: the returned map, `{"result": …}` for any other returned value, or None. `error`: "" or an error
-    of the client protocol, such as "refused" or "not_found", with its `reason`. `code`: the code of a
-    `Refused` that the method raised.
+    * `value`: the dict that the called method returned, `{"result": …}` for any other return value, or None.
+      After `ctx.background`, it is the function's return value itself. `result[name]` is short for
+      `result.value[name]`.
+    * `error`: an error name from the client protocol, such as `refused` or `not_found`; empty on success.
+    * `reason`: a human-readable description of the error.
+    * `code`: the code of the `Refused` exception that the method raised, if any.
+    * `retry_after_ms`, `incident`: as in `ClientError`.
+
+    Example:
 
         @plugin.kind("player")
         class Player(Object):
@@ -116,13 +128,13 @@ class Result:
         return not self.error
 
     def __getitem__(self, name: str) -> Any:
-        """A field of `value`; KeyError if there is none with this name."""
+        """Return a field of `value`. Raises `KeyError` if there is no such field."""
         if not isinstance(self.value, dict):
             raise KeyError(name)
         return self.value[name]
 
     def failure(self) -> ClientError | None:
-        """The error as an exception, or None if the call succeeded."""
+        """Return the error as an exception, or None if the call succeeded."""
         if not self.error:
             return None
         return ClientError(
@@ -135,13 +147,13 @@ class Result:
 
     @classmethod
     def of(cls, value: Value, error: ClientError | None) -> Result:
-        """The result of a callback that returned `value` or failed with `error`."""
+        """Build the result of a handler that returned `value` or failed with `error`."""
         if error is None:
             return cls(value)
         return cls(None, error.error, error.reason, error.code, error.retry_after_ms, error.incident)
 
     def to_message(self) -> Message:
-        """This result as a map, which can be stored in a field."""
+        """Return the result as a dict, which can be stored in a field."""
         if not self.error:
             return {"value": self.value}
         fields: Message = {"error": self.error, "reason": self.reason}
@@ -152,5 +164,5 @@ class Result:
 
     @classmethod
     def from_message(cls, message: Message) -> Result:
-        """The result from a map of `to_message`; TypeError for other fields."""
+        """Rebuild a result from the output of `to_message`. Raises `TypeError` for unknown fields."""
         return cls(**message)  # type: ignore[arg-type]

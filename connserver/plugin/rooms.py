@@ -1,7 +1,7 @@
-"""Rooms that are objects: `RoomObject`, its shared fields, and the decorators for its methods.
+"""Rooms with state and game logic: `RoomObject`, its shared fields, and the decorators for its methods.
 
-A room object is stored like every other object, in the partition of its room. What its members share is in
-fields that are declared with `shared`: the server sends them to the members' clients and keeps them current.
+A room object is stored like any other object, in its room's partition. Fields declared with `shared` are
+synchronised to the members' clients.
 """
 
 from __future__ import annotations
@@ -42,13 +42,19 @@ _IS_ID_KEY = re.compile("u[0-9a-f]{16}").fullmatch
 
 @dataclass(frozen=True, slots=True)
 class Member:
-    """A user in a room. It counts once, however many sessions it has there.
+    """A user in a room. A user with several sessions in the room is still one member.
 
-    * `key`: the user's key for maps of the room, such as `self.pawns[member.key]`. The client knows its own.
-      It is the name if that has only letters, digits, `_`, `.` and `-`, else made of the user's id.
-    * `online`: a client is connected.
-    * `roles`: those that the user has in its sessions here.
-    * `profile`: what `@plugin.profile` says about the user, such as a name to show.
+    * `name`: the login name.
+    * `key`: the member's key in the room's dicts, as in `self.pawns[member.key]`. Each client knows its own
+      key. It is the login name if that contains only letters, digits, `_`, `.` and `-`; otherwise it is
+      derived from the user's ID.
+    * `user`: a reference to the user object.
+    * `online`: whether a client is connected.
+    * `is_bot`: whether the member is a `Bot`.
+    * `roles`: the roles of the user's sessions in this room.
+    * `profile`: the data returned by the `@plugin.profile` handlers, such as a display name.
+
+    Example:
 
         @plugin.room("team")
         class Team(RoomObject):
@@ -94,22 +100,25 @@ def shared(
     at: tuple[str, str] | None = None,
     deadline: bool = False,
 ) -> T:
-    """Declare a field that clients see: `gems: list[Cell] = shared([])`.
+    """Declare a field that is synchronised to clients: `gems: list[Cell] = shared([])`.
 
-    In a room object, every member's client has the field. In a user object, the user's own clients have it.
-    They get the whole once and then what has changed, after it is stored.
+    A shared field of a room object is sent to every member; a shared field of a user object is sent to that
+    user's own clients. Clients receive the full value once, and then each change after it is committed.
 
-    * `fast`: for values that change many times a second, such as positions. They are sent up to twenty times
-      a second and, like `transient` fields, not stored with each change: after a failover they are some
-      seconds old until the next change. What hooks such as `on_join` change is stored at once, so the entries
-      fit the members. The field must be a map, such as `dict[str, Pawn]`.
-    * `owner`: the field is a map, and each member sees only the entry with its own key.
-    * `roles`: only members with one of these roles see it.
-    * `at`: for fast fields, the names of the entries' x and y; members with a view (`ctx.view`) see the
-      entries inside it.
-    * `deadline`: in a room, a time in Unix seconds, or a map or list of such times. While the cluster stands
-      still, as at a restart or after a crash, they wait: so much is added to those that are still ahead, and
-      also to the room's timers.
+    * `fast`: for values that change many times a second, such as positions. The field must be a dict, such as
+      `dict[str, Pawn]`. Changes are sent up to 20 times a second and, as with `transient` fields, are not
+      committed individually: after a failover the values are a few seconds old until they next change.
+      Changes made in lifecycle handlers such as `on_join` are committed immediately, so the entries stay
+      consistent with the membership.
+    * `owner`: the field is a dict, and each member sees only the entry under their own key.
+    * `roles`: only members with one of these roles see the field.
+    * `at`: for fast fields, the names of the x and y coordinates in each entry. Members with a view
+      (`ctx.view`) see only the entries inside it.
+    * `deadline`: the field of a room holds a time in Unix seconds, or a dict or list of such times. Cluster
+      downtime, such as a restart or crash, is added to the times that had not yet passed, and to the room's
+      timers.
+
+    Example:
 
         @plugin.room("poker")
         class Poker(RoomObject):
@@ -124,16 +133,20 @@ def shared(
 
 
 class RoomObject(Object):
-    """The base class of rooms with rules and a state: declare a subclass with `@plugin.room`.
+    """The base class of rooms with state and game logic. Subclass it and apply `@plugin.room`.
 
-    Only its own methods decide who is in and what is said: clients cannot send or update anything there by
-    themselves. Each method is a transaction on the room object. The ones below are called by the server;
-    override those that you need. No other method can have a name that begins with `on_`, except one with
-    `@method` or `@every`. `ctx.room()` is the room itself.
+    The room is authoritative: its methods decide who may join and what is sent, and clients cannot send
+    messages or set volatile values in it directly. Each method runs as a transaction on the room object, and
+    `ctx.room()` returns the room itself.
 
-    Timers, `ctx.call` and `then` can run any method with the parameters `(self, ctx, …)`, without a
-    decorator: `ctx.timer("bell").set(self.ring, after_s=3)`. From elsewhere it is `ctx.call(room,
-    Race.ring)`, where `room` is `ctx.objects.named(Race, "race")`.
+    The server calls the `on_…` lifecycle handlers; override the ones you need. No other method name may start
+    with `on_`, unless the method is decorated with `@method` or `@every`.
+
+    Any method with the signature `(self, ctx, …)` can be the target of a timer, `ctx.call` or `then`, without
+    a decorator: `ctx.timer("bell").set(self.ring, after_s=3)`. From outside the room, use
+    `ctx.call(room, Race.ring)`, where `room` is `ctx.objects.named(Race, "race")`.
+
+    Example:
 
         @plugin.room("race", members=(1, 4))
         class Race(RoomObject):
@@ -153,38 +166,44 @@ class RoomObject(Object):
     """
 
     def on_create(self, ctx: Context) -> None:
-        """The room is new. The fields by which it was searched for are set."""
+        """Called when the room is created. The matchmaking fields (`by`) are already set."""
 
     def on_join(self, ctx: Context, member: Member) -> None:
-        """A user joins. `Refused` keeps it out. Further parameters are filled from the client's join."""
+        """Called when a user joins. Raise `Refused` to reject the user.
+
+        Additional parameters are filled from the fields of the client's join request.
+        """
 
     def on_start(self, ctx: Context) -> None:
-        """As many members are there as `@plugin.room` wants, or a method has called `ctx.room().start()`."""
+        """Called when the start conditions of `@plugin.room` are met, and on every `ctx.room().start()`."""
 
     def on_watch(self, ctx: Context, member: Member) -> None:
-        """A spectator comes. Clients can only watch if the class has this method; `Refused` keeps one out.
+        """Called when a spectator joins. Raise `Refused` to reject the spectator.
 
-        A client joins with the name of the room and `watch=True`. A spectator sees what all members see. It
-        takes no seat, is not among the members, and cannot call methods of the room. Further parameters are
+        A room accepts spectators only if its class overrides this method. A client spectates by joining with
+        the room's name and `watch=True`. Spectators see the state that is visible to all members. They take
+        no seat, are not listed as members, and cannot call the room's methods. Additional parameters are
         filled as in `on_join`.
         """
 
     def on_lost(self, ctx: Context, member: Member) -> None:
-        """The member's last connection is gone. It stays a member until its session expires, or until another
-        user takes its place before the room has started."""
+        """Called when a member's last connection drops.
+
+        The user remains a member until the session expires or, if the room has not started, until another
+        user takes the seat.
+        """
 
     def on_back(self, ctx: Context, member: Member) -> None:
-        """A member that was lost is connected again."""
+        """Called when a disconnected member reconnects."""
 
     def on_profile(self, ctx: Context, member: Member) -> None:
-        """The `profile` of a member has changed."""
+        """Called when a member's `profile` changes."""
 
     def on_leave(self, ctx: Context, member: Member) -> None:
-        """The member has left, was taken out, or its last session has ended."""
+        """Called when a member leaves or is removed, or when the member's last session ends."""
 
     def on_end(self, ctx: Context) -> None:
-        """The room ends: it was closed, or no member has come back in time. Its object is deleted after
-        this."""
+        """Called before the room object is deleted: the room was closed, or no member returned in time."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -234,12 +253,16 @@ class RoomDeclaration:
 def method(
     name: str, *, roles: Iterable[str] = (), rate_hz: float = 0.0, fast: bool = False
 ) -> Callable[[F], F]:
-    """Declare a method of a RoomObject that members call: `def steer(self, ctx, member, dx: int, dy: int)`.
+    """Declare a `RoomObject` method that members can call: `def steer(self, ctx, member, dx: int, dy: int)`.
 
-    The message has the room's name in the field `room`. `roles` and `rate_hz`: as in `@plugin.method`.
-    `fast`: for input many times a second, such as where a player steers. Such calls can wait up to 60 ms for
-    the next `every`, and are carried out together before it. The reply says nothing about the result, and a
-    call can be lost if a process crashes.
+    The client's message names the room in its `room` field.
+
+    * `roles`, `rate_hz`: as in `@plugin.method`.
+    * `fast`: for high-frequency player input, such as steering. Calls wait up to 60 ms for the next `@every`
+      tick and run as a batch just before it. The reply does not report the outcome, and a call can be lost if
+      a process crashes.
+
+    Example:
 
         @plugin.room("piano")
         class Piano(RoomObject):
@@ -263,11 +286,14 @@ def method(
 
 
 def every(*, hz: float) -> Callable[[F], F]:
-    """Declare a method of a RoomObject that runs `hz` times a second while the room has members.
+    """Declare a `RoomObject` method as a tick handler that runs `hz` times a second.
 
-    `def tick(self, ctx)`. `ctx.dt` is the time since the last run. Each room has its own transaction, so one
-    that fails stops no other. They share the worker's time with requests: if there are too many, all run less
-    often, and an alert says so.
+    The signature is `def tick(self, ctx)`, and `ctx.dt` is the time since the previous tick. Ticks run only
+    while the room has members. Each room ticks in its own transaction, so a failure in one room does not
+    affect the others. Ticks share the worker's time with requests: under overload the tick rate drops for all
+    rooms, and an alert is raised.
+
+    Example:
 
         @plugin.room("sky")
         class Sky(RoomObject):

@@ -1,7 +1,7 @@
-"""`TestWorld`: a cluster in one object, for the tests of plugins.
+"""`TestWorld`, an in-memory cluster with a fake clock for testing plugins.
 
-It runs the code of the workers: transactions, callbacks, sessions, rooms, and exactly-once calls between
-partition groups. Only the processes and sockets are missing. Time passes only in `advance`.
+It runs the real worker code: transactions, handlers, sessions, rooms, and exactly-once calls between
+partition groups. Only the processes and sockets are left out. Time moves only when the test advances it.
 """
 
 from connserver.http_answers import HttpAnswer

@@ -21,10 +21,13 @@ if TYPE_CHECKING:
 
 
 class Client:
-    """A logged-in client.
+    """A logged-in test client, returned by `TestWorld.login`.
 
-    `user`: its login name; `oid`: the id of its user object; `closed`: why the server has closed its
-    connection, "" while it is open.
+    * `user`: the login name.
+    * `oid`: the ID of the user object.
+    * `closed`: the reason why the server closed the connection; empty while it is open.
+
+    Example:
 
         ann, bob = world.login("ann"), world.login("bob")
         ann.join("lobby")
@@ -54,11 +57,14 @@ class Client:
 
     @property
     def group(self) -> int:
-        """The number of the partition group that has the user object."""
+        """The number of the partition group that holds the user object."""
         return self._cluster.group_of(self.oid)
 
     def call(self, msg: str, /, **fields: Any) -> Message:
-        """Send a request; returns the reply. TimeoutError if there is none before time passes."""
+        """Send a request and return the reply.
+
+        Raises `TimeoutError` if no reply arrives without advancing the clock.
+        """
         self._last_id = number = self._last_id + 1
         self.unanswered[number] = {"msg": msg, "id": number, **as_sent(fields)}
         self._cluster.ask(self, number)
@@ -70,21 +76,21 @@ class Client:
         return self.replies.pop(number)
 
     def events(self) -> list[Message]:
-        """The events that have arrived since the last call, in order."""
+        """Return the events received since the previous call to this method, in order."""
         events, self.received = self.received, []
         return events
 
     def join(self, room: str, /, **fields: Any) -> str:
-        """Join a room; returns its name. ClientError if the room refuses."""
+        """Join a room and return its name. Raises `ClientError` if the join is rejected."""
         reply = self.call("room.join", room=room, **fields)
         if reply["status"] != 0:
             raise error_of(reply)
         return str(reply.get("room", room))
 
     def shared(self, room: str = "") -> Message:
-        """What this client sees of a room's state; without a name, of its own user object.
+        """Return this client's copy of a room's shared state or, without a name, of its own user object's.
 
-        KeyError if the client is not in the room.
+        Raises `KeyError` if the client is not in the room.
         """
         return deepcopy(self._shared[room])
 

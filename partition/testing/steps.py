@@ -15,11 +15,15 @@ from partition.callbacks.plugin_table import Method
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """One commit of one partition group.
+    """One commit of one partition group in a `TestWorld`.
 
-    `number`: counted from 1, over all groups. `causes`: the callbacks whose changes the commit holds, in
-    order ("trade.buy", "world.hand_over"). If there are none, what else has happened ("login", "room.send";
-    "confirmed": another group has confirmed a call).
+    * `number`: the position of the commit, counted from 1 across all groups.
+    * `group`: the number of the group.
+    * `causes`: the handlers whose changes the commit contains, in order, such as `"trade.buy"` or
+      `"world.hand_over"`. If no handler ran, it names the operation instead: `"login"`, `"room.send"`, or
+      `"confirmed"` when another group acknowledged a call.
+
+    Example:
 
         ann.call("room.join", room="lobby")
         print([step.name for step in world.steps])
@@ -31,7 +35,7 @@ class Step:
 
     @property
     def name(self) -> str:
-        """The first of its causes."""
+        """The first entry of `causes`."""
         return self.causes[0]
 
     def __str__(self) -> str:

@@ -33,15 +33,23 @@ from partition.testing.steps import Step
 TICK_S = 0.05
 
 Source = str | Path | Plugin
-"""A plugin's folder, or the Plugin itself."""
+"""A plugin to load: the path of its directory, or the `Plugin` itself."""
 
 
 class TestWorld:
-    """A cluster of `partitions` partition groups with these plugins.
+    """A deterministic in-memory cluster with a fake clock, for testing plugins.
 
-    Users, rooms and named objects are distributed over the groups by their names; `client.group` is the group
-    of a client's user. `open_rooms`: the setting `open` under `[rooms]` in cluster.toml.
-    `check_logins=False`: every name can log in, also if a plugin has a `@plugin.login` callback.
+    Users, rooms and named objects are distributed over the partition groups by name; `client.group` is the
+    group of a client's user.
+
+    * `plugins`: plugin directories or `Plugin` instances.
+    * `partitions`: the number of partition groups.
+    * `seed`: the random seed.
+    * `now`: the initial time, in Unix seconds.
+    * `open_rooms`: the `[rooms] open` setting of `cluster.toml`.
+    * `check_logins=False`: lets any name log in, even if a plugin has a `@plugin.login` handler.
+
+    Example:
 
         world = TestWorld(["plugins/world"])
         ann = world.login("ann")
@@ -73,7 +81,7 @@ class TestWorld:
 
     @property
     def now(self) -> float:
-        """The world's time in Unix seconds."""
+        """The current time on the fake clock, in Unix seconds."""
         return self._cluster.now
 
     @property
@@ -83,17 +91,17 @@ class TestWorld:
 
     @property
     def crashed(self) -> Step | None:
-        """The commit after which a worker crashed last; None if none has."""
+        """The commit after which a worker last crashed, or None if none has crashed."""
         return self._cluster.crashed
 
     @property
     def incidents(self) -> dict[str, str]:
-        """Incident number → traceback, for every callback that has failed."""
+        """The traceback of every failed handler, by incident ID."""
         return self._cluster.incidents
 
     @property
     def logged(self) -> list[tuple[str, str, dict[str, Any]]]:
-        """What plugins have written to the log: (level, text, facts)."""
+        """The entries that plugins have logged, as `(level, text, facts)` tuples."""
         return self._cluster.logged
 
     # --- clients ---
@@ -101,12 +109,13 @@ class TestWorld:
     def login(
         self, user: str, roles: Iterable[str] = (), *, apart_from: Client | None = None, **proof: Any
     ) -> Client:
-        """Log a user in, on a new connection. ClientError if the login is refused.
+        """Log a user in on a new connection. Raises `ClientError` if the login is rejected.
 
-        `apart_from`: the user must be in another partition group than this client. The group depends on the
-        name; if that of `user` is the same, `user-2`, `user-3` … is logged in instead: see `.user`.
-        `proof`: more fields of the message, for a `@plugin.login` callback, which then decides on the roles.
-        Without such a callback they are what a token says about the user: `ctx.claims`.
+        * `apart_from`: a client whose partition group the new user must not share. The group depends on the
+          name, so if `user` falls in the same group, `user-2`, `user-3` and so on are tried instead. Read the
+          resulting name from the client's `user` attribute.
+        * `proof`: additional login fields. They are passed to the `@plugin.login` handler, which then
+          determines the roles. Without such a handler, they stand in for token claims (`ctx.claims`).
         """
         if apart_from is not None:
             user = self._apart(user, apart_from)
@@ -124,21 +133,22 @@ class TestWorld:
         )
 
     def call(self, client: Client, msg: str, /, **fields: Any) -> Message:
-        """The same as `client.call`."""
+        """Equivalent to `client.call(msg, **fields)`."""
         return client.call(msg, **fields)
 
     def events(self, client: Client) -> list[Message]:
-        """The same as `client.events`."""
+        """Equivalent to `client.events()`."""
         return client.events()
 
     def drop(self, client: Client) -> None:
-        """Break the client's connection. Its session waits for `resume`, and expires after two minutes."""
+        """Drop the client's connection. The session expires after two minutes unless it is resumed."""
         self._cluster.drop(client)
 
     def resume(self, client: Client) -> None:
-        """Resume the client's session on a new connection; the client receives the events that it missed.
+        """Resume the client's session on a new connection, and deliver the events it missed.
 
-        ClientError `session_expired` if it was away for too long; then it must log in again.
+        Raises `ClientError` with the error `session_expired` if the client was disconnected for too long and
+        has to log in again.
         """
         self._cluster.resume(client)
         if client.closed:
@@ -153,10 +163,11 @@ class TestWorld:
         headers: Mapping[str, str] | None = None,
         user: Client | str = "",
     ) -> HttpAnswer:
-        """Send an HTTP request, as to a gateway; returns the answer.
+        """Send an HTTP request as if through a gateway, and return the response.
 
-        `target`: the path, and a query behind a `?`. `body`: text, bytes, or anything else, which is sent as
-        JSON. `user`: whom the token of the request belongs to.
+        * `target`: the path, with an optional query string.
+        * `body`: a string, bytes, or any other value, which is sent as JSON.
+        * `user`: the user as whom the request is authenticated.
         """
         data = body if isinstance(body, bytes) else str(body).encode()
         if not isinstance(body, str | bytes):
@@ -179,8 +190,7 @@ class TestWorld:
     # --- time and crashes ---
 
     def advance(self, seconds: float) -> None:
-        """Let time pass, and execute what becomes due: timers, `every` callbacks, room state, expired
-        sessions."""
+        """Advance the clock, running whatever falls due: timers, ticks, state sync and session expiry."""
         cluster = self._cluster
         shortest = min((every.period_s for every in cluster.plugins.everies.values()), default=TICK_S)
         step, until = min(TICK_S, shortest), cluster.now + seconds
@@ -190,24 +200,27 @@ class TestWorld:
             cluster.tick()
 
     def restart(self, seconds: float) -> None:
-        """Stop the whole cluster, and start it again after so many seconds. All clients come back at once.
+        """Stop the whole cluster and restart it `seconds` later. All clients reconnect immediately.
 
-        ann.join("lobby")
-        world.restart(seconds=30)
-        assert ann.call("room.send", room="lobby", text="still here")["status"] == 0
+        Example:
+
+            ann.join("lobby")
+            world.restart(seconds=30)
+            assert ann.call("room.send", room="lobby", text="still here")["status"] == 0
         """
         self._cluster.restart(seconds)
 
     def crash_after(self, step: int | str, *, gateway: bool = False) -> None:
-        """Crash a worker right after a commit: `step` counts them from now, 1 is the next.
+        """Arrange for a worker to crash immediately after a future commit.
 
-        A text means the next commit with this cause: a callback ("trade.buy", "world.hand_over") or another
-        event ("login", "room.send", …); `steps` has the names.
+        An integer `step` counts commits from now, so 1 is the next commit. A string selects the next commit
+        with that cause: a handler (`"trade.buy"`, `"world.hand_over"`) or another operation (`"login"`,
+        `"room.send"`). `TestWorld.steps` shows the names.
 
-        The outputs of the commit have not been sent yet. Another worker takes over with the committed state,
-        sends them, and receives the unanswered requests again. With `gateway` the gateway crashes at the same
-        moment, as when a whole node fails: the outputs are lost, and the clients resume through another
-        gateway.
+        The crash happens before the commit's outputs are sent. Another worker takes over from the committed
+        state, sends those outputs, and receives the unanswered requests again. With `gateway=True`, the
+        gateway crashes at the same moment, as when a whole node fails: the outputs are lost, and the clients
+        resume through another gateway.
         """
         if isinstance(step, str):
             self._cluster.crash = Crash(lambda seen: step in seen.causes, gateway)
@@ -218,13 +231,14 @@ class TestWorld:
         self._cluster.crash = Crash(lambda seen: seen.number == last, gateway)
 
     def steps_of(self, action: Callable[[], object], *, gateway: bool = False) -> Iterator[Step]:
-        """Repeat `action` once for each of its commits, and each time crash the worker right after that
-        commit.
+        """Run `action` once for each commit it makes, crashing the worker after a different commit each time.
 
-        Each repetition begins with the present state of the world: all objects, transient fields, sessions
-        and clients; only rate limits and volatile values of rooms are reset. The body of the loop sees the
-        world after `action` with that crash, and after the loop the world stays as after the last one.
-        `number` counts the commits of `action` from 1. `gateway`: see `crash_after`.
+        Every run starts from the current state of the world, including objects, transient fields, sessions
+        and clients; only rate limits and the volatile values of rooms are reset. The loop body sees the world
+        after `action` has run with that crash, and after the loop the world stays as the last run left it.
+
+        The `number` of each yielded `Step` counts the commits of `action` from 1. For `gateway`, see
+        `TestWorld.crash_after`.
         """
         cluster = self._cluster
         start = cluster.checkpoint()
@@ -249,20 +263,20 @@ class TestWorld:
     # --- objects and plugins ---
 
     def fields(self, target: Target | Client) -> dict[str, Any]:
-        """All fields of an object, also transient ones; KeyError if there is no such object."""
+        """Return all fields of an object, including transient ones. Raises `KeyError` if it is missing."""
         found = self._cluster.store(_oid(target)).live(_oid(target))
         if found is None:
             raise KeyError(f"there is no object {_oid(target):016x}")
         return dict(found.__dict__)
 
     def all(self, kind: type[Object] | str) -> dict[str, dict[str, Any]]:
-        """The fields of all objects of a kind (its class or its name), by id."""
+        """Return the fields of every object of a kind (given as a class or a name), by object ID."""
         name = self._kind(kind)
         found = [image.oid for group in self._cluster.groups for image in group.store.images(name)]
         return {format_oid(oid): self.fields(oid) for oid in found}
 
     def put(self, target: Target | Client, /, **fields: Any) -> None:
-        """Change fields of an object like an operator; ClientError if a value does not fit."""
+        """Set fields of an object, as an operator would. Raises `ClientError` if a value is invalid."""
         oid = _oid(target)
         image = self._cluster.store(oid).image(oid)
         if image is None:
@@ -272,8 +286,10 @@ class TestWorld:
         self._cluster.write(oid, lambda run: run.admin_put(oid, name, as_sent(fields)))
 
     def create(self, kind: type[Object] | str, /, *, near: Target | Client | int = 0, **fields: Any) -> str:
-        """Create an object like an operator; returns its id. `near`: an object in whose partition it is
-        created, or the number of a partition."""
+        """Create an object, as an operator would, and return its ID.
+
+        `near` selects the partition: either an object in it, or the partition's number.
+        """
         name = self._kind(kind)
         place = object_id(near, 0) if type(near) is int and near < 1 << 16 else _oid(near)
         outcome = self._cluster.write(
@@ -283,28 +299,33 @@ class TestWorld:
         return str(outcome.result["oid"])
 
     def overwrite(self, target: Target | Client, kind: str, schema: int, fields: dict[str, Any]) -> None:
-        """Replace the stored form of an object, for example by that of an older version of a plugin."""
+        """Replace an object's stored data, for example with an older schema to test a migration."""
         oid = _oid(target)
         self._cluster.store(oid).put(Image(oid, kind, schema, pack(fields)))
 
     def schemas(self, kind: type[Object] | str) -> set[int]:
-        """The schemas in which objects of a kind are stored. An object is stored in the new one when it
-        changes."""
+        """Return the schema versions in which objects of a kind are currently stored.
+
+        An object is rewritten in the new schema when it next changes.
+        """
         name = self._kind(kind)
         return {image.schema for group in self._cluster.groups for image in group.store.images(name)}
 
     def use(self, plugins: Iterable[Source]) -> None:
-        """Replace the plugins from the next call on, like a reload. Give all of them, also those that stay
-        the same.
+        """Replace the plugins, as a reload would. Pass all of them, including the unchanged ones.
 
-        PluginLoadError, and nothing has changed, if they do not fit together or cannot read a stored object.
-        A warning names each stored field that they do not declare any more, and how to rename or delete it.
+        Raises `PluginLoadError`, and changes nothing, if the plugins are incompatible or cannot read a stored
+        object. For each stored field that they no longer declare, a warning explains how to rename or drop
+        it.
         """
         for found in self._cluster.use(_table(plugins)):
             warnings.warn(str(found), stacklevel=2)
 
     def check(self) -> None:
-        """AssertionError if a callback has failed, with its traceback, or if the state is inconsistent."""
+        """Assert that no handler has failed and that the state is consistent.
+
+        The `AssertionError` contains the traceback of each failed handler.
+        """
         for group in self._cluster.groups:
             group.check_invariants()
         assert not self.incidents, "\n\n".join(self.incidents.values())
