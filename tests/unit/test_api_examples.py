@@ -1,4 +1,4 @@
-"""Every public name has a page with an example, and the examples work."""
+"""The API reference is current, it has an example for every public name, and the examples work."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import ast
 import asyncio
 import importlib.util
 import inspect
-import re
+import runpy
 import sys
 from collections.abc import Callable
 from importlib import import_module
@@ -15,7 +15,6 @@ from textwrap import dedent
 from typing import Any, get_origin
 
 import pytest
-from sphinx.pycode import ModuleAnalyzer
 
 import connserver.client as clients
 from connserver import Plugin, Ref
@@ -25,18 +24,17 @@ from partition.testing import TestWorld
 from tests.unit.connserver.client import test_shell
 
 ROOT = Path(__file__).parents[2]
-LIST = re.compile(
-    r"^\.\. currentmodule:: (\S+)\n\.\. autosummary::\n(?:   :.+\n)+\n((?:   \w+\n)+)", re.MULTILINE
-)
-"""Names of a module in docs/api.md and docs/client-api.md, which get a page each."""
-PAGES = [
-    (module, name)
-    for page in ("api.md", "client-api.md")
-    for module, names in LIST.findall((ROOT / "docs" / page).read_text())
-    for name in names.split()
-]
-EXAMPLE = re.compile(r"(?<=\n\n)(?: {4}.*\n*)+")
-"""An indented block of a docstring."""
+GENERATOR = runpy.run_path(str(ROOT / "scripts" / "api-reference"))
+TYPE_ALIASES = ("connserver.model", "connserver.plugin.context")
+"""Modules from which the reference documents only type aliases, which need no example."""
+ENTRIES = {
+    (section.module, definition.name): [definition, *GENERATOR["members_of"](definition, page).values()]
+    for page in GENERATOR["PAGES"]
+    for section in page.sections
+    if section.module not in TYPE_ALIASES
+    for definition in GENERATOR["definitions_in"](section)
+}
+"""Each documented name, with its definition and those of its members."""
 IMPORTS = """\
 from typing import Any
 from connserver import *
@@ -47,7 +45,13 @@ ARGUMENTS = {str: "lamp", int: 20}
 """What clients send to the methods of examples, by type."""
 
 
-def test_every_public_name_has_a_page() -> None:
+@pytest.mark.parametrize("page", GENERATOR["PAGES"], ids=lambda page: page.path)
+def test_the_reference_matches_the_docstrings(page: Any) -> None:
+    if (ROOT / page.path).read_text(encoding="utf-8") != GENERATOR["render"](page):
+        pytest.fail(f"{page.path} is out of date; run scripts/api-reference and commit the result")
+
+
+def test_every_public_name_is_in_the_reference() -> None:
     modules = (
         "connserver",
         "connserver.plugin",
@@ -60,12 +64,12 @@ def test_every_public_name_has_a_page() -> None:
         for module in modules
         for name in import_module(module).__all__
     }
-    assert {id(getattr(import_module(module), name)) for module, name in PAGES} == public
-    assert len(PAGES) == len(public), "a name is listed twice"
+    assert {id(getattr(import_module(module), name)) for module, name in ENTRIES} == public
+    assert len(ENTRIES) == len(public), "a name is listed twice"
 
 
-@pytest.mark.parametrize(("module", "name"), PAGES, ids=lambda part: part)
-def test_the_examples_of_a_page_work(
+@pytest.mark.parametrize(("module", "name"), ENTRIES, ids=lambda part: part)
+def test_the_examples_of_a_name_work(
     module: str,
     name: str,
     tmp_path: Path,
@@ -73,7 +77,8 @@ def test_the_examples_of_a_page_work(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     value = getattr(import_module(module), name)
-    examples = EXAMPLE.findall(f"{inspect.getdoc(value)}\n" if callable(value) else text_of_union(name))
+    docstrings = [f"{definition.docstring}\n" for definition in ENTRIES[module, name]]
+    examples = [example for docstring in docstrings for example in GENERATOR["EXAMPLE"].findall(docstring)]
     assert examples
     for example in map(dedent, examples):
         if module == "partition.testing":
@@ -86,11 +91,6 @@ def test_the_examples_of_a_page_work(
             assert capsys.readouterr().out, "the example did not come to its `print`"
         else:
             run_plugin(example, tmp_path / "example.py", monkeypatch)
-
-
-def text_of_union(name: str) -> str:
-    """The text below a union of events."""
-    return "\n".join(ModuleAnalyzer.for_module("connserver.client.events").find_attr_docs()["", name])
 
 
 # --- plugins ---
