@@ -1,6 +1,6 @@
-"""The documentation in an installed package: it needs no web server and no other host.
+"""The search of `cs-cluster docs` works in a browser, from a `file://` URL.
 
-Its pages are built for the package, and broken links let that fail.
+The checks that need no browser are in tests/unit/connserver/test_cli_docs.py.
 """
 
 from __future__ import annotations
@@ -9,77 +9,48 @@ import os
 import re
 import subprocess
 import sys
-import zipfile
 from pathlib import Path
-from urllib.parse import unquote, urlencode, urlsplit
+from urllib.parse import urlencode, urljoin
 
 import pytest
 
 from tests.integration.browser import CHROMIUM, FLAGS, PAGE_S
-from tests.integration.test_packages import packages
 
-pytestmark = pytest.mark.integration
-
-LOADED = re.compile(r"<(?:script|link|img|iframe|source)\b[^>]*?\b(?:src|href)=[\"']?([^\"' >]+)")
-IN_STYLES = re.compile(r"(?:@import\s+|url\()[\"']?([^\"')]+)")
+pytestmark = [
+    pytest.mark.integration,
+    pytest.mark.browser,
+    pytest.mark.skipif(CHROMIUM is None, reason="no chromium, chromium-browser or google-chrome in PATH"),
+]
 
 
 @pytest.fixture(scope="module")
-def site(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The folder of the pages, as `cs-cluster docs` says it."""
-    installed = tmp_path_factory.mktemp("installed")
-    for package in packages():
-        with zipfile.ZipFile(package) as archive:
-            archive.extractall(installed)
+def home_url(tmp_path_factory: pytest.TempPathFactory) -> str:
+    """The URL that `cs-cluster docs` prints."""
     environment = {name: value for name, value in os.environ.items() if "DISPLAY" not in name}
+    environment["XDG_CACHE_HOME"] = str(tmp_path_factory.mktemp("cache"))
     command = [sys.executable, "-m", "connserver.cli", "docs"]
-    done = subprocess.run(
-        command,
-        cwd=installed,
-        env={**environment, "PYTHONPATH": str(installed)},
-        capture_output=True,
-        text=True,
-        check=True,
-    )
-    folder = Path(unquote(urlsplit(done.stdout.strip()).path)).parent
-    assert folder == installed / "connserver" / "site"
-    return folder
+    return subprocess.run(command, env=environment, capture_output=True, text=True, check=True).stdout.strip()
 
 
-def test_pages_load_nothing_from_other_hosts(site: Path) -> None:
-    pages = {path: LOADED.findall(path.read_text()) for path in site.rglob("*.html")}
-    styles = {path: IN_STYLES.findall(path.read_text()) for path in site.rglob("*.css")}
-    assert len(pages) > 60 and any(styles.values())
-    loaded = {(path.name, link) for path, links in [*pages.items(), *styles.items()] for link in links}
-    assert not [one for one in loaded if re.match(r"(?!data:)\w+:|//", one[1])]
-
-
-def test_pages_of_names_link_to_each_other(site: Path) -> None:
-    pages = {path.stem: path.read_text() for path in (site / "docs" / "api").iterdir()}
-    room = pages["connserver.client.Room"]
-    for name in ("client.Client.join", "client.RoomGap", "client.SessionOver", "model.Value"):
-        assert f'title="connserver.{name}"' in room
-    assert 'title="connserver.client.RoomGap"' in pages["connserver.client.RoomEvent"]
-
-
-@pytest.mark.browser
-@pytest.mark.skipif(CHROMIUM is None, reason="no chromium, chromium-browser or google-chrome in PATH")
 @pytest.mark.parametrize(
-    ("words", "first"),
+    ("query", "best_page"),
     [
-        ("leaderboard", "docs/seasons.html#which-leaderboard"),
-        ("failover", "docs/operations.html#failover-and-drills"),
-        ("adding nodes", "docs/several-machines.html#adding-and-removing-nodes"),
+        ("leaderboard", "docs/seasons.html"),
+        ("failover", "docs/operations.html"),
+        ("adding nodes", "docs/several-machines.html"),
+        ("ctx.objects.create_named", "docs/api.html"),
+        ("xyzzy", None),
     ],
 )
-def test_the_search_finds_the_best_section_from_the_folder(
-    site: Path, tmp_path: Path, words: str, first: str
+def test_search_ranks_the_best_page_first(
+    home_url: str, tmp_path: Path, query: str, best_page: str | None
 ) -> None:
-    address = f"{(site / 'search.html').as_uri()}?{urlencode({'q': words})}"
+    url = urljoin(home_url, f"search.html?{urlencode({'q': query})}")
     flags = [*FLAGS, f"--user-data-dir={tmp_path}", "--virtual-time-budget=20000", "--dump-dom"]
-    done = subprocess.run(
-        [str(CHROMIUM), *flags, address], capture_output=True, text=True, timeout=PAGE_S, check=True
-    )
-    results = done.stdout.partition('<ul role="list" class="search">')[2]
-    found = re.findall(r'<li><a href="([^"]+)">', results)
-    assert found[0] == first and len(found) == len(set(found))
+    dom = subprocess.run(
+        [str(CHROMIUM), *flags, url], capture_output=True, text=True, timeout=PAGE_S, check=True
+    ).stdout
+    assert f"“{query}”" in dom, "the search script did not finish"
+    results = re.findall(r'<li><a href="([^"]+)">', dom.partition('<ul id="results">')[2])
+    assert (results[0].partition("#")[0] if results else None) == best_page
+    assert len(results) == len(set(results))

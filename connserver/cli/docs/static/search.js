@@ -1,0 +1,110 @@
+/* Ranks the manual's sections against the query, and shows an excerpt of each match.
+ *
+ * SECTIONS (from search_index.py) has one row per section: the page title, the URL, the heading and the text.
+ */
+"use strict";
+
+const MAX_RESULTS = 30;
+const EXCERPT_CHARS = 220;
+const WORD = /[\p{L}\p{N}]+/gu;
+/* Pages about internals, and the API references, rank below guides that contain the same words. */
+const WEIGHTS = [
+  [/^(ARCHITECTURE|CHANGELOG|docs\/testing)/, 0.3],
+  [/^docs\/([\w-]+-)?api\.html/, 0.6],
+];
+const STOP_WORDS = new Set(
+  "a an and are as at be by can do does for how i if in is it my of on or that the this to what with".split(" "),
+);
+
+const wordsOf = (text) => text.toLowerCase().match(WORD) ?? [];
+
+/* Strips English inflections, so that "nodes" matches "node" and "splitting" matches "split". */
+const stems = new Map();
+const stemOf = (word) => {
+  if (!stems.has(word)) {
+    const stem = word
+      .replace(/(?<=..)ie[sd]$/, "y")
+      .replace(/(?<=..[^s])s$/, "")
+      .replace(/(?<=...)(ing|ed|ion)$/, "")
+      .replace(/(?<=...)e$/, "")
+      .replace(/(?<=..)([a-z])\1$/, "$1");
+    stems.set(word, stem);
+  }
+  return stems.get(word);
+};
+
+const matches = (term, word) => (term.length > 2 && word.startsWith(term)) || stemOf(word) === stemOf(term);
+
+const sections = SECTIONS.map(([page, url, heading, text]) => ({
+  page,
+  url,
+  heading,
+  text,
+  words: { page: wordsOf(page), heading: wordsOf(heading), text: wordsOf(text) },
+  weight: WEIGHTS.find(([pattern]) => pattern.test(url))?.[1] ?? 1,
+}));
+
+/* Returns 0 if the term does not occur. Headings count most, and repetition in the text has diminishing returns. */
+const scoreOf = (term, { page, heading, text }) => {
+  const countIn = (words) => words.filter((word) => matches(term, word)).length;
+  const count = countIn(text);
+  const headingScore = (4 * countIn(heading)) / Math.sqrt(heading.length || 1);
+  return headingScore + countIn(page) + (2 * count) / (count + 1 + text.length / 100);
+};
+
+/* Returns the sections that contain the most terms, best first. */
+const search = (terms) => {
+  const scored = sections.map((section) => {
+    const scores = terms.map((term) => scoreOf(term, section.words));
+    const total = scores.reduce((sum, score) => sum + score, 0);
+    return { section, matched: scores.filter(Boolean).length, score: section.weight * total };
+  });
+  const mostMatched = Math.max(1, ...scored.map(({ matched }) => matched));
+  return scored
+    .filter(({ matched }) => matched === mostMatched)
+    .sort((a, b) => b.score - a.score)
+    .map(({ section }) => section);
+};
+
+const element = (tag, properties, ...children) => {
+  const created = Object.assign(document.createElement(tag), properties);
+  created.append(...children);
+  return created;
+};
+
+/* Returns the text around the first match, with all matches highlighted. */
+const excerptOf = (terms, text) => {
+  const hits = [...text.matchAll(WORD)].filter(([word]) => terms.some((term) => matches(term, word.toLowerCase())));
+  const first = hits[0]?.index ?? 0;
+  const start = first < EXCERPT_CHARS / 2 ? 0 : text.lastIndexOf(" ", first - EXCERPT_CHARS / 3) + 1;
+  const space = text.indexOf(" ", start + EXCERPT_CHARS);
+  const end = space < 0 ? text.length : space;
+  const excerpt = element("p", {}, start ? "… " : "");
+  let position = start;
+  for (const { 0: word, index } of hits.filter(({ index }) => index < end)) {
+    excerpt.append(text.slice(position, index), element("mark", {}, word));
+    position = index + word.length;
+  }
+  excerpt.append(text.slice(position, end), end < text.length ? " …" : "");
+  return excerpt;
+};
+
+const showResults = (query) => {
+  const words = wordsOf(query);
+  const significant = words.filter((word) => !STOP_WORDS.has(word));
+  const terms = significant.length ? significant : words;
+  const results = search(terms);
+  const items = results.slice(0, MAX_RESULTS).map(({ page, url, heading, text }) => {
+    const title = heading === page ? page : `${page} › ${heading}`;
+    return element("li", {}, element("a", { href: url }, title), excerptOf(terms, text));
+  });
+  document.getElementById("results").replaceChildren(...items);
+  let status = `${results.length} ${results.length === 1 ? "section matches" : "sections match"} “${query}”.`;
+  if (results.length > MAX_RESULTS) status += ` Showing the best ${MAX_RESULTS}.`;
+  document.getElementById("status").textContent = terms.length ? status : "Type in the search box to find a section.";
+};
+
+const input = document.querySelector("input[name=q]");
+input.value = new URLSearchParams(location.search).get("q") ?? "";
+input.addEventListener("input", () => showResults(input.value));
+showResults(input.value);
