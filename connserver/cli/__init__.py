@@ -19,61 +19,81 @@ import click
 
 from connserver.cli.output import echo, escaped
 
-COMMANDS: Final = {
-    "up": ("connserver.cli.host.up", "Start this host's processes, and restart those that crash."),
-    "down": ("connserver.cli.host.down", "Stop this host's processes."),
-    "apply": (
-        "connserver.cli.host.apply",
-        "Let the running cluster use a changed cluster.toml, without an outage.",
-    ),
-    "upgrade": (
-        "connserver.cli.host.upgrade",
-        "Let the running cluster use the installed version, without an outage.",
-    ),
-    "status": ("connserver.cli.status", "Nodes, processes, gateways, groups, storage and alerts."),
-    "console": (
-        "connserver.cli.console.command",
-        "Show and manage the running world in the browser.",
-    ),
-    "routes": ("connserver.cli.status", "Where each partition group is served."),
-    "route": ("connserver.cli.status", "Which node serves an object, partition, room or user."),
-    "send": ("connserver.cli.talk", "Send one message to a gateway and print the reply."),
-    "client": ("connserver.cli.talk", "A client at the terminal, in any encoding."),
-    "object": ("connserver.cli.objects", "Show and change objects of the running world."),
-    "session": ("connserver.cli.people", "List sessions; end those of a user."),
-    "user": ("connserver.cli.moderation", "Roles of users, their tokens and history; bans and reports."),
-    "room": ("connserver.cli.people", "List rooms and their members."),
-    "call": ("connserver.cli.people", "List and retry parked calls, whose `then` has failed."),
-    "undo": ("connserver.cli.history.undo", "Take back what a user has done, and give back what it took."),
-    "plugin": ("connserver.cli.plugins.commands", "Attach, detach, reload, roll back and list plugins."),
-    "failover": (
-        "connserver.cli.repair.failover",
-        "Move the primary of a group to another node, without loss.",
-    ),
-    "node": ("connserver.cli.nodes", "Add, remove and replace nodes of the running cluster."),
-    "group": ("connserver.cli.groups", "Divide a partition group, so that it uses another processor."),
-    "balance": (
-        "connserver.cli.repair.failover",
-        "Spread groups and primaries evenly over the nodes.",
-    ),
-    "backup": ("connserver.cli.host.backup", "Write the world to a file, for `up --from`, or check one."),
-    "dump": ("connserver.cli.host.backup", "An earlier name of `backup`."),
-    "restore": ("connserver.cli.host.backup", "Load such a file into an empty database, and start nothing."),
-    "reset": ("connserver.cli.host.reset", "Delete the world, so that the next start begins a new one."),
-    "recover": ("connserver.cli.repair.recover", "Repair groups that have lost their logs on most nodes."),
-    "drill": ("connserver.cli.drill.command", "Kill a process under load, and count lost operations."),
-    "bench": ("connserver.cli.bench.command", "Put load on the cluster, and show what it can do."),
-    "service": ("connserver.cli.host.service", "Let systemd start the cluster with this machine."),
-    "logs": ("connserver.cli.logs", "Show the logs of all processes, or the traceback of an incident."),
-    "check": ("connserver.cli.check", "Report all mistakes in a cluster.toml, with their lines."),
-    "gateway": ("connserver.cli.gateway", "Add gateways to a running cluster, also on other machines."),
-    "keygen": ("connserver.cli.keygen", "Create or change the secret between the machines of a cluster."),
-    "new": ("connserver.cli.new", "Create a new game: plugin, test, cluster.toml and web page."),
-    "dev": ("connserver.cli.dev", "Run the game in this folder, and reload it when a file is saved."),
-    "types": ("connserver.cli.types", "Write the types of a game for TypeScript and Python clients."),
-    "docs": ("connserver.cli.docs", "Open the documentation in the browser; it needs no network."),
+SECTIONS: Final = {
+    "Develop": {
+        "new": ("connserver.cli.new", "Create a game: plugin, test, cluster.toml and web client."),
+        "dev": ("connserver.cli.dev", "Run the game in this directory, with hot reload."),
+        "types": ("connserver.cli.types", "Generate client types for TypeScript, Python, Godot and Unity."),
+        "check": ("connserver.cli.check", "Validate a cluster.toml and report every error."),
+        "docs": ("connserver.cli.docs", "Open the documentation in a browser (works offline)."),
+    },
+    "Run": {
+        "up": ("connserver.cli.host.up", "Start and supervise this host's processes."),
+        "down": ("connserver.cli.host.down", "Stop this host's processes."),
+        "apply": ("connserver.cli.host.apply", "Apply a modified cluster.toml without downtime."),
+        "upgrade": ("connserver.cli.host.upgrade", "Perform a rolling upgrade to the installed version."),
+        "plugin": ("connserver.cli.plugins.commands", "Attach, detach, reload, roll back and list plugins."),
+        "service": ("connserver.cli.host.service", "Run the cluster as a systemd service."),
+        "keygen": ("connserver.cli.keygen", "Create or rotate the cluster secret."),
+    },
+    "Inspect": {
+        "status": ("connserver.cli.status", "Show nodes, processes, gateways, groups, storage and alerts."),
+        "console": (
+            "connserver.cli.console.command",
+            "Open the web console to monitor and manage the cluster.",
+        ),
+        "logs": ("connserver.cli.logs", "Show process logs, or the traceback of an incident."),
+        "routes": ("connserver.cli.status", "Show the primary and backups of each partition group."),
+        "route": ("connserver.cli.status", "Show which node serves an object, partition, room or user."),
+        "send": ("connserver.cli.talk", "Send one message to a gateway and print the reply."),
+        "client": ("connserver.cli.talk", "Run an interactive client in the terminal."),
+    },
+    "Manage players and data": {
+        "object": ("connserver.cli.objects", "Inspect and modify objects."),
+        "room": ("connserver.cli.people", "List, inspect and close rooms."),
+        "session": ("connserver.cli.people", "List sessions, or disconnect a user."),
+        "user": (
+            "connserver.cli.moderation",
+            "Manage roles, tokens, bans and reports; show a user's history.",
+        ),
+        "undo": ("connserver.cli.history.undo", "Revert the changes made by a user."),
+        "call": ("connserver.cli.people", "List and retry parked calls (those whose `then` failed)."),
+    },
+    "Scale": {
+        "node": ("connserver.cli.nodes", "Add, remove and replace nodes."),
+        "gateway": ("connserver.cli.gateway", "Add and remove gateways, on this machine or others."),
+        "group": ("connserver.cli.groups", "Split a partition group to use another CPU core."),
+        "balance": ("connserver.cli.repair.failover", "Spread groups and primaries evenly across the nodes."),
+        "failover": (
+            "connserver.cli.repair.failover",
+            "Move a group's primary to another node without data loss.",
+        ),
+    },
+    "Back up and recover": {
+        "backup": ("connserver.cli.host.backup", "Write the world to a backup file, or verify one."),
+        "dump": ("connserver.cli.host.backup", "Alias of `backup`."),
+        "restore": (
+            "connserver.cli.host.backup",
+            "Load a backup into an empty database; starts nothing.",
+        ),
+        "recover": (
+            "connserver.cli.repair.recover",
+            "Recover groups whose logs were lost on a majority of replicas.",
+        ),
+        "reset": (
+            "connserver.cli.host.reset",
+            "Delete the world, so that the next start creates an empty one.",
+        ),
+    },
+    "Test under load": {
+        "bench": ("connserver.cli.bench.command", "Benchmark the cluster's throughput and latency."),
+        "drill": ("connserver.cli.drill.command", "Kill a process under load and count lost operations."),
+    },
 }
-"""Command → its module and its line in the help."""
+"""Heading in `--help` → the commands listed under it, each with its module and one-line summary."""
+
+COMMANDS: Final = {name: entry for section in SECTIONS.values() for name, entry in section.items()}
+"""Command → its module and its one-line summary."""
 
 CHANGING: Final[dict[str, tuple[str, ...]]] = {
     "apply": (),
@@ -120,9 +140,11 @@ class LazyGroup(click.Group):
         return command
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        """Write the list of commands without importing them."""
-        with formatter.section("Commands"):
-            formatter.write_dl([(name, text) for name, (_, text) in COMMANDS.items()])
+        """List the commands by section, aligned across sections, without importing them."""
+        width = max(map(len, COMMANDS))
+        for heading, commands in SECTIONS.items():
+            with formatter.section(heading):
+                formatter.write_dl([(name.ljust(width), summary) for name, (_, summary) in commands.items()])
 
 
 @click.group(
@@ -135,21 +157,26 @@ class LazyGroup(click.Group):
     envvar="CS_CLUSTER",
     default="cluster.toml",
     metavar="FILE",
-    help="The cluster.toml of the cluster. Default: $CS_CLUSTER, else ./cluster.toml.",
+    help="The cluster's configuration file. Default: $CS_CLUSTER, or ./cluster.toml.",
 )
 @click.option(
     "--state-dir",
     type=click.Path(file_okay=False),
     metavar="FOLDER",
-    help="The state folder, if not the one in the configuration.",
+    help="The state directory. Overrides the configured one.",
 )
 @click.option("--node", metavar="NAME", help="The node that this host runs.")
 @click.pass_context
 def group(ctx: click.Context, cluster: str, state_dir: str | None, node: str | None) -> None:
-    """Run and manage a ConnServer cluster: the state of games and rooms, partitioned and replicated.
+    """Develop, run and manage games on ConnServer, an authoritative multiplayer game server.
+
+    Run `cs-cluster COMMAND --help` for the options of a command.
 
     \b
     Examples:
+      cs-cluster new mygame
+      cd mygame
+      cs-cluster dev
       cs-cluster up cluster.toml
       cs-cluster status
       cs-cluster send '{"msg":"ping"}'
