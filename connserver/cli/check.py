@@ -47,13 +47,15 @@ def examine(config: ClusterConfig) -> list[str]:
 @json_option
 @click.pass_context
 def check_command(context: click.Context, file: str | None, as_json: bool) -> int:
-    """Print every mistake in a cluster.toml as `file:line: what is wrong and what to do`.
+    """Validate a cluster.toml and report every error.
 
-    Reads the same as `up`: the file, local.toml beside it, and CS_… variables. Loads certificates, keys
-    and secrets, fetches the keys of the identity provider, and asks PostgreSQL how many connections it
-    accepts. Loads the plugins, in a separate process. If the cluster was started before, compares the file
-    with its state and its database: a running cluster might not start again with what was changed. Exit
-    status 1 if there is a mistake.
+    Each error is printed as `file:line: problem and remedy`. The exit status is 1 if there are errors.
+
+    The command reads the same sources as `up`: FILE, the local.toml next to it, and CS_… environment
+    variables. It loads certificates, keys and secrets, fetches the identity provider's keys, checks
+    PostgreSQL's connection limit, and loads the plugins in a separate process. If the cluster has been
+    started before, it also checks FILE against the state directory and the database, to catch changes that
+    would prevent a restart.
 
     \b
     Example:

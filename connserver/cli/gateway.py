@@ -55,19 +55,21 @@ class Address(click.ParamType):  # type: ignore[type-arg] # older versions of cl
     type=Address(GOSSIP_PORT),
     multiple=True,
     metavar="HOST[:PORT]",
-    help=f"A node of the cluster; PORT is its gossip_port, {GOSSIP_PORT} if not given. Can be repeated.",
+    help=f"A node to join through; PORT is its gossip_port (default {GOSSIP_PORT}). Repeatable.",
 )
-@click.option("--listen", type=Address(), metavar="HOST:PORT", help="The address for clients.")
-@click.option("--secret", type=click.Path(dir_okay=False), metavar="FILE", help="The cluster's secret file.")
+@click.option("--listen", type=Address(), metavar="HOST:PORT", help="Address on which to accept clients.")
+@click.option(
+    "--secret", type=click.Path(dir_okay=False), metavar="FILE", help="File containing the cluster secret."
+)
 @click.pass_context
 def gateway_command(
     context: click.Context, join: tuple[Endpoint, ...], listen: Endpoint | None, secret: str | None
 ) -> int | None:
-    """Run one more gateway for a running cluster.
+    """Add, remove and list the gateways of a running cluster.
 
-    With --join it runs here, until ^C or SIGTERM, and this machine needs nothing but cluster.secret. The
-    commands below add and remove gateways on a host of the cluster. When a gateway stops, its clients
-    resume at another one.
+    With --join, run a gateway in the foreground until Ctrl-C or SIGTERM; this machine needs only
+    cluster.secret. On a host that belongs to the cluster, use the subcommands instead. When a gateway stops,
+    its clients resume their sessions on another one.
 
     \b
     Examples:
@@ -134,12 +136,16 @@ def _configuration(nodes: tuple[Endpoint, ...], secrets: SecretFiles) -> Configu
 
 
 @gateway_command.command("add")
-@click.option("--listen", type=Address(), required=True, metavar="HOST:PORT", help="The address for clients.")
-@click.option("--node", metavar="NAME", help="The node of this host that it belongs to.")
+@click.option(
+    "--listen", type=Address(), required=True, metavar="HOST:PORT", help="Address on which to accept clients."
+)
+@click.option("--node", metavar="NAME", help="The node on this host that the gateway belongs to.")
 @json_option
 @click.pass_context
 def add_command(context: click.Context, listen: Endpoint, node: str | None, as_json: bool) -> None:
-    """Start one more gateway on this host, now and at each later start.
+    """Add a gateway to this host.
+
+    The gateway starts immediately, and again whenever the cluster starts.
 
     \b
     Example:
@@ -176,9 +182,9 @@ def add_command(context: click.Context, listen: Endpoint, node: str | None, as_j
 @json_option
 @click.pass_context
 def remove_command(context: click.Context, gateway: str, as_json: bool) -> None:
-    """Stop a gateway that was added to this host: GATEWAY is its name or address.
+    """Remove a gateway that was added to this host.
 
-    Its clients resume at the other gateways.
+    GATEWAY is its name or address. Its clients resume their sessions on the other gateways.
 
     \b
     Example:
@@ -208,7 +214,7 @@ def remove_command(context: click.Context, gateway: str, as_json: bool) -> None:
 @json_option
 @click.pass_context
 def list_command(context: click.Context, as_json: bool) -> None:
-    """Show all gateways of the cluster.
+    """List all gateways in the cluster.
 
     \b
     Example:

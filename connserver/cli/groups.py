@@ -38,7 +38,7 @@ AGAIN_S: Final = 0.5
 
 @click.group("group")
 def group_command() -> None:
-    """Divide partition groups, so that the cluster can use more processors.
+    """Split partition groups so that the cluster can use more CPU cores.
 
     \b
     Example:
@@ -52,10 +52,10 @@ def group_command() -> None:
 @json_option
 @click.pass_context
 def split_command(context: click.Context, group: int, yes: bool, as_json: bool) -> None:
-    """Make two groups of GROUP, each with a worker process of its own.
+    """Split GROUP in two, each half with its own worker process.
 
-    Players go on playing: for them it is like a `failover`. It cannot be undone. If the command is
-    interrupted, repeat it.
+    The cluster stays online; players see a short pause, as in a `failover`. A split cannot be undone. If the
+    command is interrupted, run it again.
 
     \b
     Example:

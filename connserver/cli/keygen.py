@@ -23,18 +23,20 @@ HEAD: Final = """\
 
 @click.command("keygen")
 @click.argument("file", type=click.Path(dir_okay=False), required=False)
-@click.option("--rotate", is_flag=True, help="Begin to change the secret: add a new one, and keep the old.")
-@click.option("--finish", is_flag=True, help="End the change: remove the old secret.")
+@click.option("--rotate", is_flag=True, help="Start a rotation: add a new secret and keep the old one.")
+@click.option("--finish", is_flag=True, help="Finish a rotation: remove the old secret.")
 @json_option
 @click.pass_context
 def keygen_command(
     context: click.Context, file: str | None, rotate: bool, finish: bool, as_json: bool
 ) -> None:
-    """Create cluster.secret beside a cluster.toml, for a cluster on several machines.
+    """Create or rotate the secret of a cluster that spans several machines.
 
-    It encrypts the connections between them; copy it to all machines. To change the secret while the cluster
-    runs, use --rotate, copy the file, and restart one machine after the other. Then use --finish, and copy
-    the file again.
+    The secret encrypts the connections between machines. It is written to cluster.secret, next to
+    cluster.toml; copy that file to every machine.
+
+    To rotate the secret without downtime, run with --rotate, copy the file, and restart the machines one at a
+    time. Then run with --finish and copy the file again.
 
     \b
     Examples:

@@ -102,10 +102,18 @@ class LogFile:
     "-p",
     multiple=True,
     metavar="NAME",
-    help="Only this process, such as w-n1-0; can be repeated.",
+    help="Show only this process, such as w-n1-0. Repeatable.",
 )
-@click.option("--follow", "-f", is_flag=True, help="Keep showing new lines, until ^C.")
-@click.option("--lines", "-n", "count", type=click.IntRange(0), default=100, show_default=True)
+@click.option("--follow", "-f", is_flag=True, help="Print new lines as they arrive, until Ctrl-C.")
+@click.option(
+    "--lines",
+    "-n",
+    "count",
+    type=click.IntRange(0),
+    default=100,
+    show_default=True,
+    help="Number of lines to show.",
+)
 @click.option("--incident", metavar="N", help="Show one incident with its traceback.")
 @json_option
 @click.pass_context
@@ -117,7 +125,7 @@ def logs_command(
     incident: str | None,
     as_json: bool,
 ) -> None:
-    """Show the last log lines of all processes of this host, sorted by time.
+    """Show the latest log lines of all processes on this host, merged by time.
 
     \b
     Examples:

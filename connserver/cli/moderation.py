@@ -114,9 +114,9 @@ def _call(world: World, target: str, method: str, fields: dict[str, Any]) -> Any
 # --- commands -------------------------------------------------------------------------------------------
 
 _for = click.option(
-    "--for", "duration", type=Duration(), help="How long, such as 30m, 2h or 7d. Default: for ever."
+    "--for", "duration", type=Duration(), help="Duration, such as 30m, 2h or 7d. Default: permanent."
 )
-_because = click.option("--because", metavar="TEXT", default="", help="The reason, which the player sees.")
+_because = click.option("--because", metavar="TEXT", default="", help="The reason, shown to the player.")
 
 
 @user_command.command("ban")
@@ -128,9 +128,9 @@ _because = click.option("--because", metavar="TEXT", default="", help="The reaso
 def ban_command(
     context: click.Context, user: str, duration: timedelta | None, because: str, as_json: bool
 ) -> None:
-    """End all sessions of the user NAME, and refuse new ones.
+    """Ban user NAME: end their sessions and reject new logins.
 
-    The player's page gets the reason and the end. This needs `Chat` or `Moderation` in a plugin.
+    The client receives the reason and the expiry time. Requires `Chat` or `Moderation` in a plugin.
 
     \b
     Example:
@@ -144,7 +144,7 @@ def ban_command(
 @json_option
 @click.pass_context
 def unban_command(context: click.Context, user: str, as_json: bool) -> None:
-    """End the ban of the user NAME, who can log in again.
+    """Lift the ban on user NAME, so that they can log in again.
 
     \b
     Example:
@@ -162,7 +162,7 @@ def unban_command(context: click.Context, user: str, as_json: bool) -> None:
 def mute_command(
     context: click.Context, user: str, duration: timedelta | None, because: str, as_json: bool
 ) -> None:
-    """Let the user NAME play on, but say nothing in the chat.
+    """Mute user NAME, who can still play but cannot chat.
 
     \b
     Example:
@@ -176,7 +176,7 @@ def mute_command(
 @json_option
 @click.pass_context
 def unmute_command(context: click.Context, user: str, as_json: bool) -> None:
-    """End the mute of the user NAME.
+    """Lift the mute on user NAME.
 
     \b
     Example:
@@ -186,13 +186,19 @@ def unmute_command(context: click.Context, user: str, as_json: bool) -> None:
 
 
 @user_command.command("reports")
-@click.option("--limit", type=click.IntRange(1, 10_000), default=50, show_default=True, help="Most users.")
+@click.option(
+    "--limit",
+    type=click.IntRange(1, 10_000),
+    default=50,
+    show_default=True,
+    help="Maximum number of users to list.",
+)
 @json_option
 @click.pass_context
 def reports_command(context: click.Context, limit: int, as_json: bool) -> None:
-    """List the users whom others have reported, with what they have said; the last one first.
+    """List reported users and their messages, most recent first.
 
-    A mute or a ban takes a user off the list, and so does `cs-cluster user dismiss`.
+    Muting or banning a user removes them from the list, as does `cs-cluster user dismiss`.
 
     \b
     Example:
@@ -228,7 +234,7 @@ def reports_command(context: click.Context, limit: int, as_json: bool) -> None:
 @json_option
 @click.pass_context
 def dismiss_command(context: click.Context, user: str, as_json: bool) -> None:
-    """Take the user NAME off the list of reports, without a penalty.
+    """Dismiss the reports against user NAME without a penalty.
 
     \b
     Example:

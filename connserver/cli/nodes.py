@@ -30,13 +30,16 @@ CONTINUES: Final = "This continues by itself if you end the command"
 
 yes_option = click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 detach_option = click.option(
-    "--detach", is_flag=True, help="Return as soon as the nodes know it, while the groups move."
+    "--detach",
+    is_flag=True,
+    help="Do not wait for the groups to move. A node that is being removed stays in the cluster "
+    "until you run `node remove` again.",
 )
 
 
 @click.group("node")
 def node_command() -> None:
-    """Add, remove and replace nodes while the cluster serves.
+    """Add, remove and replace nodes without downtime.
 
     \b
     Examples:
@@ -53,10 +56,10 @@ def node_command() -> None:
 @detach_option
 @click.pass_context
 def add(context: click.Context, name: str, address: str, yes: bool, detach: bool) -> None:
-    """Add node NAME, on a machine that the others reach at HOST.
+    """Add node NAME, which the other nodes reach at HOST.
 
-    It gets gateways like those of the first node, and its share of the groups. PORT is its `gossip_port`. The
-    command changes cluster.toml, and says how to start the new machine.
+    PORT is its `gossip_port`. The new node gets the same gateway setup as the first node, and takes over its
+    share of the groups. The command updates cluster.toml and prints how to start the new machine.
 
     \b
     Example:
@@ -74,9 +77,10 @@ def add(context: click.Context, name: str, address: str, yes: bool, detach: bool
 @detach_option
 @click.pass_context
 def remove(context: click.Context, name: str, yes: bool, detach: bool) -> None:
-    """Move all groups away from node NAME, and remove it from the cluster. Then it stops.
+    """Drain node NAME and remove it from the cluster.
 
-    If the command is interrupted, the groups go on moving. Repeat it to remove the node afterwards.
+    All of its groups move to other nodes, and then the node stops. If the command is interrupted, the groups
+    keep moving; run it again to complete the removal.
 
     \b
     Example:
@@ -96,7 +100,9 @@ def remove(context: click.Context, name: str, yes: bool, detach: bool) -> None:
 @detach_option
 @click.pass_context
 def replace(context: click.Context, old: str, new: str, address: str, yes: bool, detach: bool) -> None:
-    """Let node NEW, at HOST, take over what node OLD has. OLD can be dead.
+    """Replace node OLD with a new node NEW at HOST.
+
+    NEW takes over the groups of OLD. This also works if OLD is down.
 
     \b
     Example:

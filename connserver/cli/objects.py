@@ -21,7 +21,7 @@ from connserver.model import unique_map
 
 @click.group("object")
 def object_command() -> None:
-    """Show and change objects of the running world.
+    """Inspect and modify the objects of the running cluster.
 
     \b
     Examples:
@@ -37,7 +37,9 @@ def object_command() -> None:
 @json_option
 @click.pass_context
 def get_command(context: click.Context, oid: str, as_json: bool) -> None:
-    """Show the object with the id OID: 16 hex digits, or partition:local.
+    """Show an object.
+
+    OID is the object id: 16 hex digits, or partition:local.
 
     \b
     Example:
@@ -50,11 +52,15 @@ def get_command(context: click.Context, oid: str, as_json: bool) -> None:
 
 
 @object_command.command("list")
-@click.option("--kind", help="Their kind, as declared by the plugin.")
-@click.option("--search", metavar="TEXT", default="", help="Only those with this text in them.")
-@click.option("--group", type=int, help="Only this partition group.")
-@click.option("--after", default="", metavar="OID", help="Start after this object: `next` of the last page.")
-@click.option("--limit", type=click.IntRange(1, 1000), default=100, show_default=True)
+@click.option("--kind", help="List only objects of this kind, as declared by the plugin.")
+@click.option("--search", metavar="TEXT", default="", help="List only objects that contain this text.")
+@click.option("--group", type=int, help="List only objects in this partition group.")
+@click.option(
+    "--after", default="", metavar="OID", help="Pagination cursor: the `next` value of the previous page."
+)
+@click.option(
+    "--limit", type=click.IntRange(1, 1000), default=100, show_default=True, help="Objects per page."
+)
 @json_option
 @click.pass_context
 def list_command(
@@ -66,7 +72,9 @@ def list_command(
     limit: int,
     as_json: bool,
 ) -> None:
-    """List objects, one page per call. Name their kind, a text in them, or both.
+    """List objects by kind, by text search, or both.
+
+    Each call returns one page; use --after to get the next.
 
     \b
     Examples:
@@ -90,13 +98,15 @@ def list_command(
 @click.argument("oid")
 @click.argument("fields", metavar="JSON")
 @click.option("--kind", required=True, help="The kind of the object.")
-@click.option("--near", metavar="OID", help="For a new object: create it in the partition of this one.")
+@click.option("--near", metavar="OID", help="Create the new object in the same partition as this object.")
 @json_option
 @click.pass_context
 def put_command(
     context: click.Context, oid: str, fields: str, kind: str, near: str | None, as_json: bool
 ) -> None:
-    """Write the fields of an object, given as a JSON object; with `new` as OID, create an object.
+    """Set the fields of an object, or create an object.
+
+    JSON is a JSON object with the fields to write. To create an object, pass `new` as OID.
 
     \b
     Examples:
@@ -114,7 +124,7 @@ def put_command(
 @json_option
 @click.pass_context
 def delete_command(context: click.Context, oid: str, as_json: bool) -> None:
-    """Delete the object with the id OID.
+    """Delete the object with id OID.
 
     \b
     Example:
@@ -132,10 +142,10 @@ def delete_command(context: click.Context, oid: str, as_json: bool) -> None:
 @json_option
 @click.pass_context
 def call_command(context: click.Context, object_: str, method: str, fields: str, as_json: bool) -> None:
-    """Run an internal method of a plugin on OBJECT, and show what it returns.
+    """Call an internal method on OBJECT and print the result.
 
-    OBJECT is an id, or KIND:NAME for a named object, such as `user:ann`. METHOD is the full name,
-    "plugin.function", of a function with @plugin.internal. JSON has its arguments.
+    OBJECT is an object id, or KIND:NAME for a named object, such as `user:ann`. METHOD is the full name
+    ("plugin.function") of a function decorated with @plugin.internal. JSON holds its arguments.
 
     \b
     Example:
@@ -164,14 +174,21 @@ def _json_object(text: str) -> dict[str, Any]:
 @object_command.command("history")
 @click.argument("oid")
 @click.option("--at", type=Moment(), help="Show the object as it was at this time.")
-@click.option("--limit", type=click.IntRange(1, 10_000), default=50, show_default=True, help="Most changes.")
+@click.option(
+    "--limit",
+    type=click.IntRange(1, 10_000),
+    default=50,
+    show_default=True,
+    help="Maximum number of changes to list.",
+)
 @json_option
 @click.pass_context
 def history_command(context: click.Context, oid: str, at: datetime | None, limit: int, as_json: bool) -> None:
-    """Show who has changed the object with the id OID, when, and how, or what it was.
+    """Show an object's change history, or its state at a past time.
 
-    This needs `history_days` under [storage]. A time is UTC, such as "2026-12-22 14:05" or 14:05, or says how
-    long ago: 90m, 2h, 3d.
+    Lists who changed the object OID, when, and how. Requires `history_days` under [storage].
+
+    TIME is either a UTC time, such as "2026-12-22 14:05" or 14:05, or an age, such as 90m, 2h or 3d.
 
     \b
     Examples:

@@ -30,7 +30,7 @@ _CONTROLS: Final = re.compile("[\x00-\x08\x0b-\x1f\x7f-\x9f\u2028-\u202e\u2066-\
 """Control characters, line separators, marks that reverse what follows, and broken characters. Not joiners,
 which many scripts and emoji need."""
 
-json_option = click.option("--json", "as_json", is_flag=True, help="Print JSON, for programs.")
+json_option = click.option("--json", "as_json", is_flag=True, help="Print machine-readable JSON.")
 
 
 def escaped(text: str) -> str:

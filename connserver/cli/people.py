@@ -26,7 +26,7 @@ DAY_S: Final = 86_400
 
 @click.group("session")
 def session_command() -> None:
-    """List sessions, and end those of a user.
+    """List sessions, or disconnect a user.
 
     \b
     Examples:
@@ -36,11 +36,11 @@ def session_command() -> None:
 
 
 @session_command.command("list")
-@click.option("--user", metavar="NAME", help="Only this user.")
+@click.option("--user", metavar="NAME", help="List only this user's sessions.")
 @json_option
 @click.pass_context
 def list_sessions_command(context: click.Context, user: str | None, as_json: bool) -> None:
-    """List all sessions, also those whose client is disconnected and can still resume.
+    """List sessions, including disconnected ones that can resume.
 
     \b
     Example:
@@ -69,7 +69,7 @@ def list_sessions_command(context: click.Context, user: str | None, as_json: boo
 @json_option
 @click.pass_context
 def kick_command(context: click.Context, user: str, as_json: bool) -> None:
-    """End all sessions of the user named USER, who can log in again.
+    """End all sessions of USER, who can log in again.
 
     \b
     Example:
@@ -87,7 +87,7 @@ def kick_command(context: click.Context, user: str, as_json: bool) -> None:
 
 @click.group("user")
 def user_command() -> None:
-    """Users, their roles, tokens and history, and what moderators do: bans, mutes and reports.
+    """Manage users: roles, tokens, history and moderation (bans, mutes and reports).
 
     \b
     Examples:
@@ -99,13 +99,17 @@ def user_command() -> None:
 
 
 @user_command.command("list")
-@click.option("--search", metavar="TEXT", default="", help="Only those with this text in their names.")
-@click.option("--after", default="", metavar="NEXT", help="Continue here: `next` of the last page.")
-@click.option("--limit", type=click.IntRange(1, 1000), default=100, show_default=True)
+@click.option("--search", metavar="TEXT", default="", help="List only users whose name contains this text.")
+@click.option(
+    "--after", default="", metavar="NEXT", help="Pagination cursor: the `next` value of the previous page."
+)
+@click.option("--limit", type=click.IntRange(1, 1000), default=100, show_default=True, help="Users per page.")
 @json_option
 @click.pass_context
 def list_users_command(context: click.Context, search: str, after: str, limit: int, as_json: bool) -> None:
-    """List all users that are stored, whether they are logged in or not, one page per call.
+    """List all stored users, online or offline.
+
+    Each call returns one page; use --after to get the next.
 
     \b
     Example:
@@ -133,17 +137,17 @@ def list_users_command(context: click.Context, search: str, after: str, limit: i
 
 @user_command.command("role")
 @click.argument("user", metavar="NAME")
-@click.option("--add", metavar="ROLE", multiple=True, help="Add this role; can be repeated.")
-@click.option("--remove", metavar="ROLE", multiple=True, help="Remove this role; can be repeated.")
+@click.option("--add", metavar="ROLE", multiple=True, help="Grant this role. Repeatable.")
+@click.option("--remove", metavar="ROLE", multiple=True, help="Revoke this role. Repeatable.")
 @json_option
 @click.pass_context
 def role_command(
     context: click.Context, user: str, add: tuple[str, ...], remove: tuple[str, ...], as_json: bool
 ) -> None:
-    """Show or change the roles that operators have given to the user NAME.
+    """Show, grant or revoke the roles of user NAME.
 
-    The user has them in addition to the roles of the login. A change takes effect at once, in all
-    sessions of the user, who need not be logged in.
+    Roles granted here are added to those that come with the user's login. A change takes effect immediately
+    in all of the user's sessions. The user does not have to be online.
 
     \b
     Examples:
@@ -162,15 +166,22 @@ def role_command(
 
 @user_command.command("token")
 @click.argument("user", metavar="NAME")
-@click.option("--role", "roles", metavar="ROLE", multiple=True, help="Role of the login; can be repeated.")
 @click.option(
-    "--days", type=click.IntRange(1, 3650), default=30, show_default=True, help="Days until it expires."
+    "--role", "roles", metavar="ROLE", multiple=True, help="Include this role in the token. Repeatable."
+)
+@click.option(
+    "--days",
+    type=click.IntRange(1, 3650),
+    default=30,
+    show_default=True,
+    help="Days until the token expires.",
 )
 @click.pass_context
 def token_command(context: click.Context, user: str, roles: tuple[str, ...], days: int) -> None:
-    """Print a login token for the user NAME, for clusters with `[auth] provider = "hmac"`.
+    """Print a login token for user NAME.
 
-    Anyone who has the token can log in as NAME until it expires. The cluster need not run.
+    For clusters with `[auth] provider = "hmac"`. Anyone who holds the token can log in as NAME until it
+    expires. The cluster does not have to be running.
 
     \b
     Example:
@@ -190,13 +201,16 @@ def _check_roles(roles: Iterable[str]) -> None:
 
 
 @user_command.command("key")
-@click.option("--role", "roles", metavar="ROLE", multiple=True, help="Role of its player; can be repeated.")
+@click.option(
+    "--role", "roles", metavar="ROLE", multiple=True, help="Grant this role to the key's user. Repeatable."
+)
 @click.pass_context
 def key_command(context: click.Context, roles: tuple[str, ...]) -> None:
-    """Print a new key, with which a program logs in as a player of its own.
+    """Create an API key with which a program can log in.
 
-    This is for games whose players have keys, too: those with `Accounts`. The program sends it as `token`, or
-    over HTTP as `Authorization: Bearer KEY`. Its player is named on standard error.
+    For games that use `Accounts`, where players also log in with keys. The key belongs to a new user, whose
+    name is printed to standard error. The program sends the key as `token`, or over HTTP as `Authorization:
+    Bearer KEY`.
 
     \b
     Example:
@@ -221,17 +235,25 @@ def key_command(context: click.Context, roles: tuple[str, ...]) -> None:
 @user_command.command("history")
 @click.argument("user", metavar="NAME")
 @click.option("--at", type=Moment(), help="Show the user's object as it was at this time.")
-@click.option("--since", type=Moment(), help="Only actions that began after this time.")
-@click.option("--limit", type=click.IntRange(1, 10_000), default=50, show_default=True, help="Most actions.")
+@click.option("--since", type=Moment(), help="List only actions that started after this time.")
+@click.option(
+    "--limit",
+    type=click.IntRange(1, 10_000),
+    default=50,
+    show_default=True,
+    help="Maximum number of actions to list.",
+)
 @json_option
 @click.pass_context
 def user_history_command(
     context: click.Context, user: str, at: datetime | None, since: datetime | None, limit: int, as_json: bool
 ) -> None:
-    """Show what the user NAME has done, and what others have done to the user, such as a ban.
+    """Show the actions performed by or on user NAME.
 
-    Each action is shown with all that it has changed, also objects of others. This needs `history_days` under
-    [storage]. A time is UTC, such as "2026-12-22 14:05" or 14:05, or says how long ago: 90m, 2h, 3d.
+    This includes what others did to the user, such as a ban. Each action is listed with all of its changes,
+    including those to other users' objects. Requires `history_days` under [storage].
+
+    TIME is either a UTC time, such as "2026-12-22 14:05" or 14:05, or an age, such as 90m, 2h or 3d.
 
     \b
     Examples:
@@ -269,9 +291,11 @@ def room_command() -> None:
 @json_option
 @click.pass_context
 def list_rooms_command(context: click.Context, as_json: bool) -> None:
-    """List all rooms with their numbers of members and spectators, newest seq and number of kept events.
+    """List all rooms.
 
-    A room whose kind a plugin declares has an object: `cs-cluster object get OBJECT` shows its state.
+    Shows each room's member and spectator counts, latest sequence number (seq) and number of retained events.
+    A room whose kind is declared by a plugin also has an object; `cs-cluster object get OBJECT` shows its
+    state.
 
     \b
     Example:
@@ -289,11 +313,11 @@ def list_rooms_command(context: click.Context, as_json: bool) -> None:
 
 @room_command.command("who")
 @click.argument("room")
-@click.option("--spectators", is_flag=True, help="List those who only watch.")
+@click.option("--spectators", is_flag=True, help="List spectators instead of members.")
 @json_option
 @click.pass_context
 def who_command(context: click.Context, room: str, spectators: bool, as_json: bool) -> None:
-    """List the names of the members of ROOM, sorted.
+    """List the members of ROOM, sorted by name.
 
     \b
     Example:
@@ -313,7 +337,9 @@ def who_command(context: click.Context, room: str, spectators: bool, as_json: bo
 @json_option
 @click.pass_context
 def close_command(context: click.Context, room: str, as_json: bool) -> None:
-    """Take all members out of ROOM and delete it, with its events and its state.
+    """Close ROOM and delete its events and state.
+
+    All members are removed from the room.
 
     \b
     Example:
@@ -329,7 +355,9 @@ def close_command(context: click.Context, room: str, as_json: bool) -> None:
 
 @click.group("call")
 def call_command() -> None:
-    """List and retry parked calls between objects, whose `then` has failed. They are kept until it succeeds.
+    """List and retry parked calls.
+
+    A call between objects is parked when its `then` handler fails. It is kept until a retry succeeds.
 
     \b
     Examples:
@@ -342,7 +370,7 @@ def call_command() -> None:
 @json_option
 @click.pass_context
 def list_calls_command(context: click.Context, as_json: bool) -> None:
-    """List the parked calls, with the incident of each.
+    """List parked calls and their incidents.
 
     \b
     Example:
@@ -367,7 +395,9 @@ def list_calls_command(context: click.Context, as_json: bool) -> None:
 @json_option
 @click.pass_context
 def retry_command(context: click.Context, call: str, as_json: bool) -> None:
-    """Run the `then` of a parked call again, after you have fixed the cause.
+    """Run the `then` handler of a parked call again.
+
+    Fix the cause of the failure first.
 
     \b
     Example:

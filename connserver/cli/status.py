@@ -23,15 +23,17 @@ FROM_OUTSIDE: Final = ("killed by SIGKILL", "killed by SIGTERM")
 
 
 @click.command("status")
-@click.option("--watch", is_flag=True, help="Update every second, until ^C.")
+@click.option("--watch", is_flag=True, help="Refresh every second, until Ctrl-C.")
 @json_option
 @click.pass_context
 def status_command(context: click.Context, watch: bool, as_json: bool) -> None:
     """Show nodes, processes, gateways, groups, storage and alerts.
 
-    Each replica of a group has a line: whether it is the primary, how far it is behind, and its
-    problems. Numbers of different nodes can be up to a second old. The keys of --json are cluster,
-    nodes, processes, gateways, groups, storage and alerts; with --watch there is one document per line.
+    Each replica of a group has one line, with its role, replication lag and any problem. Figures from
+    different nodes can be up to a second old.
+
+    With --json, the top-level keys are cluster, nodes, processes, gateways, groups, storage and alerts.
+    Adding --watch prints one JSON document per line.
 
     \b
     Examples:

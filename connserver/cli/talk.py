@@ -33,7 +33,7 @@ LINE_BYTES: Final = 1 << 20
 gateway_option = click.option(
     "--gateway",
     metavar="HOST:PORT",
-    help="Default: the first that accepts a connection, on this host if possible.",
+    help="Gateway to connect to. Default: the first that accepts a connection, preferring this host.",
 )
 
 
@@ -41,7 +41,11 @@ gateway_option = click.option(
 @click.argument("message", nargs=-1, required=True)
 @gateway_option
 @click.option(
-    "--wait", type=float, default=0.0, metavar="SECONDS", help="Print events for this time after the reply."
+    "--wait",
+    type=float,
+    default=0.0,
+    metavar="SECONDS",
+    help="After the reply, keep printing events for this long.",
 )
 @json_option
 @click.pass_context
@@ -50,8 +54,8 @@ def send_command(
 ) -> int:
     """Send one message to a gateway and print the reply.
 
-    MESSAGE can be written in JSON, XML or the classic encoding, whose fields can be separate arguments.
-    The reply comes in the same encoding. Exit status 1 if it is an error.
+    MESSAGE is JSON, XML or the classic encoding; classic fields can be passed as separate arguments. The
+    reply uses the same encoding. The exit status is 1 if the reply is an error.
 
     \b
     Examples:
@@ -131,15 +135,15 @@ def show(received: Received, *, as_json: bool, mark: str = "") -> None:
     type=click.Choice(["json", "xml", "classic"]),
     default="json",
     show_default=True,
-    help="Encoding of the connection.",
+    help="Wire encoding of the connection.",
 )
 @json_option
 @click.pass_context
 def client_command(context: click.Context, gateway: str | None, encoding: str, as_json: bool) -> int:
-    """Connect to a gateway, send each line as a message, and print what is received.
+    """Run an interactive client: send each input line as a message, and print everything received.
 
-    A line is `method field=value …`, or a whole message in the encoding of the connection (a classic
-    one has \\n between its fields). ^D ends the client.
+    A line is either `method field=value …` or a complete message in the connection's encoding (in the classic
+    encoding, separate fields with \\n). Press Ctrl-D to exit.
 
     \b
     Examples:

@@ -15,11 +15,11 @@ from connserver.errors import ClusterError
 @click.argument("files", type=click.Path(dir_okay=False, path_type=Path), nargs=-1, required=True)
 @click.pass_context
 def types_command(context: click.Context, files: tuple[Path, ...]) -> None:
-    """Write what clients can call and see, as types for TypeScript (.d.ts), Python (.py), Godot (.gd)
-    or Unity (.cs).
+    """Generate client types for TypeScript (.d.ts), Python (.py), Godot (.gd) or Unity (.cs).
 
-    Loads the plugins of cluster.toml. A type checker then knows their methods, the shared state of each
-    kind of room and that of the user's own object. Run it again when a plugin has changed.
+    The extension of each file selects the language. The command loads the plugins in cluster.toml and
+    describes their methods, the shared state of each room kind, and the shared state of the user's own
+    object, so that a type checker can verify client code. Run it again after changing a plugin.
 
     \b
     Example:

@@ -47,31 +47,41 @@ def parsed(context: click.Context, parameter: click.Parameter, given: Any) -> An
     "loads",
     type=click.Choice(BUILT_IN),
     multiple=True,
-    help="Which load; can be repeated. Default: all, or only --method if that is given.",
+    help="Built-in workload to run. Repeatable. Default: all of them, or none if --method is given.",
 )
-@click.option("--method", metavar="NAME", help="Call this method of a plugin.")
-@click.option("--args", "arguments", metavar="JSON", default="{}", callback=parsed, help="Its arguments.")
+@click.option("--method", metavar="NAME", help="Benchmark this plugin method.")
+@click.option(
+    "--args", "arguments", metavar="JSON", default="{}", callback=parsed, help="Arguments for --method."
+)
 @click.option(
     "--before",
     metavar="JSON",
     multiple=True,
     callback=parsed,
-    help="A message that each client sends first, such as a join; can be repeated.",
+    help="A setup message, such as a join, that each client sends before calling --method. Repeatable.",
 )
-@click.option("--clients", type=click.IntRange(1, 20_000), default=200, show_default=True, metavar="N")
+@click.option(
+    "--clients",
+    type=click.IntRange(1, 20_000),
+    default=200,
+    show_default=True,
+    metavar="N",
+    help="Number of simulated clients.",
+)
 @click.option(
     "--members",
     type=click.IntRange(1, 20_000),
     default=10,
     show_default=True,
     metavar="N",
-    help="Clients in each room.",
+    help="Clients per room.",
 )
 @click.option(
     "--rate",
     type=click.FloatRange(1, 1_000_000),
     metavar="N",
-    help="Requests per second of all clients. Default: each client sends when it has its last answer.",
+    help="Total requests per second across all clients. Default: each client sends its next request as soon "
+    "as it gets a reply.",
 )
 @click.option(
     "--seconds",
@@ -79,20 +89,20 @@ def parsed(context: click.Context, parameter: click.Parameter, given: Any) -> An
     default=5.0,
     show_default=True,
     metavar="S",
-    help="Measured time of each load.",
+    help="Measurement time per workload.",
 )
 @click.option(
     "--address",
     "addresses",
     metavar="HOST:PORT",
     multiple=True,
-    help="A gateway; can be repeated. Default: all gateways of the running cluster.",
+    help="Gateway to connect to. Repeatable. Default: all gateways of the running cluster.",
 )
 @click.option(
     "--login",
     metavar="JSON",
     callback=parsed,
-    help="Fields of the login, if plugins or others' tokens decide about logins.",
+    help="Login fields, for clusters that authenticate with a plugin or third-party tokens.",
 )
 @click.option(
     "--processes",
@@ -100,13 +110,13 @@ def parsed(context: click.Context, parameter: click.Parameter, given: Any) -> An
     default=1,
     show_default=True,
     metavar="N",
-    help="Processes that the clients are divided into.",
+    help="Number of load generator processes to spread the clients over.",
 )
 @click.option(
     "--chart",
     type=click.Path(dir_okay=False, path_type=Path),
     metavar="FILE",
-    help="Draw latency and throughput; an .svg, or an .html page with the table.",
+    help="Write a latency and throughput chart: an .svg file, or an .html page that includes the table.",
 )
 @json_option
 @click.pass_context
@@ -126,11 +136,13 @@ def bench_command(
     chart: Path | None,
     as_json: bool,
 ) -> int:
-    """Put load on the running cluster, and show what it can do.
+    """Benchmark the throughput and latency of the running cluster.
 
-    The clients log in by WebSocket, as guests, and log out at the end; ^C ends the bench early. Their rooms
-    are deleted when they have been empty for a while. In --args, --before and --login, %n is the number of
-    the client. CPU is that of the cluster's processes, if all of them run on this machine.
+    The clients connect over WebSocket, log in as guests, and log out at the end. Ctrl-C ends the benchmark
+    early. The rooms it creates are deleted once they have been empty for a while.
+
+    In --args, --before and --login, %n is replaced by the client's number. CPU usage is that of the cluster's
+    processes, and is reported only if they all run on this machine.
 
     \b
     Examples:

@@ -22,24 +22,28 @@ LOOPBACK: Final = "127.0.0.1"
 
 
 @click.command("console")
-@click.option("--as", "name", metavar="NAME", help="The operator's name in the history. Default: your login.")
+@click.option(
+    "--as", "name", metavar="NAME", help="Operator name to record in the history. Default: your login name."
+)
 @click.option(
     "--role",
     type=click.Choice(ROLES),
     default="operator",
     show_default=True,
-    help="What the operator may do: read, also act on players, or everything.",
+    help="Access level: viewer is read-only, moderator can also act on players, operator can do everything.",
 )
-@click.option("--stop", is_flag=True, help="Stop the console, and log everyone out.")
+@click.option("--stop", is_flag=True, help="Stop the console and log everyone out.")
 @json_option
 @click.pass_context
 def console_command(context: click.Context, name: str | None, role: str, stop: bool, as_json: bool) -> None:
-    """Show the running world in the browser: machines, players, objects, plugins and failures.
+    """Open the web console, which shows nodes, players, objects, plugins and failures.
 
-    Prints an address that works once, within ten minutes, and opens it if there is a desktop. The console
-    serves only this machine, and ends after an hour without use. From another machine, connect with
-    `ssh -L PORT:127.0.0.1:PORT`, with the port of the address, and open it there. [console] in cluster.toml
-    sets a fixed address, also for others.
+    Prints a single-use login URL that is valid for ten minutes, and opens it in a browser if there is a
+    desktop. The console exits after an hour of inactivity.
+
+    By default it accepts connections only from this machine. For remote access, forward the URL's port with
+    `ssh -L PORT:127.0.0.1:PORT` and open the URL on your own machine. To listen on a fixed or public address,
+    configure [console] in cluster.toml.
 
     \b
     Examples:

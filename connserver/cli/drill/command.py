@@ -58,7 +58,7 @@ class Victim:
 @click.option(
     "--group",
     type=click.IntRange(min=0),
-    help="Use the node that is primary of this partition group; default: the first.",
+    help="Target the node that is primary for this partition group. Default: the first group.",
 )
 @click.option(
     "--load",
@@ -69,7 +69,14 @@ class Victim:
     metavar="N",
     help="Operations per second.",
 )
-@click.option("--seconds", type=click.FloatRange(3, 600), default=9.0, show_default=True, metavar="S")
+@click.option(
+    "--seconds",
+    type=click.FloatRange(3, 600),
+    default=9.0,
+    show_default=True,
+    metavar="S",
+    help="Duration of the drill.",
+)
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @json_option
 @click.pass_context
@@ -82,12 +89,13 @@ def drill_command(
     yes: bool,
     as_json: bool,
 ) -> int:
-    """Kill processes of this host's cluster under load, and count lost and duplicated operations.
+    """Test failover: kill processes on this host under load, and count lost and duplicated operations.
 
-    The drill logs in its own sessions, which send messages to their own rooms. Every acknowledged
-    message must reach every member exactly once, in the same order. Prints the pause, which is the
-    longest time that a session had no acknowledgement, and exits with 1 if anything was lost or
-    duplicated. The supervisor restarts the killed processes; the rooms are deleted after ten minutes.
+    The drill opens its own sessions, which send messages to their own rooms. Every acknowledged message must
+    reach every member exactly once and in the same order. The command reports the pause (the longest time a
+    session waited for an acknowledgement) and exits with status 1 if anything was lost or duplicated.
+
+    The supervisor restarts the killed processes. The drill's rooms are deleted after ten minutes.
 
     \b
     Examples:

@@ -34,11 +34,13 @@ REQUEST_BYTES: Final = 1 << 20
 
 
 @click.command("undo")
-@click.option("--user", metavar="NAME", help="Take back the actions of this user.")
-@click.option("--since", type=Moment(), help="Those that began after this time.")
-@click.option("--action", type=click.UUID, metavar="ID", help="Take back one action, which can be an undo.")
+@click.option("--user", metavar="NAME", help="Undo the actions of this user.")
+@click.option("--since", type=Moment(), help="With --user: undo the actions that started after this time.")
+@click.option(
+    "--action", type=click.UUID, metavar="ID", help="Undo a single action, which can itself be an undo."
+)
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
-@click.option("--print", "only_print", is_flag=True, help="Print what would change, and change nothing.")
+@click.option("--print", "only_print", is_flag=True, help="Dry run: print the changes without making them.")
 @json_option
 @click.pass_context
 def undo_command(
@@ -50,14 +52,15 @@ def undo_command(
     only_print: bool,
     as_json: bool,
 ) -> None:
-    """Take back what a user has done since a time, and what others have done to the user's object.
+    """Revert a user's actions since a given time, along with changes that others made to the user's object.
 
-    An action is taken back for everyone or not at all: after a trade, both sides have again what they gave.
-    If one of them has passed it on, the trade stays, and is listed. The command shows everything first, and
-    asks.
+    Each action is reverted for all participants or not at all: undoing a trade gives both sides back what
+    they gave. If one side has since passed the item on, the trade is kept and reported. The command shows the
+    full plan and asks for confirmation.
 
-    This needs `history_days` under [storage]. A time is UTC, such as "2026-12-22 14:05" or 14:05, or says how
-    long ago: 90m, 2h, 3d. `cs-cluster user history NAME` shows the ids of actions.
+    Requires `history_days` under [storage]. `cs-cluster user history NAME` lists action ids.
+
+    TIME is either a UTC time, such as "2026-12-22 14:05" or 14:05, or an age, such as 90m, 2h or 3d.
 
     \b
     Examples:

@@ -23,20 +23,22 @@ if TYPE_CHECKING:
 
 @click.command("apply")
 @click.argument("file", type=click.Path(dir_okay=False), required=False)
-@click.option("--undo", is_flag=True, help="Restore the settings from before the last change.")
+@click.option("--undo", is_flag=True, help="Revert to the settings from before the last change.")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
-@click.option("--print", "only_print", is_flag=True, help="Print what would change, and change nothing.")
+@click.option("--print", "only_print", is_flag=True, help="Dry run: print the changes without applying them.")
 @json_option
 @click.pass_context
 def apply_command(
     context: click.Context, file: str | None, undo: bool, yes: bool, only_print: bool, as_json: bool
 ) -> None:
-    """Let the running cluster use the changed cluster.toml, on all machines and without an outage.
+    """Apply a modified cluster.toml to all machines with a rolling restart.
 
-    Checks the file, shows what differs from the settings in force, and lets the nodes restart one after the
-    other. Meanwhile the others serve, and players stay logged in. A cluster of one node pauses for a few
-    seconds. If a node does not come back, the following ones keep their settings. The settings of this host,
-    such as those in local.toml, change only here. Changes that need a full stop are refused.
+    Validates the file, shows how it differs from the active settings, and restarts the nodes one at a time.
+    The other nodes keep serving, and players stay logged in. A single-node cluster pauses for a few seconds.
+    If a node does not come back, the remaining nodes keep their old settings.
+
+    Host-specific settings, such as those in local.toml, change only on this host. Changes that require
+    stopping the whole cluster are rejected.
 
     \b
     Examples:

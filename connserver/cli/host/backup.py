@@ -51,12 +51,13 @@ FROM cluster, (
 @json_option
 @click.pass_context
 def backup_command(context: click.Context, words: tuple[str, ...], as_json: bool) -> None:
-    """Write the world to FILE: all objects, users and rooms, and the code of the plugins.
+    """Write a backup of the world to FILE: all objects, users and rooms, and the plugin code.
 
-    Players go on meanwhile. The file has the whole world as of one moment after the command began; that of a
-    stopped cluster has everything, or the command fails. `cs-cluster up --from FILE` starts it anywhere.
+    The cluster stays online. The backup is a consistent snapshot taken after the command started. A backup of
+    a stopped cluster contains every change, or the command fails. Restore it on any machine with `cs-cluster
+    up --from FILE`.
 
-    `check` reads a file from the first to the last object, and says what is in it.
+    `backup check FILE` verifies a backup by reading every object in it, and summarises its contents.
 
     \b
     Examples:
@@ -79,7 +80,7 @@ def backup_command(context: click.Context, words: tuple[str, ...], as_json: bool
 @json_option
 @click.pass_context
 def dump_command(context: click.Context, file: Path, as_json: bool) -> None:
-    """The same as `cs-cluster backup FILE`, for scripts that use this name.
+    """Alias of `cs-cluster backup FILE`.
 
     \b
     Example:
@@ -139,10 +140,10 @@ def write_backup(config: ClusterConfig, file: Path, show: Callable[[str], None])
 @json_option
 @click.pass_context
 def restore_command(context: click.Context, file: Path, as_json: bool) -> None:
-    """Load a backup into the database of cluster.toml, which must be empty, and start nothing.
+    """Load a backup into the empty database configured in cluster.toml, without starting the cluster.
 
-    `cs-cluster up --from FILE` does more. After this command, `name` and `partition_groups` must be those of
-    the backup, and the cluster needs `cs-cluster recover --all` once it is started.
+    `cs-cluster up --from FILE` is usually simpler. With `restore`, `name` and `partition_groups` must match
+    the backup, and you must run `cs-cluster recover --all` after starting the cluster.
 
     \b
     Example:

@@ -30,10 +30,10 @@ LOOK_S: Final = 0.05
 @json_option
 @click.pass_context
 def down_command(context: click.Context, file: str | None, as_json: bool) -> None:
-    """Stop this host's processes in order: gateways, workers, gossip, PostgreSQL.
+    """Shut down this host's processes gracefully: gateways, workers, gossip processes, then PostgreSQL.
 
-    Succeeds also if nothing runs. Other hosts of the cluster keep running. Says so if PostgreSQL did not get
-    the last changes.
+    Other hosts in the cluster keep running. The command also succeeds if nothing is running. It warns if the
+    latest changes did not reach PostgreSQL.
 
     \b
     Examples:

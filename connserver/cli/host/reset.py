@@ -24,10 +24,10 @@ if TYPE_CHECKING:
 @json_option
 @click.pass_context
 def reset_command(context: click.Context, yes: bool, as_json: bool) -> None:
-    """Delete the world, so that the next start begins a new one.
+    """Delete the world, so that the next start creates an empty one.
 
-    All objects, users and rooms are deleted, also in a database of your own, and so are the logs.
-    cluster.toml, plugins and secrets stay. Stop the cluster first. If it has several hosts, run this on each.
+    Deletes all objects, users and rooms (also from an external database), and the logs. cluster.toml, plugins
+    and secrets are kept. Stop the cluster first. If it has several hosts, run this command on each.
 
     \b
     Examples:

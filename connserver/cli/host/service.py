@@ -71,9 +71,9 @@ RestrictSUIDSGID=yes
 
 @click.group("service")
 def service_command() -> None:
-    """Run the cluster as a service of systemd.
+    """Run the cluster as a systemd service.
 
-    It then starts with the machine, is restarted if it fails, and stops in order at a shutdown.
+    The service starts at boot, restarts on failure, and stops gracefully when the machine shuts down.
 
     \b
     Examples:
@@ -83,21 +83,26 @@ def service_command() -> None:
 
 
 user_option = click.option(
-    "--user", "for_user", is_flag=True, help="A service of your own account; needs no root."
+    "--user", "for_user", is_flag=True, help="Use a systemd user service, which does not need root."
 )
 
 
 @service_command.command("install")
 @user_option
 @click.option(
-    "--account", default=ACCOUNT, show_default=True, help="The account that runs it; created if missing."
+    "--account",
+    default=ACCOUNT,
+    show_default=True,
+    help="System account that runs the service; created if missing.",
 )
-@click.option("--print", "only_print", is_flag=True, help="Print the unit and change nothing.")
+@click.option(
+    "--print", "only_print", is_flag=True, help="Dry run: print the unit file without installing it."
+)
 @click.pass_context
 def install_command(context: click.Context, for_user: bool, account: str, only_print: bool) -> None:
-    """Write a unit for this cluster.toml, and start it now and with the machine.
+    """Install, enable and start a systemd unit for this cluster.
 
-    Run it again after cluster.toml or the program has moved.
+    Run it again after moving cluster.toml or the ConnServer installation.
 
     \b
     Examples:
@@ -147,7 +152,9 @@ def install(config: ClusterConfig, account: str | None) -> None:
 @user_option
 @click.pass_context
 def remove_command(context: click.Context, for_user: bool) -> None:
-    """Stop the service and delete its unit. The state of the cluster stays.
+    """Stop the service and delete its unit.
+
+    The cluster's state is kept.
 
     \b
     Example:

@@ -40,21 +40,24 @@ if TYPE_CHECKING:
 
 @click.command("upgrade")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
-@click.option("--print", "only_print", is_flag=True, help="Print what would happen, and change nothing.")
+@click.option("--print", "only_print", is_flag=True, help="Dry run: print the steps without performing them.")
 @click.option(
-    "--finish", is_flag=True, help="Begin what is new in this version. Afterwards there is no way back."
+    "--finish",
+    is_flag=True,
+    help="Finalise the upgrade and enable this version's new features. Rollback is impossible afterwards.",
 )
 @json_option
 @click.pass_context
 def upgrade_command(context: click.Context, yes: bool, only_print: bool, finish: bool, as_json: bool) -> None:
-    """Let the running cluster use this version of ConnServer, without an outage.
+    """Perform a rolling upgrade of the running cluster to this version of ConnServer.
 
-    Install the new version into a folder of its own, and run its `cs-cluster upgrade` on each machine, on one
-    after the other. The other machines serve meanwhile, and players stay logged in. If this machine has most
-    copies of a group, as in a cluster of one node, players wait for some seconds.
+    Install the new version in a separate directory and run its `cs-cluster upgrade` on one machine at a time.
+    The other machines keep serving, and players stay logged in. If this machine holds a majority of a group's
+    replicas, as in a single-node cluster, players see a pause of a few seconds.
 
-    Both versions can run side by side. To go back, run `cs-cluster upgrade` of the earlier one in the same
-    way. What is new begins with --finish, which is refused while a node or gateway has an earlier version.
+    The two versions can run side by side. To roll back, run the previous version's `cs-cluster upgrade` in
+    the same way. New features are enabled by --finish, which is rejected while any node or gateway still runs
+    an older version.
 
     \b
     Examples:

@@ -16,11 +16,11 @@ from connserver.native.build import build_plugin, host_library, sources_of
 @click.argument("words", nargs=-1)
 @json_option
 def build_command(folder: Path, words: tuple[str, ...], as_json: bool) -> None:
-    """Compile the C++ plugin in FOLDER into the library that its plugin.toml names.
+    """Compile the C++ plugin in FOLDER.
 
-    The sources are *.cpp, *.cc and *.cxx in FOLDER and in FOLDER/src. The compiler is $CXX, else g++ or
-    clang++; it also gets the WORDS after --, such as libraries and definitions. The new library is then
-    loaded once to check it.
+    Compiles *.cpp, *.cc and *.cxx in FOLDER and FOLDER/src into the library named in plugin.toml, then loads
+    the library once to verify it. The compiler is $CXX, or else g++ or clang++. WORDS after -- are passed to
+    the compiler, for example libraries and macro definitions.
 
     \b
     Examples:

@@ -25,16 +25,16 @@ timeout_option = click.option(
     "--handler-timeout-ms",
     "timeout_ms",
     type=click.IntRange(10, 60_000),
-    help="Time limit of its callbacks. Default: that of cluster.toml.",
+    help="Time limit for the plugin's handlers. Default: the value in cluster.toml.",
 )
 
 
 @click.group("plugin")
 def plugin_command() -> None:
-    """Show and change the plugins of the running cluster. Clients stay connected.
+    """Manage the plugins of the running cluster without disconnecting clients.
 
-    The code of attached plugins is stored with the objects of each partition group. So restarted workers
-    and other nodes run the same version, until you reload or detach it.
+    The code of an attached plugin is stored with the objects of each partition group, so restarted workers
+    and other nodes run the same version until you reload or detach it.
 
     \b
     Examples:
@@ -52,7 +52,9 @@ plugin_command.add_command(build_command)
 @json_option
 @click.pass_context
 def list_command(context: click.Context, as_json: bool) -> None:
-    """List the plugins of every worker: version, digest of the code, state and previous version.
+    """List the plugins on every worker.
+
+    Shows each plugin's version, code digest, state and previous version.
 
     \b
     Example:
@@ -99,9 +101,10 @@ def _previous(row: Mapping[str, Any]) -> str:
 def attach_command(
     context: click.Context, path: str, groups: str, timeout_ms: int | None, as_json: bool
 ) -> None:
-    """Attach the plugin in the folder PATH (or plugins/NAME beside cluster.toml).
+    """Attach a plugin to the running cluster.
 
-    First every node and group checks it in a separate process. If one refuses it, nothing is changed.
+    PATH is the plugin's directory; NAME is short for plugins/NAME next to cluster.toml. Every node and group
+    first validates the plugin in a separate process. If any of them rejects it, nothing changes.
 
     \b
     Examples:
@@ -124,7 +127,9 @@ def attach_command(
 @json_option
 @click.pass_context
 def detach_command(context: click.Context, name: str, groups: str, as_json: bool) -> None:
-    """Detach the plugin NAME. Its objects and timers are kept until it is attached again.
+    """Detach plugin NAME.
+
+    Its objects and timers are kept until it is attached again.
 
     \b
     Example:
@@ -145,10 +150,10 @@ def detach_command(context: click.Context, name: str, groups: str, as_json: bool
 def reload_command(
     context: click.Context, name: str, path: str | None, groups: str, timeout_ms: int | None, as_json: bool
 ) -> None:
-    """Load the plugin NAME again from its folder, or another version from PATH.
+    """Hot-reload plugin NAME from its directory, or from PATH.
 
-    The switch happens between two calls, and the old version is kept for `rollback`. If the new version
-    cannot be loaded, the old one keeps running. With --groups, only some groups get the new version.
+    The switch happens between two calls, and the old version is kept for `rollback`. If the new version fails
+    to load, the old one keeps running. Use --groups to deploy the new version to some groups only.
 
     \b
     Examples:
@@ -169,9 +174,10 @@ def reload_command(
 @json_option
 @click.pass_context
 def check_command(context: click.Context, name: str, path: str | None, groups: str, as_json: bool) -> None:
-    """Say what `plugin reload` would do, and change nothing.
+    """Show what `plugin reload` would do (a dry run).
 
-    Every node and group tries the files with its stored objects. Exit status 1 if one would refuse them.
+    Every node and group tests the files against its stored objects. The exit status is 1 if any of them would
+    reject the plugin.
 
     \b
     Examples:
@@ -200,10 +206,10 @@ def check_command(context: click.Context, name: str, path: str | None, groups: s
 @json_option
 @click.pass_context
 def rollback_command(context: click.Context, name: str, groups: str, as_json: bool) -> None:
-    """Switch the plugin NAME back to the version that ran before its last reload.
+    """Roll plugin NAME back to the version before its last reload.
 
-    This is refused if that version cannot read the stored objects. A second rollback switches forward
-    again.
+    The rollback is rejected if that version cannot read the stored objects. A second rollback switches
+    forward again.
 
     \b
     Example:
@@ -219,7 +225,9 @@ def rollback_command(context: click.Context, name: str, groups: str, as_json: bo
 @json_option
 @click.pass_context
 def release_command(context: click.Context, incident: str, as_json: bool) -> None:
-    """Allow a method that was quarantined under INCIDENT to run again, after you have fixed its plugin.
+    """Release a quarantined method so that it can run again.
+
+    INCIDENT is the incident under which the method was quarantined. Fix the plugin first.
 
     \b
     Example:
@@ -240,7 +248,7 @@ def release_command(context: click.Context, incident: str, as_json: bool) -> Non
 @click.argument("path", metavar="NAME")
 @json_option
 def new_command(path: str, as_json: bool) -> None:
-    """Create a folder NAME with a small plugin.
+    """Create a minimal plugin in a new directory NAME.
 
     \b
     Example:

@@ -26,14 +26,14 @@ HANDOFF_S: Final = 8.0
 
 @click.command("failover")
 @click.argument("group", type=click.IntRange(min=0))
-@click.option("--to", "target", metavar="NODE", help="The new primary; default: any that is up to date.")
+@click.option("--to", "target", metavar="NODE", help="The new primary. Default: any up-to-date backup.")
 @json_option
 @click.pass_context
 def failover_command(context: click.Context, group: int, target: str | None, as_json: bool) -> None:
-    """Move the primary of partition group GROUP to another of its nodes, and wait until it serves.
+    """Move the primary of partition group GROUP to one of its backups, and wait until it is serving.
 
-    No request is lost or has to be repeated: the old primary finishes the requests that it has, and
-    the new one gets the following ones.
+    No request is lost or has to be retried: the old primary completes the requests in flight, and the new
+    primary receives all later ones.
 
     \b
     Examples:
@@ -53,11 +53,11 @@ def failover_command(context: click.Context, group: int, target: str | None, as_
 @json_option
 @click.pass_context
 def balance_command(context: click.Context, as_json: bool) -> None:
-    """Spread the groups evenly over the nodes, and move the primary of each to its first node.
+    """Spread the groups evenly across the nodes, and move each group's primary to its preferred (first) node.
 
-    When a node fails, others take over its groups and keep them when it returns. This moves them back
-    one by one, each with the short pause of a `failover`. While an upgrade is not finished, groups keep their
-    nodes, and only primaries move.
+    When a node fails, other nodes take over its groups and keep them after it returns. This command moves
+    them back one at a time, each with the short pause of a `failover`. During an unfinished upgrade, replicas
+    stay where they are and only primaries move.
 
     \b
     Example:

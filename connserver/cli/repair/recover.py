@@ -36,11 +36,17 @@ LIVING: Final = ("alive", "suspect")
 
 @click.command("recover")
 @click.argument("groups", type=click.IntRange(min=0), nargs=-1, metavar="[GROUP]…")
-@click.option("--all", "every", is_flag=True, help="Every group that needs it.")
-@click.option("--from", "node", metavar="NODE", help="Continue from this node's log.")
-@click.option("--archive", "from_archive", is_flag=True, help="Continue from PostgreSQL, not from a log.")
-@click.option("--newest", is_flag=True, help="Do not go back to a moment that all groups have in common.")
-@click.option("--yes", is_flag=True, help="Do not ask for confirmation; accept possible losses.")
+@click.option("--all", "every", is_flag=True, help="Recover every group that needs it.")
+@click.option("--from", "node", metavar="NODE", help="Recover from this node's log.")
+@click.option(
+    "--archive", "from_archive", is_flag=True, help="Recover from the archive in PostgreSQL instead of a log."
+)
+@click.option(
+    "--newest",
+    is_flag=True,
+    help="Use each group's newest data instead of rolling back to a point in time common to all groups.",
+)
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation; accept possible data loss.")
 @json_option
 @click.pass_context
 def recover_command(
@@ -53,18 +59,18 @@ def recover_command(
     yes: bool,
     as_json: bool,
 ) -> None:
-    """Repair groups whose logs were lost on a majority of their nodes.
+    """Recover groups whose write-ahead logs were lost on a majority of their replicas.
 
-    Compares the logs of all nodes, selects the best one (or PostgreSQL, if there is none), and shows what
-    may be lost. After your confirmation the group continues from there in a new era, and all other copies
-    of it are discarded. This is refused if a majority has its log, or would have it once a stopped node
-    is started, and on a node that is cut off from all others.
+    Compares the logs on all nodes, picks the best one (or the archive in PostgreSQL if there is none), and
+    shows what may be lost. After you confirm, the group resumes from that source in a new era, and all its
+    other replicas are discarded. The command refuses to run if a majority still has the log, or would have it
+    once a stopped node is started, or if this node is cut off from all others.
 
-    If all groups continue from PostgreSQL, they continue from one moment, so that no call between them is
-    half done.
+    If all groups are recovered from PostgreSQL, they resume from the same point in time, so no call between
+    groups is left half done.
 
-    If PostgreSQL belongs to another cluster, --all also takes it over. That is refused while a process of
-    that cluster is connected to it.
+    If the database belongs to another cluster, --all also takes it over, unless a process of that cluster is
+    still connected to it.
 
     \b
     Examples:
