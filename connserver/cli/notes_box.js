@@ -28,7 +28,7 @@ const make = (name, text = "", look = "") => {
 const list = make("ol"), button = make("button");
 root.append(make("style", STYLE), list, button);
 list.hidden = host.hidden = true;
-button.title = "what the plugins print, and errors (cs-cluster dev)";
+button.title = "Plugin output and errors (cs-cluster dev)";
 button.onclick = () => { list.hidden = !list.hidden; show(); };
 document.body.append(host);
 
@@ -58,7 +58,7 @@ function show() {
 }
 
 function failed(error) {
-  const text = `in this page: ${error?.message ?? error}`;
+  const text = `browser error: ${error?.message ?? error}`;
   const times = (fromPage.get(text)?.times ?? 0) + 1;
   fromPage.delete(text);
   fromPage.set(text, { level: "error", text, times });

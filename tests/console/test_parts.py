@@ -38,7 +38,7 @@ def test_a_job_goes_on_and_says_how_far_it_is() -> None:
         return 7
 
     assert jobs.start("balance", ANNA, work) == {"job": 1}
-    with pytest.raises(ClusterError, match="another balance runs"):
+    with pytest.raises(ClusterError, match="another balance is already running"):
         jobs.start("balance", ANNA, work)
     go_on.set()
     until = time.monotonic() + 60

@@ -132,7 +132,7 @@ def test_a_token_works_once_and_not_for_long(server: ConsoleServer, clock: Clock
     once, late = (server.access.token(Operator("anna", OPERATOR)) for _ in range(2))
     assert Browser(server).call("login", {"token": once})[0] == 200
     status, answer = Browser(server).call("login", {"token": once})
-    assert (status, answer["code"]) == (401, "login") and "used already" in answer["error"]
+    assert (status, answer["code"]) == (401, "login") and "already been used" in answer["error"]
     clock.now += TOKEN_S
     status, answer = Browser(server).call("login", {"token": late})
     assert status == 401 and "has expired" in answer["error"]
@@ -145,7 +145,7 @@ def test_a_restarted_console_knows_its_operators_and_no_earlier_token(clock: Clo
     clock.now += 1
     second = Access(KEY, clock)
     assert second.operator_of(given) == Operator("anna", VIEWER)
-    with pytest.raises(Exception, match="used already"):
+    with pytest.raises(Exception, match="already been used"):
         second.log_in(token)
 
 
@@ -213,7 +213,7 @@ def test_what_operators_do_is_kept_without_the_values(server: ConsoleServer) -> 
         ("session.kick", {}, "user"),
         ("session.kick", {"user": 7}, "user"),
         ("object.get", {"oid": "ring"}, "object id or KIND:NAME"),
-        ("backup", {"file": "world.backup"}, "whole path"),
+        ("backup", {"file": "world.backup"}, "absolute path"),
         ("undo.plan", {"user": "ben"}, "`user` and `since`"),
         ("undo.plan", {"user": "ben", "since": "soon"}, "is not a time"),
         ("drill", {"kill": "cat"}, "kill"),

@@ -25,7 +25,7 @@ VIEWER, MODERATOR, OPERATOR = ROLES = ("viewer", "moderator", "operator")
 TOKEN_S: Final = 600
 PASS_S: Final = 12 * 3_600
 ALGORITHM: Final = "HS256"
-AGAIN: Final = "run `cs-cluster console` for a new address"
+AGAIN: Final = "run `cs-cluster console` to get a new login URL"
 
 
 class LoginNeeded(ClusterError):
@@ -66,7 +66,7 @@ class Access:
             now = self._clock()
             self._used = {name: until for name, until in self._used.items() if until > now}
             if claims["iat"] < self._begun or claims["jti"] in self._used:
-                raise LoginNeeded(f"this address has been used already: {AGAIN}")
+                raise LoginNeeded(f"this login URL has already been used: {AGAIN}")
             self._used[claims["jti"]] = claims["exp"]
         operator = Operator(claims["sub"], claims["role"])
         return operator, self._signed(operator, "pass", PASS_S)
@@ -89,5 +89,5 @@ class Access:
         if claims["use"] != use:
             raise LoginNeeded(f"you are not logged in: {AGAIN}")
         if claims["exp"] <= self._clock():
-            raise LoginNeeded(f"your {'address' if use == 'token' else 'login'} has expired: {AGAIN}")
+            raise LoginNeeded(f"your {'login URL' if use == 'token' else 'session'} has expired: {AGAIN}")
         return claims

@@ -62,7 +62,7 @@ def backup(caller: Caller, file: Name) -> Answer:
     path = Path(file)
     if not path.is_absolute():
         raise ValueError(
-            f"`file` must be a whole path on the machine of the cluster, such as /srv/{path.name}"
+            f"`file` must be an absolute path on the console's machine, such as /srv/{path.name}"
         )
     return caller.start("backup", lambda job: write_backup(caller.console.config, path, job.show))
 

@@ -50,7 +50,7 @@ class Job:
             self._error = str(error)
         except Exception as error:
             log.error("console.job_failed", operation=self.operation, **telemetry.describe(error))
-            self._error = f"{type(error).__name__}: {error}; `cs-cluster logs --process console` shows more"
+            self._error = f"{type(error).__name__}: {error}; see `cs-cluster logs --process console`"
         self.ended_at = time.monotonic()
 
     def document(self) -> dict[str, Any]:
@@ -81,7 +81,7 @@ class Jobs:
         """Begin a job; returns its number. ClusterError if one of the same kind runs."""
         with self._lock:
             if any(job.operation == operation and job.ended_at is None for job in self._jobs):
-                raise ClusterError(f"another {operation} runs already; wait until it has ended")
+                raise ClusterError(f"another {operation} is already running; wait for it to finish")
             self._count += 1
             job = Job(self._count, operation, operator)
             self._jobs.append(job)

@@ -130,7 +130,7 @@ class _Handler(WebHandler):
             status, answer = HTTPStatus.BAD_REQUEST, {"error": str(error), "code": "bad_argument"}
         except Exception as error:
             log.error("console.failed", path=self.path, **telemetry.describe(error))
-            text = f"{type(error).__name__}: {error}; `cs-cluster logs --process console` shows more"
+            text = f"{type(error).__name__}: {error}; see `cs-cluster logs --process console`"
             status, answer = HTTPStatus.INTERNAL_SERVER_ERROR, {"error": text, "code": "failed"}
         content = json.dumps(answer, ensure_ascii=False, default=to_text).encode("utf-8", "backslashreplace")
         self.respond(status, JSON, content, HEADERS)
@@ -140,12 +140,12 @@ class _Handler(WebHandler):
         length = self.headers.get("Content-Length", "")
         if not length.isascii() or not length.isdecimal() or int(length) > REQUEST_BYTES:
             self.close_connection = True
-            text = f"the request must have a length of at most {REQUEST_BYTES} bytes"
+            text = f"the request needs a Content-Length of at most {REQUEST_BYTES} bytes"
             raise Refused(HTTPStatus.REQUEST_ENTITY_TOO_LARGE, "bad_argument", text)
         content = self.rfile.read(int(length))
         if self.headers.get_content_type() != JSON:
             raise Refused(
-                HTTPStatus.UNSUPPORTED_MEDIA_TYPE, "bad_argument", f"the content must be {JSON}, and say so"
+                HTTPStatus.UNSUPPORTED_MEDIA_TYPE, "bad_argument", f"the Content-Type must be {JSON}"
             )
         given = json.loads(content, object_pairs_hook=unique_map)
         if not isinstance(given, dict):
@@ -156,7 +156,7 @@ class _Handler(WebHandler):
         address = f"{'https' if self.server.is_secure else 'http'}://{self.headers.get('Host', '')}"
         is_own = self.server.is_secure or self.is_for_this_machine
         if not is_own or self.headers.get("Origin", "").lower() != address.lower():
-            text = "only the page of this console may use it"
+            text = "cross-origin requests to the console are not allowed"
             raise Refused(HTTPStatus.FORBIDDEN, "forbidden", text)
 
     def _call(self, name: str, given: Mapping[str, Any]) -> Any:
@@ -191,13 +191,13 @@ def carry_out(caller: Caller, name: str, given: Mapping[str, Any]) -> Any:
     """Carry out an operation of the table, and keep who has done what, unless it only reads."""
     operation = OPERATIONS.get(name)
     if operation is None:
-        raise Refused(HTTPStatus.NOT_FOUND, "unknown_operation", f"there is no operation {name[:60]!r}")
+        raise Refused(HTTPStatus.NOT_FOUND, "unknown_operation", f"unknown operation {name[:60]!r}")
     if not caller.operator.may(operation.role):
-        text = f"{name} needs the role {operation.role}, and yours is {caller.operator.role}"
+        text = f"{name} requires the {operation.role} role; your role is {caller.operator.role}"
         raise Refused(HTTPStatus.FORBIDDEN, "forbidden", text)
     if operation.role == VIEWER:
         return operation.call(caller, given)
-    error = "it did not end"
+    error = "interrupted"
     try:
         result = operation.call(caller, given)
         error = ""

@@ -191,7 +191,7 @@ def undo_plan(
     from connserver.cli.history.undo import as_document
 
     if (action is None) == (user is None) or (user is None) != (since is None):
-        raise ValueError("write `user` and `since`, or `action`")
+        raise ValueError("specify either `user` and `since`, or `action`")
     begin, number = None if since is None else past_moment(since), None if action is None else UUID(action)
     notes: list[str] = []
     with caller.undos(notes.append) as undos:
@@ -204,7 +204,7 @@ def undo_plan(
 def undo_run(caller: Caller, plan: int) -> Answer:
     found = caller.console.plans.pop(plan, None)
     if found is None:
-        raise ClusterError("this plan was carried out or is too old; plan the undo again")
+        raise ClusterError("this undo plan has already been run or has expired; reload the page")
     if not found.objects:
         raise ClusterError("there is nothing to undo")
     with caller.undos() as undos:

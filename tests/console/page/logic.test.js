@@ -55,7 +55,7 @@ test("every name has an address", () => {
 
 test("the first page says whether all is well", () => {
   assert.equal(verdict(START).tone, "wait");
-  assert.equal(verdict(after(status(["n1"]))).title, "All is well");
+  assert.equal(verdict(after(status(["n1"]))).title, "Cluster is healthy");
   assert.equal(verdict(after(status([""]))).title, "Group 0 is moving");
   const alerts = [
     { severity: "critical", text: "Node n3 is down. Its process `g-n3` exited: look at its log.", about: "node:n3" },
@@ -65,7 +65,7 @@ test("the first page says whether all is well", () => {
   assert.deepEqual([found.tone, found.title, found.others.length], ["bad", "Node n3 is down", 1]);
   assert.equal(found.text, "Its process `g-n3` exited: look at its log.");
   assert.deepEqual(split("Calls wait in group 1 at 10.0.0.1:9000."), ["Calls wait in group 1 at 10.0.0.1:9000", ""]);
-  assert.equal(verdict(failed(after(status(["n1"])), "no answer")).title, "The cluster does not answer");
+  assert.equal(verdict(failed(after(status(["n1"])), "no answer")).title, "The cluster is not responding");
 });
 
 test("a primary has moved, also if the group had none in between", () => {
@@ -85,8 +85,8 @@ test("what happens to nodes, processes and gateways", () => {
 test("changes in progress", () => {
   assert.deepEqual(inProgress(status(["n1"])), []);
   const found = inProgress(status(["n1"], { nodes: [node("n1", { version: "1.1" }), node("n2", { turn: "asks", waits: "n1 is not complete" })] }));
-  assert.deepEqual(found.map(({ title }) => title), ["An upgrade is in progress", "1 node takes new settings"]);
-  assert.deepEqual(found[1].lines, ["n2 waits for its turn: n1 is not complete"]);
+  assert.deepEqual(found.map(({ title }) => title), ["An upgrade is in progress", "Applying new settings to 1 node"]);
+  assert.deepEqual(found[1].lines, ["n2 is waiting to restart: n1 is not complete"]);
 });
 
 test("plugins with several versions", () => {

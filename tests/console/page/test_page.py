@@ -55,7 +55,7 @@ def tab(browser: Tab, console: CannedConsole) -> Iterator[Tab]:
     browser.until("document.querySelector('.who')")
     go(browser, "#/")
     browser.run("t.find('Close this notice')?.click()")
-    browser.sees("All is well")
+    browser.sees("Cluster is healthy")
     console.calls.clear()
     yield browser
     browser.run("1")  # receives what the browser has reported
@@ -71,113 +71,119 @@ def go(tab: Tab, address: str) -> None:
 
 def test_the_token_leaves_the_address(tab: Tab, console: CannedConsole) -> None:
     tab.open(f"{console.url}#token=once")
-    tab.sees("All is well")
+    tab.sees("Cluster is healthy")
     assert tab.run("location.href") == console.url
     tab.open(f"{console.url}#token=once")  # the link a second time: the login still counts
-    tab.sees("All is well")
+    tab.sees("Cluster is healthy")
 
 
 def test_the_page_starts_although_files_fail_to_load(tab: Tab, console: CannedConsole) -> None:
     console.failing = {"table.js", "styles/map.css"}
     tab.open(f"{console.url}#token=once")
-    tab.sees("All is well")
+    tab.sees("Cluster is healthy")
     assert not console.failing
 
 
 ACTIONS: list[tuple[str, list[str | tuple[str, str]], str, dict[str, Any], str]] = [
-    ("players/ann", ["Kick …", "Kick ann"], "session.kick", {"user": "ann"}, "ann is logged out"),
+    ("players/ann", ["Kick…", "Kick ann"], "session.kick", {"user": "ann"}, "ann was logged out"),
     (
         "players/ann",
-        ["Give a role …", ("Role", "guide"), "Give it"],
+        ["Grant role…", ("Role", "guide"), "Grant"],
         "user.role",
         {"user": "ann", "add": ["guide"], "remove": []},
-        "ann has the role",
+        "Role granted to ann",
     ),
     (
         "players/ann",
-        ["Take the role builder away from ann"],
+        ["Revoke the role builder from ann"],
         "user.role",
         {"user": "ann", "add": [], "remove": ["builder"]},
         "ann no longer has the role builder",
     ),
     (
         "players/ann",
-        ["Ban ann …", ("How long", ""), ("Why", "spam"), "Ban ann"],
+        ["Ban ann…", ("Duration", ""), ("Reason", "spam"), "Ban ann"],
         "user.ban",
         {"user": "ann", "for_s": None, "because": "spam"},
-        "ann is banned for ever",
+        "ann is banned permanently",
     ),
-    ("players/ann", ["End the mute"], "user.unmute", {"user": "ann"}, "ann is no longer muted"),
+    ("players/ann", ["Unmute"], "user.unmute", {"user": "ann"}, "ann is no longer muted"),
     (
         "reports",
-        ["Mute ben …", "Mute ben"],
+        ["Mute ben…", "Mute ben"],
         "user.mute",
         {"user": "ben", "for_s": 1800, "because": ""},
         "ben is muted until",
     ),
-    ("reports", ["Dismiss the reports about ben"], "user.dismiss", {"user": "ben"}, "ben is off the list"),
-    ("rooms/lobby", ["Close the room …", "Close lobby"], "room.close", {"room": "lobby"}, "lobby is closed"),
+    (
+        "reports",
+        ["Dismiss the reports about ben"],
+        "user.dismiss",
+        {"user": "ben"},
+        "Dismissed the reports about ben",
+    ),
+    ("rooms/lobby", ["Close room…", "Close lobby"], "room.close", {"room": "lobby"}, "Closed lobby"),
     (
         f"objects/{ANN}",
-        ["Change gold", ("gold", "9223372036854775807"), "Change gold"],
+        ["Edit gold", ("gold", "9223372036854775807"), "Save gold"],
         "object.put",
         {"oid": ANN, "kind": "player", "fields": {"gold": 2**63 - 1}},
-        "gold of player ann is changed",
+        "Updated gold of player ann",
     ),
     (
         f"objects/{ANN}",
-        ["Run a method …", ("Method", "gems.reward"), ("Arguments", '{"gold": 5}'), "Run it"],
+        ["Call method…", ("Method", "gems.reward"), ("Arguments", '{"gold": 5}'), "Call"],
         "object.call",
         {"object": ANN, "method": "gems.reward", "fields": {"gold": 5}},
-        'It returned {"gold":5}',
+        'The method returned {"gold":5}',
     ),
     (
         "objects",
-        ["Create an object …", ("Kind", "thing"), "Create it"],
+        ["Create object…", ("Kind", "thing"), "Create"],
         "object.put",
         {"oid": "new", "kind": "thing", "fields": {}},
         "created",
     ),
     (
         "undo?user=ben&since=1h",
-        ["Undo 2 actions …", "Undo 2 actions"],
+        ["Undo 2 actions…", "Undo 2 actions"],
         "undo.run",
         {"plan": 7},
         "2 actions undone",
     ),
-    ("plugins", ["Reload gems …", "Reload gems"], "plugin.reload", {"name": "gems"}, "gems: 1.0 → 1.1"),
+    ("plugins", ["Reload gems…", "Reload gems"], "plugin.reload", {"name": "gems"}, "gems: 1.0 → 1.1"),
     (
         "plugins",
-        ["Roll gems back to 0.9 …", "Roll back to 0.9"],
+        ["Roll gems back to 0.9…", "Roll back to 0.9"],
         "plugin.rollback",
         {"name": "gems"},
         "gems: 1.0 → 1.1",
     ),
-    ("plugins", ["Detach chat …", "Detach chat"], "plugin.detach", {"name": "chat"}, "chat is detached"),
+    ("plugins", ["Detach chat…", "Detach chat"], "plugin.detach", {"name": "chat"}, "Detached chat"),
     (
         "plugins",
-        ["Attach a plugin …", ("Folder", "/f"), "Attach it"],
+        ["Attach plugin…", ("Directory", "/f"), "Attach"],
         "plugin.attach",
         {"path": "/f"},
         "fishing: 1.0 → 1.1",
     ),
-    ("failures", ["Retry world.paid of ben"], "call.retry", {"call": f"{5:016x}"}, "The call is done"),
+    ("failures", ["Retry world.paid for ben"], "call.retry", {"call": f"{5:016x}"}, "The call succeeded"),
     (
         "changes",
-        ["Back up …", ("File", "/tmp/w"), "Write the backup"],
+        ["Back up…", ("File", "/tmp/w"), "Start backup"],
         "backup",
         {"file": "/tmp/w"},
-        "being written",
+        "Backup started",
     ),
-    ("changes", ["Balance the groups …", "Move them"], "balance", {}, "are moving"),
+    ("changes", ["Rebalance groups…", "Rebalance"], "balance", {}, "Rebalancing started"),
     (
         "",
-        ["Move group 1", ("To the node", "n3"), "Move group 1"],
+        ["Move group 1", ("New primary", "n3"), "Move group 1"],
         "failover",
         {"group": 1, "to": "n3"},
         "moved from n1 to n3",
     ),
-    ("drill", ["Start the drill …", "Kill a worker"], "drill", {"kill": "worker", "group": 0}, ""),
+    ("drill", ["Start drill…", "Kill a worker"], "drill", {"kill": "worker", "group": 0}, ""),
 ]
 
 
@@ -209,11 +215,11 @@ def test_an_action(
 
 def test_deleting_names_the_object(tab: Tab, console: CannedConsole) -> None:
     go(tab, f"#/objects/{ANN}")
-    tab.press("Delete …")
+    tab.press("Delete…")
     tab.sees("Delete player ann?")
     tab.key("Escape")
     tab.until("!document.querySelector('dialog')", "the end of the question")
-    assert tab.run("document.activeElement.textContent") == "Delete …"
+    assert tab.run("document.activeElement.textContent") == "Delete…"
     assert "object.delete" not in [name for name, _ in console.calls]
 
 
@@ -223,7 +229,7 @@ def test_a_refused_action_says_what_to_do(tab: Tab, console: CannedConsole) -> N
         "gems 1.1 cannot read the stored objects; see `cs-cluster plugin check gems`",
     )
     go(tab, "#/plugins")
-    tab.press("Reload gems …")
+    tab.press("Reload gems…")
     tab.sees("gems: 1.0 → 1.1 in 4 groups.")  # what it would do
     tab.press("Reload gems")
     tab.until(
@@ -233,7 +239,7 @@ def test_a_refused_action_says_what_to_do(tab: Tab, console: CannedConsole) -> N
 
 
 def test_the_first_page_shows_what_is_wrong_and_what_moves(tab: Tab, console: CannedConsole) -> None:
-    tab.sees("3 nodes serve 10,020 clients through 3 gateways.")
+    tab.sees("3 nodes are serving 10,020 clients through 3 gateways.")
     console.status = status(["n2", "n2", "n3", "n2"])
     console.status["alerts"] = [
         alert("Node n1 is down. Start it again."),
@@ -246,14 +252,14 @@ def test_the_first_page_shows_what_is_wrong_and_what_moves(tab: Tab, console: Ca
     assert tab.run(f"[...document.querySelectorAll('tr.group')].map(row => {column})") == [2, 2, 3, 2]
     console.status = status([f"n{1 + at % 3}" for at in range(1024)])
     tab.sees("1,024 groups")
-    tab.sees("All is well")
+    tab.sees("Cluster is healthy")
     assert tab.run("document.querySelectorAll('main *').length") < 200
 
 
 def test_a_search_in_a_million_objects(tab: Tab, console: CannedConsole) -> None:
     """Answers without a row are followed by the next question, and the page stays short."""
     go(tab, "#/objects")
-    tab.sees("50 objects, more follow")
+    tab.sees("50 objects, more on the next page")
     tab.press("Next")
     tab.until(f"document.querySelector('tbody th').innerText === '{50:016x}'")
     tab.fill("Search objects", "thing 99999")
@@ -292,9 +298,9 @@ def test_a_viewer_sees_only_what_it_may_do(tab: Tab, console: CannedConsole) -> 
 
 def test_by_keyboard(tab: Tab, console: CannedConsole) -> None:
     tab.open(console.url)  # nothing has the focus then
-    tab.sees("All is well")
+    tab.sees("Cluster is healthy")
     tab.key("Tab")
-    assert tab.run("document.activeElement.textContent") == "Skip the menu"
+    assert tab.run("document.activeElement.textContent") == "Skip to content"
     go(tab, "#/players")
     tab.until("document.activeElement.matches('main h1')", "the focus on the title of the new page")
     tab.key("/", "/")
@@ -308,15 +314,15 @@ def test_a_drill_is_drawn(tab: Tab, console: CannedConsole) -> None:
     console.jobs = [drilled(4)]
     go(tab, "#/drill")
     tab.until("document.querySelector('.pause')", "the pause")
-    assert tab.run("t.find('Start the drill …') ?? null") is None
+    assert tab.run("t.find('Start drill…') ?? null") is None
     console.jobs = [drilled(9)]
-    tab.sees("The longest wait was 120 ms.")
-    tab.sees("None was lost, and none came twice.")
+    tab.sees("The longest pause was 120 ms.")
+    tab.sees("None were lost or duplicated.")
 
 
 def test_the_end_of_the_console(tab: Tab, console: CannedConsole) -> None:
-    tab.sees("All is well")
+    tab.sees("Cluster is healthy")
     console.refusals["live"] = 503, "no gossip process of this machine answers; see `cs-cluster status`"
-    tab.sees("The cluster does not answer")
+    tab.sees("The cluster is not responding")
     console.refusals["live"] = 401, "the login has expired"
     tab.sees("You are not logged in")

@@ -39,31 +39,31 @@ def tab(running: Cluster, tmp_path: Path) -> Iterator[Tab]:
 
 
 def test_a_day_of_an_operator(tab: Tab, running: Cluster) -> None:
-    tab.sees("All is well")
+    tab.sees("Cluster is healthy")
     with login(running.gateways[0], "Hanna") as voice:
         voice.good("chat.join", room="lobby", id=1)
         for page, said in (
             ("Rooms", "chat:lobby"),
             ("Objects", "user"),
-            ("Plugins", "Reload …"),
-            ("Failures", "Nothing has failed."),
+            ("Plugins", "Reload…"),
+            ("Failures", "No incidents."),
             ("Capacity", "chat.join"),
-            ("Changes", "Nothing changes at present."),
+            ("Changes", "No changes in progress."),
             ("Players", "Hanna"),
         ):
             tab.press(page)
             tab.sees(said)
         tab.press("Hanna")
-        tab.press("Kick …")
+        tab.press("Kick…")
         tab.press("Kick Hanna")
-        tab.sees("Hanna is logged out.")
+        tab.sees("Hanna was logged out.")
     tab.press("Changes")
     tab.sees('{"user":"Hanna"}')
 
 
 def test_a_primary_moves_on_the_map(tab: Tab, running: Cluster) -> None:
     tab.press("Move group 1")
-    target = tab.run("t.field('To the node').value")
+    target = tab.run("t.field('New primary').value")
     tab.run("document.querySelector('dialog form').requestSubmit()")
     tab.sees(f"to {target} in")
     column = (
@@ -75,7 +75,7 @@ def test_a_primary_moves_on_the_map(tab: Tab, running: Cluster) -> None:
 
 def test_a_drill(tab: Tab) -> None:
     tab.press("Drill")
-    tab.press("Start the drill …")
+    tab.press("Start drill…")
     tab.press("Kill a worker")
-    tab.sees("None was lost, and none came twice.")
+    tab.sees("None were lost or duplicated.")
     tab.until("document.querySelectorAll('figure .drawn path').length === 2")

@@ -34,6 +34,6 @@ export class Answer extends Component {
   render({ children }, { result, problem }) {
     return html`
       ${problem && html`<${Problem} text=${problem} again=${this.ask} />`}
-      ${result === undefined ? !problem && html`<p class="loading">Loading …</p>` : children(result, this.ask)}`;
+      ${result === undefined ? !problem && html`<p class="loading">Loading…</p>` : children(result, this.ask)}`;
   }
 }

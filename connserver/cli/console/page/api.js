@@ -2,7 +2,7 @@
 
 import { parse, stringify } from "./exact.js";
 
-const GONE = "The console does not answer. Run `cs-cluster console` again, and open the address that it prints.";
+const GONE = "The console is not responding. Run `cs-cluster console` again and open the URL it prints.";
 
 /** Why a call was not carried out. `message` says what to do; `code`: see connserver/cli/console. */
 export class Failure extends Error {
@@ -49,7 +49,7 @@ export const call = async (name, given = {}, signal = undefined) => {
   const answer = read(text);
   if (response.ok) return answer.result;
   if (response.status === 401) session.whenOver();
-  throw new Failure(answer.error ?? `The console answered with status ${response.status}.`, answer.code ?? "failed");
+  throw new Failure(answer.error ?? `The console returned HTTP status ${response.status}.`, answer.code ?? "failed");
 };
 
 /** The operator at this page. `operations`: name → what it needs, only those that the role may use. */

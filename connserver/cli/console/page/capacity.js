@@ -31,7 +31,7 @@ const nodeRow = (row) => ({
     row.node,
     html`<${Meter} name="Memory" used=${row.memory_bytes - row.memory_free_bytes} limit=${row.memory_bytes} />`,
     html`<${Meter} name="Disk" used=${row.disk_bytes - row.disk_free_bytes} limit=${row.disk_bytes} />`,
-    html`<${Meter} name="Log" used=${row.log_bytes} limit=${row.log_limit_bytes} />`,
+    html`<${Meter} name="WAL" used=${row.log_bytes} limit=${row.log_limit_bytes} />`,
   ],
 });
 
@@ -69,19 +69,19 @@ export const Capacity = () => html`
   <${Answer} does="resources" every=${POLL_MS}>${({ nodes, workers }) => html`
     <section aria-labelledby="nodes">
       <h2 id="nodes">Nodes</h2>
-      <${Table} caption="Memory, disk and log of each node" head=${["node", "memory", "disk", "log"]} rows=${nodes.map(nodeRow)} />
+      <${Table} caption="Memory, disk and WAL usage per node" head=${["node", "memory", "disk", "WAL"]} rows=${nodes.map(nodeRow)} />
     </section>
     <section aria-labelledby="workers">
       <h2 id="workers">Workers</h2>
-      <${Table} caption="Memory and contents of each worker" rows=${fullest(workers).map(workerRow)}
+      <${Table} caption="Memory usage and contents per worker" rows=${fullest(workers).map(workerRow)}
         head=${["worker", "memory", ...["objects", "sessions", "rooms"].map((title) => [title, "number"])]} />
-      ${workers.length > MOST && html`<p class="hint">${count(workers.length - MOST, "more worker")} with less.</p>`}
+      ${workers.length > MOST && html`<p class="hint">${count(workers.length - MOST, "more worker")} with lower usage not shown.</p>`}
     </section>`}<//>
   <section aria-labelledby="methods">
-    <h2 id="methods">What takes the time</h2>
-    <p>Methods of plugins, since their workers began. While one runs, the others of its group wait.</p>
+    <h2 id="methods">Time per method</h2>
+    <p>Time spent in plugin methods since each worker started. A group runs one method at a time, so a slow one delays the rest.</p>
     <${Answer} does="method.list" every=${POLL_MS}>${({ methods }) => (methods.length
-      ? html`<${Table} caption="Methods, those with the most time first" rows=${methodRows(methods)}
-          head=${["method", "in total", ["calls", "number"], ["on average", "number"], ["99 % within", "number"]]} />`
+      ? html`<${Table} caption="Methods by total time" rows=${methodRows(methods)}
+          head=${["method", "total time", ["calls", "number"], ["mean", "number"], ["p99", "number"]]} />`
       : html`<p class="empty">No method has run yet.</p>`)}<//>
   </section>`;

@@ -12,7 +12,7 @@ import { ago, moment } from "./words.js";
 
 const MOST = 50;
 const POLL_MS = 5000;
-const STATES = { running: "runs", done: "done", failed: "failed" };
+const STATES = { running: "running", done: "done", failed: "failed" };
 
 const Job = ({ job: { operation, operator, state, since, lines, progress, error } }) => html`
   <article class="card">
@@ -21,7 +21,7 @@ const Job = ({ job: { operation, operator, state, since, lines, progress, error 
     ${error && html`<p class="bad"><${Message} text=${error} /></p>`}
     ${state === "running" && progress?.text && html`<p>${progress.text}</p>`}
     ${lines.length > 0 && html`<pre>${lines.join("\n")}</pre>`}
-    ${operation === "drill" && html`<p><a href="#/drill">See it drawn</a></p>`}
+    ${operation === "drill" && html`<p><a href="#/drill">View the charts</a></p>`}
   </article>`;
 
 const Now = ({ changes, jobs }) => html`
@@ -29,23 +29,23 @@ const Now = ({ changes, jobs }) => html`
     <h2 id="now">In progress</h2>
     ${changes.map(({ title, lines }) => html`
       <div key=${title}><h3>${title}</h3><ul>${lines.map((line) => html`<li key=${line}><${Message} text=${line} /></li>`)}</ul></div>`)}
-    ${!changes.length && !jobs.some((job) => job.state === "running") && html`<p class="empty">Nothing changes at present.</p>`}
+    ${!changes.length && !jobs.some((job) => job.state === "running") && html`<p class="empty">No changes in progress.</p>`}
     <div class="cards">${[...jobs].reverse().map((job) => html`<${Job} key=${job.id} job=${job} />`)}</div>
   </section>`;
 
 const Buttons = () => {
   const backup = {
-    title: "Write a backup of the world?", button: "Write the backup", text: "The game goes on meanwhile.",
-    fields: [{ name: "file", title: "File", value: "world.backup", hint: "A path on the machine where the console runs." }],
+    title: "Back up the world?", button: "Start backup", text: "The cluster stays online during the backup.",
+    fields: [{ name: "file", title: "File", value: "world.backup", hint: "An absolute path on the machine that runs the console." }],
   };
   const balance = {
-    title: "Move groups back to their own nodes?", button: "Move them",
-    text: "After a failure, one node can lead more groups than the others. Nothing is lost.",
+    title: "Rebalance the groups?", button: "Rebalance",
+    text: "A failover can leave one node with more primaries than the others. This moves them back without data loss.",
   };
   return html`
     <p class="buttons">
-      <${Act} does="backup" ask=${backup} done=${() => "The backup is being written."}>Back up …<//>
-      <${Act} does="balance" ask=${balance} done=${() => "The groups are moving."}>Balance the groups …<//>
+      <${Act} does="backup" ask=${backup} done=${() => "Backup started."}>Back up…<//>
+      <${Act} does="balance" ask=${balance} done=${() => "Rebalancing started."}>Rebalance groups…<//>
     </p>`;
 };
 
@@ -61,8 +61,8 @@ export const Progress = () => html`
   <${Follow} cell=${live}>${({ status, jobs }) => status && html`<${Now} changes=${inProgress(status)} jobs=${jobs} />`}<//>
   ${may("operator.history") && html`
     <section aria-labelledby="operators">
-      <h2 id="operators">What operators have done</h2>
+      <h2 id="operators">Audit log</h2>
       <${Answer} does="operator.history" with=${{ limit: MOST }} every=${POLL_MS}>${({ operations }) => (operations.length
-        ? html`<${Table} caption="Operations, the newest first" head=${["operation", "with", "by", "time"]} rows=${operations.map(rowOf)} />`
-        : html`<p class="empty">Nobody has changed anything yet.</p>`)}<//>
+        ? html`<${Table} caption="Operations, newest first" head=${["operation", "arguments", "operator", "time"]} rows=${operations.map(rowOf)} />`
+        : html`<p class="empty">No operator actions yet.</p>`)}<//>
     </section>`}`;

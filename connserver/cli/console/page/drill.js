@@ -8,10 +8,10 @@ import { Act } from "./question.js";
 import { count, duration, listed, number } from "./words.js";
 
 const VICTIMS = {
-  worker: ["a worker", "runs the plugins of a group"],
-  gossip: ["a gossip process", "keeps the logs of a node"],
-  gateway: ["a gateway", "has the connections of clients"],
-  node: ["a node", "all its processes, as if its machine had failed"],
+  worker: ["a worker", "runs a group's plugins"],
+  gossip: ["a gossip process", "replicates a node's write-ahead logs"],
+  gateway: ["a gateway", "holds client connections"],
+  node: ["a node", "all of its processes, as if its machine had failed"],
 };
 const JOINED = 5;
 const BEFORE_MS = 300;
@@ -34,15 +34,15 @@ const Charts = ({ progress }) => {
   const from = isKilled ? Math.max(0, killed - BEFORE_MS) : 0, part = (ms) => (ms - from) / CLOSE_MS;
   return html`
     <figure>
-      <figcaption>Answered messages, from the beginning to the end</figcaption>
-      <${Bars} bins=${joined(acked, JOINED)} places=${Math.ceil(whole / bin / JOINED)} title="Answered messages over the whole drill"
+      <figcaption>Acknowledged messages over the whole drill</figcaption>
+      <${Bars} bins=${joined(acked, JOINED)} places=${Math.ceil(whole / bin / JOINED)} title="Acknowledged messages over time"
         marks=${isKilled ? [{ look: "kill", from: killed / whole, text: "killed" }] : []} />
     </figure>
     ${isKilled && html`
       <figure>
         <figcaption>The second after the kill</figcaption>
         <${Bars} bins=${between(progress, from, from + CLOSE_MS)} places=${Math.ceil(CLOSE_MS / bin)}
-          title=${pause ? `No message was answered for about ${duration(pause.to_ms - pause.from_ms)}` : "Messages were answered all the time"}
+          title=${pause ? `No acknowledgements for about ${duration(pause.to_ms - pause.from_ms)}` : "No pause in acknowledgements"}
           marks=${[
             ...(pause && part(pause.from_ms) < 1 ? [{ look: "pause", from: part(pause.from_ms), to: Math.min(1, part(pause.to_ms)), text: "pause" }] : []),
             { look: "kill", from: part(killed), text: "killed" },
@@ -52,22 +52,22 @@ const Charts = ({ progress }) => {
 
 const Result = ({ result: { acked, lost, duplicated, pause_ms: pause, examples = [], complete = true } }) => {
   const isGood = acked > 0 && !lost && !duplicated;
-  const kept = isGood ? "None was lost, and none came twice."
-    : `${count(lost, "message was", "messages were")} lost, and ${number(duplicated)} came twice. Please report this.`;
+  const kept = isGood ? "None were lost or duplicated."
+    : `${count(lost, "message was", "messages were")} lost and ${number(duplicated)} duplicated. Please report this as a bug.`;
   return html`
-    <p class=${`outcome ${isGood ? "good" : "bad"}`}><strong>The longest wait was ${duration(pause.max)}.</strong>
-      ${count(acked, "message was", "messages were")} answered. ${kept}
-      ${complete ? "" : " Some had no answer at the end."}</p>
+    <p class=${`outcome ${isGood ? "good" : "bad"}`}><strong>The longest pause was ${duration(pause.max)}.</strong>
+      ${count(acked, "message was", "messages were")} acknowledged. ${kept}
+      ${complete ? "" : " Some were still unacknowledged when the drill ended."}</p>
     ${examples.length > 0 && html`<ul>${examples.map((text) => html`<li key=${text}>${text}</li>`)}</ul>`}`;
 };
 
 const Course = ({ job: { state, progress, result, error, lines } }) => html`
   <section aria-labelledby="course">
-    <h2 id="course">${progress?.killed?.length ? `Killed ${listed(progress.killed)}` : state === "running" ? "The load begins" : "The drill"}</h2>
+    <h2 id="course">${progress?.killed?.length ? `Killed ${listed(progress.killed)}` : state === "running" ? "Starting the load" : "Drill result"}</h2>
     <div role="status">
       ${result && html`<${Result} result=${result} />`}
       ${error && html`<p class="outcome bad"><${Message} text=${error} /></p>`}
-      ${state === "running" && html`<p>${lines.at(-1) ?? "Its clients log in …"}</p>`}
+      ${state === "running" && html`<p>${lines.at(-1) ?? "Logging in test clients…"}</p>`}
     </div>
     ${progress?.acked && html`<${Charts} progress=${progress} />`}
   </section>`;
@@ -92,21 +92,21 @@ export class Drill extends Component {
   render(_, { kill, group }) {
     return html`
       <h1 tabindex="-1">Drill</h1>
-      <p>Practise a failure. The drill's own clients send messages, a process is killed, and every message is counted.
-        The supervisor starts the process again.</p>
+      <p>Test failover on the live cluster. The drill sends messages from its own clients, kills a process, and checks that
+        no message is lost or duplicated. The supervisor then restarts the process.</p>
       <${Follow} cell=${live}>${(state) => {
         const groups = state.status?.groups ?? [], node = groups.find(({ id }) => id === group)?.primary ?? "";
         const job = state.jobs.filter(({ operation }) => operation === "drill").at(-1);
         const ask = {
           title: `Kill ${VICTIMS[kill][0]} on ${node}?`,
-          text: "Real players there stop for a moment, too. Nothing that was answered is lost.",
+          text: "Real players on that node will also see a short pause. No acknowledged operation is lost.",
           button: `Kill ${VICTIMS[kill][0]}`,
         };
         return html`
           ${job?.state !== "running" && html`
             <div class="start">
               <${Choice} kill=${kill} group=${group} groups=${groups} change=${(changed) => this.setState(changed)} />
-              <p class="buttons"><${Act} does="drill" with=${{ kill, group }} look="main" ask=${ask} done=${() => ""}>Start the drill …<//></p>
+              <p class="buttons"><${Act} does="drill" with=${{ kill, group }} look="main" ask=${ask} done=${() => ""}>Start drill…<//></p>
             </div>`}
           ${job && html`<${Course} key=${job.id} job=${job} />`}
           ${state.status && html`<${LiveMap} live=${state} />`}`;

@@ -16,7 +16,7 @@ const Time = ({ at }) => html`<time datetime=${at} title=${at}>${moment(at)}</ti
 
 const Present = ({ alerts }) => alerts.length > 0 && html`
   <section aria-labelledby="present">
-    <h2 id="present">Fails at present</h2>
+    <h2 id="present">Currently failing</h2>
     <ul class="alerts">${alerts.map(({ about, name, text, severity }) => html`
       <li key=${about + name + text} class=${severity}><${Message} text=${text} /></li>`)}</ul>
   </section>`;
@@ -24,13 +24,13 @@ const Present = ({ alerts }) => alerts.length > 0 && html`
 const Parked = ({ calls, again }) => calls.length > 0 && html`
   <section aria-labelledby="parked">
     <h2 id="parked">Parked calls</h2>
-    <p>The rest of these calls failed. They are kept until a retry succeeds: repair the plugin first.</p>
-    <${Table} caption="Parked calls" head=${["continues with", "user", "incident", ""]} rows=${calls.map((one) => ({
+    <p>The <code>then</code> handler of these calls failed. They are kept until a retry succeeds, so fix the plugin first.</p>
+    <${Table} caption="Parked calls" head=${["handler", "user", "incident", ""]} rows=${calls.map((one) => ({
       key: one.call,
       cells: [
         one.then, one.user || "server", html`<a href=${to(["failures", one.incident])}>${one.incident}</a>`,
-        html`<${Act} does="call.retry" with=${{ call: one.call }} label=${`Retry ${one.then} of ${one.user || "server"}`}
-          done=${() => "The call is done."} then=${again}>Retry<//>`,
+        html`<${Act} does="call.retry" with=${{ call: one.call }} label=${`Retry ${one.then} for ${one.user || "server"}`}
+          done=${() => "The call succeeded."} then=${again}>Retry<//>`,
       ] }))} />
   </section>`;
 
@@ -44,25 +44,25 @@ export const Failures = () => html`
   ${may("call.list") && html`
     <${Answer} does="call.list" every=${POLL_MS}>${({ calls }, again) => html`<${Parked} calls=${calls} again=${again} />`}<//>`}
   <section aria-labelledby="incidents">
-    <h2 id="incidents">What has failed</h2>
+    <h2 id="incidents">Incidents</h2>
     <${Answer} does="incident.list" with=${{ limit: MOST }} every=${POLL_MS}>${({ incidents }) => (incidents.length
-      ? html`<${Table} caption="Failures, the newest first" head=${["what", "time", "process"]} rows=${incidents.map(rowOf)} />`
-      : html`<p class="empty">Nothing has failed.</p>`)}<//>
+      ? html`<${Table} caption="Incidents, newest first" head=${["error", "time", "process"]} rows=${incidents.map(rowOf)} />`
+      : html`<p class="empty">No incidents.</p>`)}<//>
   </section>
-  ${may("logs") && html`<p><a href="#/logs">All log lines</a></p>`}`;
+  ${may("logs") && html`<p><a href="#/logs">View logs</a></p>`}`;
 
 const Release = ({ incident }) => {
   const ask = {
-    title: "Let this method run again?",
-    text: "It crashed its worker twice and is not run any more. Repair and reload the plugin first.",
-    button: "Let it run again",
+    title: "Release this method from quarantine?",
+    text: "The method was quarantined after crashing its worker twice. Fix and reload the plugin first.",
+    button: "Release",
   };
   const done = ({ released }) => `${listed(released.map(({ method }) => method))} can run again.`;
   const isHeld = (status) =>
     status?.alerts.some(({ name, text }) => name === "plugin-quarantined" && text.includes(incident));
   return html`
     <${Follow} cell=${live}>${({ status }) => isHeld(status) && html`
-      <p class="buttons"><${Act} does="plugin.release" with=${{ incident }} ask=${ask} done=${done}>Let it run again …<//></p>`}<//>`;
+      <p class="buttons"><${Act} does="plugin.release" with=${{ incident }} ask=${ask} done=${done}>Release from quarantine…<//></p>`}<//>`;
 };
 
 export const Incident = ({ name }) => html`

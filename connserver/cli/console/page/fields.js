@@ -17,7 +17,7 @@ export const readValue = (typed, former) => {
   try {
     return parse(typed);
   } catch {
-    throw new Error('This must be JSON, such as 5, true, "text", [1, 2] or {"x": 1}.');
+    throw new Error('Enter valid JSON, such as 5, true, "text", [1, 2] or {"x": 1}.');
   }
 };
 
@@ -25,7 +25,7 @@ export const readValue = (typed, former) => {
 export const readFields = (typed) => {
   const found = readValue(typed || "{}", null);
   if (found === null || typeof found !== "object" || Array.isArray(found)) {
-    throw new Error('This must be a JSON object, such as {"gold": 5}.');
+    throw new Error('Enter a JSON object, such as {"gold": 5}.');
   }
   return found;
 };
@@ -46,18 +46,18 @@ const Value = ({ value }) => {
 const Change = ({ object, name, value, again }) => {
   const isText = typeof value === "string";
   const ask = {
-    title: `Change ${name} of ${titleOf(object)}?`,
-    text: "The game uses the new value at once.",
-    button: `Change ${name}`,
+    title: `Edit ${name} of ${titleOf(object)}`,
+    text: "The new value takes effect immediately.",
+    button: `Save ${name}`,
     fields: [{
       name: "value", title: name, kind: isText && value.length < LONG ? "text" : "long",
-      value: isText ? value : written(value), hint: isText ? "" : "As JSON, of the same kind as before.",
+      value: isText ? value : written(value), hint: isText ? "" : "JSON, of the same type as the current value.",
     }],
     read: (typed) => ({ fields: { [name]: readValue(typed.value, value) } }),
   };
   return html`
-    <${Act} does="object.put" with=${{ oid: object.oid, kind: object.kind }} look="quiet" label=${`Change ${name}`} ask=${ask}
-      done=${() => `${name} of ${titleOf(object)} is changed.`} then=${again}>Change<//>`;
+    <${Act} does="object.put" with=${{ oid: object.oid, kind: object.kind }} look="quiet" label=${`Edit ${name}`} ask=${ask}
+      done=${() => `Updated ${name} of ${titleOf(object)}.`} then=${again}>Edit<//>`;
 };
 
 /** The fields of an object. `again`: what loads it after a change; without it, nothing can be changed. */

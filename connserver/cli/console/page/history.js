@@ -14,7 +14,7 @@ const MOST = 1000;
 
 const What = ({ change }) => html`
   <details>
-    <summary>${change.what || "nothing"}</summary>
+    <summary>${change.what || "no change"}</summary>
     <pre>${`before: ${stringify(change.before, 2)}\nafter: ${stringify(change.after, 2)}`}</pre>
   </details>`;
 
@@ -26,14 +26,14 @@ const rowOf = (change, isUndoable) => ({
     change.called,
     html`<a href=${to(["objects", change.oid])}>${titleOf(change)}</a>`,
     html`<${What} change=${change} />`,
-    ...(isUndoable ? [html`<a class="button quiet" href=${to(["undo"], { action: change.action })}>Undo …</a>`] : []),
+    ...(isUndoable ? [html`<a class="button quiet" href=${to(["undo"], { action: change.action })}>Undo…</a>`] : []),
   ],
 });
 
 /** A table of changes, in their order. */
 export const Changes = ({ changes, caption, isUndoable = false }) => html`
   <${Table} caption=${caption} rows=${changes.map((change) => rowOf(change, isUndoable))}
-    head=${["time", "by", "called", "object", "change", ...(isUndoable ? [""] : [])]} />`;
+    head=${["time", "user", "method", "object", "change", ...(isUndoable ? [""] : [])]} />`;
 
 /** The newest changes of an object or of a player, and the state at an earlier time.
  *
@@ -52,12 +52,12 @@ export class History extends Component {
         <h2 id="history">History</h2>
         <${Answer} does=${does} with=${{ ...given, limit }}>${({ changes, more }) => html`
           ${changes.length
-            ? html`<${Changes} caption="Changes, the newest first" changes=${[...changes].reverse()} isUndoable=${may("undo.run")} />`
-            : html`<p class="empty">Nothing has changed in the time that the history covers.</p>`}
+            ? html`<${Changes} caption="Changes, newest first" changes=${[...changes].reverse()} isUndoable=${may("undo.run")} />`
+            : html`<p class="empty">No changes within the history's retention period.</p>`}
           ${more && limit < MOST && html`
             <button type="button" onClick=${() => this.setState({ limit: Math.min(MOST, limit * 5) })}>Show earlier changes</button>`}
-          ${more && limit >= MOST && html`<p class="hint">These are the last ${count(MOST, "change")}.</p>`}
-          <label class="at">As it was at <input type="datetime-local" step="1" onChange=${look} /></label>
+          ${more && limit >= MOST && html`<p class="hint">Showing the latest ${count(MOST, "change")}.</p>`}
+          <label class="at">View as of <input type="datetime-local" step="1" onChange=${look} /></label>
           ${at && html`
             <${Answer} key=${at} does=${does} with=${{ ...given, at }}>${(object) => html`
               <div class="past"><h3>${titleOf(object)} at ${moment(at)}</h3><${Fields} object=${object} /></div>`}<//>`}`}<//>

@@ -74,8 +74,8 @@ export class Listing extends Component {
   render({ what, many = `${what}s`, search, head, row, filters, empty }, state) {
     const { rows, next, former, after, isBusy, problem, typed } = state;
     const found = rows?.length ?? 0;
-    const said = isBusy ? (rows ? `Searching … ${count(found, what, many)} so far` : "Loading …")
-      : `${count(found, what, many)}${next ? ", more follow" : former.length ? ", the last ones" : ""}`;
+    const said = isBusy ? (rows ? `Searching… ${count(found, what, many)} so far` : "Loading…")
+      : `${count(found, what, many)}${next ? ", more on the next page" : former.length ? ", last page" : ""}`;
     return html`
       ${search !== undefined && html`
         <form class="search" role="search" onSubmit=${this.find}>
@@ -89,9 +89,9 @@ export class Listing extends Component {
         ${isBusy && rows && html` <button type="button" class="quiet" onClick=${this.stop}>Stop</button>`}
       </p>
       ${found > 0 && html`<${Table} caption=${many} head=${head} rows=${rows.map((one) => row(one, this.again))} />`}
-      ${rows && !found && !isBusy && !problem && html`<p class="empty">${search ? `Nothing has “${search}” in it.` : empty}</p>`}
+      ${rows && !found && !isBusy && !problem && html`<p class="empty">${search ? `No results for “${search}”.` : empty}</p>`}
       ${(former.length > 0 || (next && !isBusy)) && html`
-        <nav class="pager" aria-label="Pages of the list">
+        <nav class="pager" aria-label="Pagination">
           <button type="button" disabled=${!former.length}
             onClick=${() => this.load(former.at(-1), former.slice(0, -1))}>Previous</button>
           <button type="button" disabled=${!next || isBusy} onClick=${() => this.load(next, [...former, after])}>Next</button>

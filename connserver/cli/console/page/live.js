@@ -11,8 +11,8 @@ const EVENTS = 30;
 const MANY = 3;
 /* So many groups that move the same way are one event. */
 const NODE_WORDS = {
-  alive: "runs again", suspect: "is silent", dead: "is down", stopped: "was stopped",
-  refused: "is refused by the others", unreachable: "cannot be reached",
+  alive: "is back up", suspect: "is not responding", dead: "is down", stopped: "was stopped",
+  refused: "was rejected by the other nodes", unreachable: "is unreachable",
 };
 
 export const START = { status: null, jobs: [], problem: "", traffic: {}, events: [], leaders: {} };

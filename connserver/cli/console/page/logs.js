@@ -22,13 +22,13 @@ const rowOf = (line, at) => ({
 
 export const Logs = ({ query: { process = "" } }) => html`
   <p class="back"><a href="#/failures">Failures</a></p>
-  <h1 tabindex="-1">Log</h1>
+  <h1 tabindex="-1">Logs</h1>
   <${Follow} cell=${live}>${({ status }) => html`
     <label>Process
       <select value=${process} onChange=${({ target }) => setQuery({ process: target.value })}>
-        <option value="">all of this machine</option>
+        <option value="">all on this machine</option>
         ${(status?.processes ?? []).map(({ name }) => html`<option key=${name} value=${name}>${name}</option>`)}
       </select>
     </label>`}<//>
   <${Answer} key=${process} does="logs" with=${{ lines: LINES, ...(process ? { process } : {}) }} every=${POLL_MS}>${({ lines }) => html`
-    <${Table} caption="Log lines, the newest first" head=${["event", "", "process", "time"]} rows=${[...lines].reverse().map(rowOf)} />`}<//>`;
+    <${Table} caption="Log lines, newest first" head=${["event", "", "process", "time"]} rows=${[...lines].reverse().map(rowOf)} />`}<//>`;

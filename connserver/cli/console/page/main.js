@@ -34,7 +34,7 @@ const PAGES = {
   changes: ["Changes", Progress, null, "live"],
   drill: ["Drill", Drill, null, "drill"],
 };
-const HIDDEN = { undo: ["Undo", Undo, null, "undo.plan"], logs: ["Log", Logs, null, "logs"] };
+const HIDDEN = { undo: ["Undo", Undo, null, "undo.plan"], logs: ["Logs", Logs, null, "logs"] };
 
 const isOpen = ([, , , needed]) => needed === "live" || may(needed);
 
@@ -46,7 +46,7 @@ const watch = async () => {
       } catch (failure) {
         if (failure.code === "login") return;
         const isSilent = failure.name === "TimeoutError";
-        live.set(failed(live.value, isSilent ? `It has been silent for ${SILENCE_MS / 1000} seconds.` : failure.message));
+        live.set(failed(live.value, isSilent ? `No response for ${SILENCE_MS / 1000} seconds.` : failure.message));
       }
     }
     await new Promise((resolve) => { setTimeout(resolve, POLL_MS); });
@@ -59,7 +59,7 @@ const Menu = ({ present }) => html`
       <li key=${name}><a href=${`#/${name}`} aria-current=${name === present ? "page" : undefined}>${title}</a></li>`)}
   </ul></nav>`;
 
-const Missing = () => html`<h1 tabindex="-1">There is no such page</h1><p><a href="#/">Go to the overview</a></p>`;
+const Missing = () => html`<h1 tabindex="-1">Page not found</h1><p><a href="#/">Go to the overview</a></p>`;
 
 class Page extends Component {
   state = { isMenuOpen: false };
@@ -88,7 +88,7 @@ class Page extends Component {
       document.querySelector("main").focus();
     };
     return html`
-      <a class="skip" href="#main" onClick=${skip}>Skip the menu</a>
+      <a class="skip" href="#main" onClick=${skip}>Skip to content</a>
       <header class=${isMenuOpen ? "side open" : "side"}>
         <a class="brand" href="#/"><img src="icon.svg" alt="" width="28" height="28" /> ${session.cluster}</a>
         <button type="button" class="menu" aria-expanded=${isMenuOpen ? "true" : "false"} aria-controls="menu"
@@ -121,7 +121,7 @@ const place = document.getElementById("console");
 let isShown = false;
 
 const show = (view) => {
-  if (!isShown) place.replaceChildren();  // "Loading …"
+  if (!isShown) place.replaceChildren();  // "Loading…"
   isShown = true;
   render(view, place);
 };
@@ -131,7 +131,7 @@ const refuse = (text) => show(html`
 
 try {
   await enter();
-  session.whenOver = () => refuse("Run `cs-cluster console` again, and open the address that it prints.");
+  session.whenOver = () => refuse("Run `cs-cluster console` again and open the URL it prints.");
   followAddress();
   addEventListener("keydown", findSearch);
   show(html`<${App} />`);

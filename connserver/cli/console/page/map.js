@@ -26,20 +26,20 @@ const wire = (at, leader, copies) => {
 };
 
 const copyOf = (member) => {
-  if (!member) return { look: "none", text: "no copy" };
-  if (member.status === "unknown") return { look: "lost", text: "out of reach" };
+  if (!member) return { look: "none", text: "no replica" };
+  if (member.status === "unknown") return { look: "lost", text: "unreachable" };
   if (!member.ready) return { look: "late", text: member.problem || "not ready" };
-  return { look: "copy", text: member.lag ? `copy, ${count(member.lag, "entry", "entries")} behind` : "copy" };
+  return { look: "copy", text: member.lag ? `backup, ${count(member.lag, "entry", "entries")} behind` : "backup" };
 };
 
 const MoveGroup = ({ group }) => {
   const others = group.members.filter(({ node, ready }) => ready && node !== group.primary).map(({ node }) => [node, node]);
   const name = `Group ${group.id}`;
   const ask = {
-    title: `Move group ${group.id} away from ${group.primary}?`,
-    text: "Nothing is lost. Its players wait for some milliseconds.",
+    title: `Move the primary of group ${group.id} off ${group.primary}?`,
+    text: "No data is lost. The group's players see a pause of a few milliseconds.",
     button: `Move group ${group.id}`,
-    fields: [{ name: "to", title: "To the node", kind: others, value: others[0]?.[0] }],
+    fields: [{ name: "to", title: "New primary", kind: others, value: others[0]?.[0] }],
   };
   if (!others.length || !may("failover")) return name;
   return html`
@@ -102,10 +102,10 @@ export const LiveMap = ({ live: { status, traffic } }) => {
   return html`
     <div class="map-place">
       <table class="map">
-        <caption class="unseen">Nodes, their gateways, and which node has the primary of each group</caption>
+        <caption class="unseen">Nodes, their gateways, and the primary of each group</caption>
         <thead><tr>
           <td></td>
-          ${nodes.map(({ name, state }) => html`<th scope="col" class=${state}>${name}<small>${state === "alive" ? "runs" : state}</small></th>`)}
+          ${nodes.map(({ name, state }) => html`<th scope="col" class=${state}>${name}<small>${state === "alive" ? "running" : state}</small></th>`)}
         </tr></thead>
         <tbody>
           <tr class="gateways">
@@ -124,8 +124,8 @@ export const LiveMap = ({ live: { status, traffic } }) => {
       </table>
       <p class="legend" aria-hidden="true">
         <span class="mark primary"></span> primary, runs the plugins
-        <span class="mark copy"></span> copy, ready to take over
-        <span class="mark late"></span> copy, not ready
+        <span class="mark copy"></span> backup, ready to take over
+        <span class="mark late"></span> backup, not ready
       </p>
     </div>`;
 };

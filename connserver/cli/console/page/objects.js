@@ -28,50 +28,50 @@ const Kinds = ({ kind }) => html`
 
 const Create = () => {
   const ask = {
-    title: "Create an object?",
-    button: "Create it",
+    title: "Create an object",
+    button: "Create",
     fields: [
-      { name: "kind", title: "Kind", hint: "As a plugin declares it, such as thing." },
+      { name: "kind", title: "Kind", hint: "A kind declared by a plugin, such as thing." },
       { name: "fields", title: "Fields", kind: "long", value: "{}", hint: "A JSON object." },
     ],
     read: ({ kind, fields }) => ({ kind: kind.trim(), fields: readFields(fields) }),
   };
   const then = ({ oid }) => { location.hash = to(["objects", oid]); };
-  return html`<${Act} does="object.put" with=${{ oid: "new" }} ask=${ask} done=${() => "The object is created."} then=${then}>Create an object …<//>`;
+  return html`<${Act} does="object.put" with=${{ oid: "new" }} ask=${ask} done=${() => "Object created."} then=${then}>Create object…<//>`;
 };
 
 export const Objects = ({ query: { search = "", kind = "" } }) => html`
   <h1 tabindex="-1">Objects</h1>
   <${Listing} does="object.list" part="objects" what="object" search=${search} with=${kind ? { kind } : {}}
     filters=${html`<${Kinds} kind=${kind} />`} head=${["name or id", "kind", "fields"]} row=${rowOf}
-    empty="There are no objects yet." />
-  ${ID.test(search) && html`<p><a href=${to(["objects", search])}>Open the object ${search}</a></p>`}
+    empty="No objects yet." />
+  ${ID.test(search) && html`<p><a href=${to(["objects", search])}>Open object ${search}</a></p>`}
   <p class="buttons"><${Create} /></p>`;
 
 const Delete = ({ object }) => {
   const title = titleOf(object);
   const ask = {
     title: `Delete ${title}?`,
-    text: "It is gone for everyone. If a history is kept, you can undo this.",
+    text: "This deletes the object for all players. You can undo it only if history is enabled.",
     button: `Delete ${title}`,
   };
   const then = () => { location.hash = to(["objects"], { kind: object.kind }); };
-  return html`<${Act} does="object.delete" with=${{ oid: object.oid }} ask=${ask} done=${() => `${title} is deleted.`} then=${then}>Delete …<//>`;
+  return html`<${Act} does="object.delete" with=${{ oid: object.oid }} ask=${ask} done=${() => `Deleted ${title}.`} then=${then}>Delete…<//>`;
 };
 
 const Call = ({ object, again }) => {
   const ask = {
-    title: `Run a method on ${titleOf(object)}?`,
-    text: "It must be internal, and can change this object and others.",
-    button: "Run it",
+    title: `Call a method on ${titleOf(object)}`,
+    text: "Only internal methods can be called. The method may modify this object and others.",
+    button: "Call",
     fields: [
-      { name: "method", title: "Method", hint: "Its full name, such as gems.reward." },
+      { name: "method", title: "Method", hint: "The full name, such as gems.reward." },
       { name: "fields", title: "Arguments", kind: "long", value: "{}", hint: "A JSON object." },
     ],
     read: ({ method, fields }) => ({ method: method.trim(), fields: readFields(fields) }),
   };
-  const done = (result) => `It returned ${excerpt(result)}`;
-  return html`<${Act} does="object.call" with=${{ object: object.oid }} ask=${ask} done=${done} then=${again}>Run a method …<//>`;
+  const done = (result) => `The method returned ${excerpt(result)}`;
+  return html`<${Act} does="object.call" with=${{ object: object.oid }} ask=${ask} done=${done} then=${again}>Call method…<//>`;
 };
 
 const ObjectPage = ({ object, again }) => html`
@@ -79,7 +79,7 @@ const ObjectPage = ({ object, again }) => html`
   <p class="facts"><span>${object.kind}</span><code>${object.oid}</code></p>
   <p class="buttons"><${Call} object=${object} again=${again} /><${Delete} object=${object} /></p>
   ${object.damaged
-    ? html`<p class="problem">This object is damaged and cannot be read. Delete it, or restore a backup that has it.</p>`
+    ? html`<p class="problem">This object is damaged and cannot be read. Delete it, or restore a backup that contains it.</p>`
     : html`<section aria-labelledby="fields"><h2 id="fields">Fields</h2><${Fields} object=${object} again=${again} /></section>`}
   <${History} does="object.history" with=${{ oid: object.oid }} />`;
 

@@ -20,7 +20,7 @@ const Verdict = ({ tone, label, title, text }) => html`
 
 const Others = ({ alerts }) => alerts.length > 0 && html`
   <section aria-labelledby="others">
-    <h2 id="others">${count(alerts.length, "more problem")}</h2>
+    <h2 id="others">${count(alerts.length, "more alert")}</h2>
     <ul class="alerts">
       ${alerts.map(({ text, about, name, severity, since }) => {
         const [title, rest] = split(text);
@@ -39,13 +39,13 @@ const Progress = ({ changes, jobs }) => (changes.length > 0 || jobs.length > 0) 
   <section class="progress" aria-label="In progress">
     ${changes.map(({ title, lines }) => html`<p key=${title}><strong>${title}.</strong> ${lines.join("; ")}</p>`)}
     ${jobs.map(({ id, operation, operator }) => html`
-      <p key=${id}><strong>${operator} runs ${operation}.</strong> <a href="#/changes">Follow it</a></p>`)}
+      <p key=${id}><strong>${operator} is running ${operation}.</strong> <a href="#/changes">View progress</a></p>`)}
   </section>`;
 
 const Events = ({ events }) => html`
   <section aria-labelledby="events">
-    <h2 id="events">What has happened</h2>
-    ${events.length ? "" : html`<p class="empty">Nothing since you opened this page.</p>`}
+    <h2 id="events">Recent events</h2>
+    ${events.length ? "" : html`<p class="empty">No events since you opened this page.</p>`}
     <ol class="events" aria-live="polite">
       ${events.slice(0, SHOWN_EVENTS).map(({ at, text }) => html`
         <li key=${at + text}><time datetime=${at}>${moment(at)}</time> ${text}</li>`)}

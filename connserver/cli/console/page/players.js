@@ -28,24 +28,24 @@ const rowOf = ({ user, oid, connected, rooms, roles }) => ({
 export const Players = ({ query }) => html`
   <h1 tabindex="-1">Players</h1>
   <${Listing} does="user.list" part="users" what="player" search=${query.search ?? ""}
-    head=${["name", "", "rooms", "roles"]} row=${rowOf} empty="Nobody has played here yet." />`;
+    head=${["name", "", "rooms", "roles"]} row=${rowOf} empty="No players yet." />`;
 
 const Kick = ({ user, again }) => {
   const ask = {
     title: `Kick ${user}?`,
-    text: "All sessions of this player end. The player can log in again.",
+    text: "This ends all of the player's sessions. They can log in again.",
     button: `Kick ${user}`,
   };
-  const done = ({ sessions }) => (sessions ? `${user} is logged out.` : `${user} was not logged in.`);
-  return html`<${Act} does="session.kick" with=${{ user }} ask=${ask} done=${done} then=${again}>Kick …<//>`;
+  const done = ({ sessions }) => (sessions ? `${user} was logged out.` : `${user} was not logged in.`);
+  return html`<${Act} does="session.kick" with=${{ user }} ask=${ask} done=${done} then=${again}>Kick…<//>`;
 };
 
 const Roles = ({ user, roles, again }) => {
   const ask = {
-    title: `Give ${user} a role?`,
-    text: "It counts at once, and after each login.",
-    button: "Give it",
-    fields: [{ name: "role", title: "Role", hint: "As a plugin names it, such as builder." }],
+    title: `Grant ${user} a role`,
+    text: "The role takes effect immediately and persists across logins.",
+    button: "Grant",
+    fields: [{ name: "role", title: "Role", hint: "A role name used by a plugin, such as builder." }],
     read: ({ role }) => ({ add: [role.trim()], remove: [] }),
   };
   return html`
@@ -54,12 +54,12 @@ const Roles = ({ user, roles, again }) => {
       <ul class="tags">
         ${roles.map((role) => html`
           <li key=${role}>${role}
-            <${Act} does="user.role" with=${{ user, add: [], remove: [role] }} look="quiet" label=${`Take the role ${role} away from ${user}`}
+            <${Act} does="user.role" with=${{ user, add: [], remove: [role] }} look="quiet" label=${`Revoke the role ${role} from ${user}`}
               done=${() => `${user} no longer has the role ${role}.`} then=${again}>×<//>
           </li>`)}
-        ${!roles.length && html`<li class="empty">none except those of the login</li>`}
+        ${!roles.length && html`<li class="empty">none besides those from the login</li>`}
       </ul>
-      <${Act} does="user.role" with=${{ user }} ask=${ask} done=${() => `${user} has the role.`} then=${again}>Give a role …<//>
+      <${Act} does="user.role" with=${{ user }} ask=${ask} done=${() => `Role granted to ${user}.`} then=${again}>Grant role…<//>
     </section>`;
 };
 
@@ -74,10 +74,10 @@ const PlayerPage = ({ player, again }) => {
     <p class="buttons">
       <${Kick} user=${user} again=${again} />
       <${Penalties} user=${user} again=${again} />
-      ${may("undo.run") && html`<a class="button" href=${to(["undo"], { user })}>Undo …</a>`}
+      ${may("undo.run") && html`<a class="button" href=${to(["undo"], { user })}>Undo…</a>`}
     </p>
     <section aria-labelledby="fields">
-      <h2 id="fields">What the game stores</h2>
+      <h2 id="fields">Stored data</h2>
       <${Answer} does="object.get" with=${{ oid }}>${(object, load) => html`<${Fields} object=${object} again=${load} />`}<//>
     </section>
     <${Roles} user=${user} roles=${roles} again=${again} />

@@ -26,15 +26,15 @@ export const grouped = (rows) => {
 
 /** What `plugin.check`, `plugin.reload` and the like report, as a sentence. */
 export const said = ({ plugin, was, now, groups, same, way_back: noWayBack, invisible }) => [
-  groups.length ? `${plugin}: ${listed(was) || "nothing"} → ${now || "nothing"} in ${count(groups.length, "group")}.` : "",
+  groups.length ? `${plugin}: ${listed(was) || "none"} → ${now || "none"} in ${count(groups.length, "group")}.` : "",
   same.length ? `${count(same.length, "group")} already ${same.length === 1 ? "runs" : "run"} this version.` : "",
-  noWayBack ? `A rollback is impossible once it has written objects: ${noWayBack}.` : "",
-  invisible?.length ? `Stored data that the new version does not declare stays, but is invisible: ${invisible.map(nameOf).join(", ")}.` : "",
+  noWayBack ? `Rollback is impossible once this version has written objects: ${noWayBack}.` : "",
+  invisible?.length ? `Stored data that the new version does not declare is kept but hidden: ${invisible.map(nameOf).join(", ")}.` : "",
 ].filter(Boolean).join(" ");
 
 const nameOf = (one) => (typeof one === "string" ? one : Object.values(one).filter((part) => typeof part === "string").join(" "));
 
-const done = (result) => `${said(result)} It took ${duration(result.took_ms)}.`;
+const done = (result) => `${said(result)} Took ${duration(result.took_ms)}.`;
 
 const Buttons = ({ plugin: { name, previous }, again }) => {
   const reload = {
@@ -44,32 +44,32 @@ const Buttons = ({ plugin: { name, previous }, again }) => {
   };
   const rollback = {
     title: `Roll ${name} back to ${previous}?`, button: `Roll back to ${previous}`,
-    text: "The version that ran before the last reload runs again. A second rollback switches forward.",
+    text: "This restores the version from before the last reload. A second rollback switches forward again.",
   };
   const detach = {
     title: `Detach ${name}?`, button: `Detach ${name}`,
-    text: "Its methods are gone for all players until it is attached again. Its objects are kept.",
+    text: "Its methods will be unavailable to all players until it is attached again. Its objects are kept.",
   };
   return html`
     <p class="buttons">
-      <${Act} does="plugin.reload" label=${`Reload ${name} …`} with=${{ name }} ask=${reload} done=${done} then=${again}>Reload …<//>
-      ${previous && html`<${Act} does="plugin.rollback" label=${`Roll ${name} back to ${previous} …`} with=${{ name }} ask=${rollback} done=${done} then=${again}>Roll back to ${previous} …<//>`}
-      <${Act} does="plugin.detach" label=${`Detach ${name} …`} with=${{ name }} ask=${detach} done=${() => `${name} is detached.`} then=${again}>Detach …<//>
+      <${Act} does="plugin.reload" label=${`Reload ${name}…`} with=${{ name }} ask=${reload} done=${done} then=${again}>Reload…<//>
+      ${previous && html`<${Act} does="plugin.rollback" label=${`Roll ${name} back to ${previous}…`} with=${{ name }} ask=${rollback} done=${done} then=${again}>Roll back to ${previous}…<//>`}
+      <${Act} does="plugin.detach" label=${`Detach ${name}…`} with=${{ name }} ask=${detach} done=${() => `Detached ${name}.`} then=${again}>Detach…<//>
     </p>`;
 };
 
 const Attach = ({ again }) => {
   const ask = {
-    title: "Attach a plugin?", button: "Attach it",
-    text: "Every node checks it first. If one refuses it, nothing changes.",
-    fields: [{ name: "path", title: "Folder", hint: "On the machine where the console runs." }],
+    title: "Attach a plugin", button: "Attach",
+    text: "Every node validates the plugin first. If any node rejects it, nothing changes.",
+    fields: [{ name: "path", title: "Directory", hint: "A path on the machine that runs the console." }],
   };
-  return html`<p class="buttons"><${Act} does="plugin.attach" ask=${ask} done=${done} then=${again}>Attach a plugin …<//></p>`;
+  return html`<p class="buttons"><${Act} does="plugin.attach" ask=${ask} done=${done} then=${again}>Attach plugin…<//></p>`;
 };
 
 const Version = ({ one: { version, digest, state, workers }, isOnly }) => html`
   <li>
-    <strong>${version}</strong> <code title="digest of its files">${digest.slice(0, 8)}</code>
+    <strong>${version}</strong> <code title="digest of the plugin's files">${digest.slice(0, 8)}</code>
     ${state === "attached" ? "" : html` <span class="off">${state}</span>`}
     <details><summary>${isOnly ? "on all its workers" : `on ${count(workers.length, "worker")}`}</summary>
       ${listed(workers.length > MOST ? [...workers.slice(0, MOST), `${workers.length - MOST} more`] : workers)}</details>
@@ -78,7 +78,7 @@ const Version = ({ one: { version, digest, state, workers }, isOnly }) => html`
 const Plugin = ({ plugin, again }) => html`
   <article class="card">
     <h2>${plugin.name}</h2>
-    ${plugin.versions.length > 1 && html`<p class="warn">Several versions run at the same time.</p>`}
+    ${plugin.versions.length > 1 && html`<p class="warn">Multiple versions are running.</p>`}
     <ul>${plugin.versions.map((one) => html`
       <${Version} key=${one.digest + one.state} one=${one} isOnly=${plugin.versions.length === 1} />`)}</ul>
     ${plugin.folder && html`<p class="hint">from <code>${plugin.folder}</code></p>`}
@@ -89,6 +89,6 @@ export const Plugins = () => html`
   <h1 tabindex="-1">Plugins</h1>
   <${Answer} does="plugin.list">${({ plugins, notes = [] }, again) => html`
     ${notes.map((note) => html`<p class="warn" key=${note}><${Message} text=${note} /></p>`)}
-    ${!plugins.length && html`<p class="empty">No plugin is attached. <code>cs-cluster plugin attach PATH</code> attaches one.</p>`}
+    ${!plugins.length && html`<p class="empty">No plugins are attached. Attach one with <code>cs-cluster plugin attach PATH</code>.</p>`}
     <div class="cards">${grouped(plugins).map((plugin) => html`<${Plugin} key=${plugin.name} plugin=${plugin} again=${again} />`)}</div>
     <${Attach} again=${again} />`}<//>`;

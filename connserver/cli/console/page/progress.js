@@ -3,9 +3,9 @@
 import { count, listed } from "./words.js";
 
 const TURNS = {
-  asks: "waits for its turn", turn: "restarts now", returns: "comes back", failed: "did not start with them",
+  asks: "is waiting to restart", turn: "is restarting", returns: "is rejoining", failed: "failed to start with the new settings",
 };
-const UNDONE = { starting: "starts", backoff: "crashed and is started again", failed: "is down" };
+const UNDONE = { starting: "is starting", backoff: "crashed and is being restarted", failed: "is down" };
 
 const byVersion = (nodes) => {
   const found = new Map();
@@ -24,7 +24,7 @@ export const inProgress = ({ nodes, processes }) => {
       lines: versions.map(([version, names]) => `${listed(names)}: version ${version}`),
     },
     turning.length > 0 && {
-      title: `${count(turning.length, "node")} take new settings`.replace("1 node take", "1 node takes"),
+      title: `Applying new settings to ${count(turning.length, "node")}`,
       lines: turning.map(({ name, turn, waits }) => `${name} ${TURNS[turn] ?? turn}${waits ? `: ${waits}` : ""}`),
     },
     waiting.length > 0 && {

@@ -82,12 +82,12 @@ export class Question extends Component {
         <form onSubmit=${this.submit}>
           <h2 id="question">${title}</h2>
           ${text && html`<p><${Message} text=${text} /></p>`}
-          ${prepare && !isReady && !problem && html`<p role="status">Finding out what would happen …</p>`}
+          ${prepare && !isReady && !problem && html`<p role="status">Checking what would change…</p>`}
           ${found && html`<p class="found"><${Message} text=${found} /></p>`}
           ${fields.map((field) => html`<${Field} key=${field.name} ...${field} value=${typed[field.name]} change=${change} />`)}
           ${problem && html`<${Problem} text=${problem} />`}
           <div class="buttons">
-            <button type="submit" class="main" disabled=${!isReady || isBusy}>${isBusy ? "One moment …" : button}</button>
+            <button type="submit" class="main" disabled=${!isReady || isBusy}>${isBusy ? "Working…" : button}</button>
             <button type="button" data-cancel disabled=${isBusy} onClick=${this.close}>Cancel</button>
           </div>
         </form>

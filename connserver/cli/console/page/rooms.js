@@ -22,17 +22,17 @@ const rowOf = ({ room, members, spectators = 0, kept, object }) => ({
 
 export const Rooms = ({ query }) => html`
   <h1 tabindex="-1">Rooms</h1>
-  <${Listing} does="room.list" part="rooms" what="room" search=${query.search ?? ""} row=${rowOf} empty="No room is open."
-    head=${["name", ["members", "number"], ["spectators", "number"], ["kept events", "number"], "object"]} />`;
+  <${Listing} does="room.list" part="rooms" what="room" search=${query.search ?? ""} row=${rowOf} empty="No open rooms."
+    head=${["name", ["members", "number"], ["spectators", "number"], ["retained events", "number"], "object"]} />`;
 
 const Close = ({ room, members }) => {
   const ask = {
-    title: `Close the room ${room}?`,
-    text: `${count(members, "member")} will be taken out. The room is deleted, with its events and its state.`,
+    title: `Close room ${room}?`,
+    text: `${count(members, "member")} will be removed, and the room's events and state will be deleted.`,
     button: `Close ${room}`,
   };
   const then = () => { location.hash = "#/rooms"; };
-  return html`<${Act} does="room.close" with=${{ room }} ask=${ask} done=${() => `${room} is closed.`} then=${then}>Close the room …<//>`;
+  return html`<${Act} does="room.close" with=${{ room }} ask=${ask} done=${() => `Closed ${room}.`} then=${then}>Close room…<//>`;
 };
 
 const memberOf = (name) => ({ key: name, cells: [html`<a href=${to(["players", name])}>${name}</a>`] });
@@ -41,7 +41,7 @@ const People = ({ room, title, spectators = false }) => html`
   <section aria-labelledby=${title}>
     <h2 id=${title}>${title}</h2>
     <${Listing} does="room.who" with=${{ room, spectators }} part="members" what="member" head=${["name"]} row=${memberOf}
-      empty="Nobody is here." />
+      empty="No members." />
   </section>`;
 
 const RoomPage = ({ room: { room, members, spectators = 0, seq, object } }) => html`
@@ -53,7 +53,7 @@ const RoomPage = ({ room: { room, members, spectators = 0, seq, object } }) => h
   <p class="buttons"><${Close} room=${room} members=${members} /></p>
   ${object && html`
     <section aria-labelledby="fields">
-      <h2 id="fields">State of the room</h2>
+      <h2 id="fields">Stored state</h2>
       <${Answer} does="object.get" with=${{ oid: object }}>${(found, load) => html`<${Fields} object=${found} again=${load} />`}<//>
     </section>`}
   <${People} room=${room} title="Members" />

@@ -23,7 +23,7 @@ const shape = (places, columns) =>
 export const Squares = ({ groups, node }) => {
   const columns = groups.length > 256 ? 32 : groups.length > 64 ? 16 : 8;
   const found = sortGroups(groups, node);
-  const text = `${count(found.primary.length, "primary", "primaries")}, ${count(found.copy.length, "copy", "copies")}`;
+  const text = `${count(found.primary.length, "primary", "primaries")}, ${count(found.copy.length, "backup")}`;
   return html`
     <svg class="squares" viewBox=${`0 0 ${columns * STEP} ${Math.ceil(groups.length / columns) * STEP}`} role="img" aria-label=${text}>
       ${Object.entries(found).map(([look, places]) => html`<path class=${look} d=${shape(places, columns)} />`)}

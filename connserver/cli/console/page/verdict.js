@@ -2,7 +2,7 @@
 
 import { count } from "./words.js";
 
-const LABELS = { critical: "Act now", warning: "Needs attention" };
+const LABELS = { critical: "Critical", warning: "Warning" };
 const TONES = { critical: "bad", warning: "warn" };
 
 /** An alert as a headline and the rest: what to do. */
@@ -16,14 +16,14 @@ export const split = (text) => {
 /** What serves whom, such as "3 nodes serve 12 clients through 3 gateways." */
 const inventory = ({ nodes, gateways, storage }) => {
   const clients = gateways.reduce((sum, row) => sum + row.clients, 0);
-  const served = `${count(nodes.length, "node")} ${nodes.length === 1 ? "serves" : "serve"} ${count(clients, "client")}`;
-  return `${served} through ${count(gateways.length, "gateway")}.${storage.state === "ok" ? " PostgreSQL keeps up." : ""}`;
+  const served = `${count(nodes.length, "node")} ${nodes.length === 1 ? "is serving" : "are serving"} ${count(clients, "client")}`;
+  return `${served} through ${count(gateways.length, "gateway")}.${storage.state === "ok" ? " PostgreSQL is keeping up." : ""}`;
 };
 
 /** `live`: see live.js. `tone`: good, wait, warn or bad. `others`: the alerts after the first. */
 export const verdict = ({ status, problem }) => {
-  if (problem) return { tone: "bad", label: "No connection", title: "The cluster does not answer", text: problem, others: [] };
-  if (!status) return { tone: "wait", label: "", title: "Looking at the cluster …", text: "", others: [] };
+  if (problem) return { tone: "bad", label: "No connection", title: "The cluster is not responding", text: problem, others: [] };
+  if (!status) return { tone: "wait", label: "", title: "Loading cluster status…", text: "", others: [] };
   const [worst, ...others] = status.alerts;
   if (worst) {
     const [title, text] = split(worst.text);
@@ -32,7 +32,7 @@ export const verdict = ({ status, problem }) => {
   const moving = status.groups.filter((group) => group.state !== "ready").map((group) => group.id);
   if (moving.length) {
     const title = moving.length === 1 ? `Group ${moving[0]} is moving` : `${moving.length} groups are moving`;
-    return { tone: "wait", label: "One moment", title, text: "Requests wait until another node serves them.", others };
+    return { tone: "wait", label: "Please wait", title, text: "Requests are held until another node takes over.", others };
   }
-  return { tone: "good", label: "", title: "All is well", text: inventory(status), others };
+  return { tone: "good", label: "", title: "Cluster is healthy", text: inventory(status), others };
 };
