@@ -105,7 +105,7 @@ export const LiveMap = ({ live: { status, traffic } }) => {
         <caption class="unseen">Nodes, their gateways, and the primary of each group</caption>
         <thead><tr>
           <td></td>
-          ${nodes.map(({ name, state }) => html`<th scope="col" class=${state}>${name}<small>${state === "alive" ? "running" : state}</small></th>`)}
+          ${nodes.map(({ name, state }) => html`<th scope="col" class=${state}>${name}<small>${state === "alive" ? "up" : state}</small></th>`)}
         </tr></thead>
         <tbody>
           <tr class="gateways">
