@@ -143,8 +143,8 @@ class NodeParts(Struct, kw_only=True):
         node = self.identity.node
         if self.namesake:  # then it does not matter why others refuse this process
             text = (
-                f"This process serves nothing, because {self.refusal()}. Stop the wrong one of the two: run "
-                "`cs-cluster down` on its machine. If both are right, each needs a name of its own."
+                f"This process is not serving, because {self.refusal()}. Run `cs-cluster down` on the "
+                "duplicate machine. If both machines belong in the cluster, give each a unique node name."
             )
             yield Alert("node-twice", f"node:{node}", text)
         else:
@@ -152,8 +152,8 @@ class NodeParts(Struct, kw_only=True):
         yield from self.placement.alerts(self.peering.placements)
         yield from worker_alerts(node, workers)
         if reports.supervisor_silent(now):
-            text = f"The supervisor of node {node}'s host is silent: processes that crash are not restarted."
-            yield Alert("node-unsupervised", f"node:{node}", f"{text} Start it again with cs-cluster up.")
+            text = f"The supervisor of node {node} is not responding, so crashed processes are not restarted."
+            yield Alert("node-unsupervised", f"node:{node}", f"{text} Start it again with `cs-cluster up`.")
         if reports.low_disk and not any(text.startswith(DISK_FULL) for text in disk_problems):
             yield Alert("disk-low", f"node:{reports.host_node}", reports.low_disk)
         if reports.low_memory:
@@ -161,23 +161,28 @@ class NodeParts(Struct, kw_only=True):
         for name in self.clocks.wrong(node, self.membership.receives_from(now)):
             text = (
                 f"The clock of node {name} differs by more than {CLOCK_MS // 1000} s from those of the other "
-                "nodes. Tokens and certificates are checked by it: let chrony or systemd-timesyncd set it."
+                "nodes. Token and certificate validation depend on it; synchronise it with chrony or "
+                "systemd-timesyncd."
             )
             yield Alert("clock-off", f"node:{name}", text)
         for gateway in reports.hung_gateways():
             text = (
-                f"Gateway {gateway.name} on {node} runs but is silent: it hangs, or was paused. `kill -9 "
-                f"{gateway.pid}` on its host makes the supervisor restart it; its clients resume elsewhere."
+                f"Gateway {gateway.name} on {node} is running but unresponsive (hung or suspended). Run "
+                f"`kill -9 {gateway.pid}` on its host, and the supervisor will restart it. Its clients "
+                "resume on other gateways."
             )
             yield Alert("gateway-silent", f"process:{gateway.name}", text)
         for gateway in reports.gateways():
             if gateway.problem:
-                text = f"Gateway {gateway.name} refuses clients, which connect elsewhere: {gateway.problem}."
+                text = (
+                    f"Gateway {gateway.name} is refusing clients, which connect to other gateways instead: "
+                    f"{gateway.problem}."
+                )
                 yield Alert("gateway-refuses", f"process:{gateway.name}", text)
             for text in gateway.advice:
                 yield Alert("clients-refused", "clients", text)
         for text in disk_problems:
-            yield Alert("node-log", f"node:{node}", f"Replicated log of node {node}: {text}.")
+            yield Alert("node-log", f"node:{node}", f"Write-ahead log of node {node}: {text}.")
         for row in positions:
             if row.problem:
                 yield Alert("group-log", f"group:{row.group}", f"{row.problem} (on {node})")

@@ -99,9 +99,9 @@ class SettingsChange:
         ]
         if self.rollout.reason and self.book.is_outdated and waiting[:1] == [self._node]:
             text = (
-                f"{listed(waiting)} wait with the new settings, because {self.rollout.reason}. If these "
-                "settings are the cause, correct cluster.toml and run `cs-cluster apply`, or restore the "
-                "former ones with `cs-cluster apply --undo`."
+                f"The new settings have not been applied on {listed(waiting)}, because "
+                f"{self.rollout.reason}. If these settings are the cause, correct cluster.toml and run "
+                "`cs-cluster apply`, or restore the previous ones with `cs-cluster apply --undo`."
             )
             yield Alert("settings-wait", "settings", text)
 

@@ -27,7 +27,7 @@ def low_disk(folders: Iterable[Path], log_bytes: int) -> str:
             continue  # it does not exist yet, or the disk is broken, which its node reports
         if disk.free < min(log_bytes, disk.total // SHARE):  # 0 if the file system does not tell
             return (
-                f"The disk of {folder} is nearly full: make room there before writes fail. The replicated "
+                f"The disk of {folder} is nearly full. Free up space before writes fail. The write-ahead "
                 "logs grow while PostgreSQL is down."
             )
     return ""
@@ -39,6 +39,6 @@ def low_memory(cgroup: Path = CGROUP) -> str:
     if free * SHARE >= limit:
         return ""
     return (
-        f"Less than a tenth of the memory of {whose} is free: when none is left, the kernel kills processes. "
-        "Stop other programs, give it more memory, or limit the workers with `worker_memory_mb`."
+        f"Less than a tenth of the memory of {whose} is free. If it runs out, the kernel kills processes. "
+        "Stop other programs, add memory, or limit the workers with `worker_memory_mb`."
     )

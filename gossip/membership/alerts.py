@@ -42,7 +42,7 @@ def cluster_alerts(cluster: ClusterState, routes: Sequence[RouteEntry]) -> list[
             text = (
                 f"Group {entry.group} has been moving from {' '.join(entry.replicas)} to "
                 f"{' '.join(entry.moving_to)} for more than {AFTER_S['group-moving']:g} s: "
-                f"{move_condition(cluster, entry)}. Other groups wait for it."
+                f"{move_condition(cluster, entry)}. Other groups are waiting to move after it."
             )
             alerts.append(Alert("group-moving", f"group:{entry.group}", text))
     return alerts
@@ -53,8 +53,8 @@ def worker_alerts(node: str, workers: WorkerProcesses) -> Iterable[Alert]:
     for group, worker in workers.waiting.items():
         name, first = worker_name(node, group), workers.attached[group]
         text = (
-            f"A second process of {name} (pid {worker.pid}) waits because the first (pid {first.pid}) still "
-            "runs. It takes over when that one has exited."
+            f"A second {name} process (pid {worker.pid}) is waiting because the first (pid {first.pid}) is "
+            "still running. It takes over when the first one exits."
         )
         yield Alert("process-waits", f"process:{name}", text)
 
@@ -75,8 +75,8 @@ def _nodes(cluster: ClusterState) -> Iterable[Alert]:
         elif state == "stopped":
             minutes = AFTER_S["node-stopped"] / 60
             text = (
-                f"Node {name} was stopped in order more than {minutes:g} minutes ago. Start it again: until "
-                "then its groups have a copy less."
+                f"Node {name} was shut down more than {minutes:g} minutes ago. Start it again; until then "
+                "its groups have one replica fewer."
             )
             yield Alert("node-stopped", f"node:{name}", text)
 
@@ -86,7 +86,7 @@ def _isolation(cluster: ClusterState) -> Alert:
     others = ", ".join(name for name in cluster.states if name != cluster.node)
     text = (
         f"Node {cluster.node} is isolated: it receives nothing from the other nodes ({others}), which may be "
-        "well and serve all groups. Check the network of this host; the node then continues by itself."
+        "healthy and serving all groups. Check this host's network; the node rejoins automatically."
     )
     return Alert("node-isolated", f"node:{cluster.node}", text)
 
@@ -103,15 +103,16 @@ def _cuts(cluster: ClusterState, routes: Sequence[RouteEntry]) -> Iterable[Alert
         reached = f"; both reach {', '.join(both)}" if both else ""
         text = (
             f"{one} and {other} cannot reach each other{reached}. Check the network between {one} and "
-            f"{other}. Until then the groups are served by nodes that reach each other."
+            f"{other}. Meanwhile, the groups are served by nodes that can reach each other."
         )
         yield Alert("link-cut", f"link:{one}-{other}", text)
     for group, targets in misplaced(cluster, routes).items() if cluster.cuts else ():
         if not targets:
             node = routes[group].node
             text = (
-                f"Group {group} stays on {node}, which some other primaries cannot reach, because no other "
-                "node with a replica of it reaches them all. Calls between these groups wait."
+                f"Group {group} stays on {node}, which some other primaries cannot reach. None of its "
+                "backups can reach them all either, so calls between these groups are blocked. Check the "
+                "network."
             )
             yield Alert("group-unreached", f"group:{group}", text)
 
@@ -121,23 +122,23 @@ def _why_dead(cluster: ClusterState, name: str) -> str:
     process = next((row for row in cluster.processes if row.name == f"g-{name}"), None)
     if process is not None and process.state == "ready" and process.pid:
         return (  # the supervisor's report is current, an exit reason would be of an earlier process
-            "Its gossip process runs but is silent: it hangs, or was paused. "
-            f"`kill -9 {process.pid}` on its host makes the supervisor restart it"
+            "Its gossip process is running but unresponsive (hung or suspended). Run `kill -9 "
+            f"{process.pid}` on its host, and the supervisor will restart it"
         )
     reason = cluster.failures.get(name, "") or (process.reason or process.last_end if process else "")
     if reason:
-        return f"Its gossip process exited, and reported: {reason}"
-    return f"Look at its host, its network and the log of g-{name}. If it does not run, start it again"
+        return f"Its gossip process exited and reported: {reason}"
+    return f"Check its host, its network and the log of g-{name}. If it is not running, start it again"
 
 
 def _processes(cluster: ClusterState) -> Iterable[Alert]:
     for row in cluster.processes:
         if row.state == "failed":
             reason = row.reason or "it crashed repeatedly"
-            text = f"Process {row.name} on {row.node} is left down: {reason}. See `cs-cluster logs`"
+            text = f"Process {row.name} on {row.node} is down: {reason}. See `cs-cluster logs`."
             yield Alert("process-down", f"process:{row.name}", text)
         elif row.role == "supervisor" and row.reason:
-            text = f"Log lines of node {row.node} are lost: {row.reason}."
+            text = f"Node {row.node} is losing log lines: {row.reason}."
             yield Alert("log-lines-lost", f"node:{row.node}", text)
 
 
@@ -155,16 +156,16 @@ def _memory(cluster: ClusterState) -> Iterable[Alert]:
     for name, row in _workers(cluster):
         if row.full_mb:
             text = (
-                f"The worker of group {row.group} on {name} has reached its memory limit, {row.full_mb} MiB: "
-                "calls that store more are refused. Raise `worker_memory_mb` in `[limits]` on all nodes, or "
-                "delete objects."
+                f"The worker of group {row.group} on {name} has reached its memory limit of {row.full_mb} "
+                "MiB. Calls that store more data are rejected. Raise `worker_memory_mb` in `[limits]` on "
+                "all nodes, or delete objects."
             )
             yield Alert("worker-full", f"group:{row.group}", text)
         elif row.filling_mb:
             text = (
-                f"The worker of group {row.group} on {name} has used three quarters of its memory limit, "
+                f"The worker of group {row.group} on {name} has used three quarters of its memory limit of "
                 f"{row.filling_mb} MiB. Raise `worker_memory_mb` in `[limits]` on all nodes, or delete "
-                "objects, before calls are refused."
+                "objects, before calls are rejected."
             )
             yield Alert("worker-filling", f"group:{row.group}", text)
 
@@ -178,13 +179,13 @@ def _damaged_objects(cluster: ClusterState) -> Iterable[Alert]:
     }
     for oid, (group, kind) in found.items():
         effect = (
-            "The server makes a new one when it needs it"
+            "The server recreates it when needed"
             if str(kind).startswith("cs.")
-            else "Calls of it are refused, and it stays stored as it is"
+            else "Calls to it are rejected, and its stored data is left untouched"
         )
         text = (
-            f"Object {oid} of kind {kind} in group {group} is damaged. {effect}. Restore a backup that has "
-            f"it, or delete it: `cs-cluster object delete {oid}`."
+            f"Object {oid} of kind {kind} in group {group} is damaged. {effect}. Restore a backup that "
+            f"contains it, or delete it with `cs-cluster object delete {oid}`."
         )
         yield Alert("object-damaged", f"group:{group}", text)
 
@@ -197,8 +198,8 @@ def _behind(cluster: ClusterState) -> Iterable[Alert]:
         rows = [row for row in record.positions if row.group in held] if record else []
         if any(cluster.commits[row.group][1] - row.head > BEHIND_ENTRIES for row in rows):
             text = (
-                f"Node {name} does not keep up: its copies of groups are far behind, as `cs-cluster status` "
-                "shows, and another failure could stop these groups. Look at its disk, load and network."
+                f"Node {name} has a high replication lag. Its replicas are far behind (see `cs-cluster "
+                "status`), so another failure could stop their groups. Check its disk, load and network."
             )
             yield Alert("copies-behind", f"node:{name}", text)
 
@@ -213,7 +214,11 @@ def _worker_plugins(node: str, row: WorkerRecord) -> Iterable[Alert]:
         state, known = str(plugin.get("state", "")), plugin.get("name", "?")
         if state.startswith("cannot be loaded"):
             text = f"Plugin {known} {plugin.get('version', '')} of group {row.group} on {node} {state}."
-            yield Alert("plugin-unloadable", f"plugin:{known}", f"{text} This node does not take over.")
+            yield Alert(
+                "plugin-unloadable",
+                f"plugin:{known}",
+                (f"{text} This node cannot become the group's primary."),
+            )
             break  # the reason is the same for all of them
     if row.state != "serving":
         return
@@ -221,35 +226,35 @@ def _worker_plugins(node: str, row: WorkerRecord) -> Iterable[Alert]:
         incident, plugin_name = one.get("incident", ""), one.get("plugin") or "?"
         text = (
             f"{one.get('method', '?')} of plugin {plugin_name} {one.get('version', '')} crashed its worker "
-            f"and is quarantined in group {row.group}: `cs-cluster logs --incident {incident}`. After a "
-            f"repair, `cs-cluster plugin release {incident}`."
+            f"and is quarantined in group {row.group}. See `cs-cluster logs --incident {incident}`. After "
+            f"fixing it, run `cs-cluster plugin release {incident}`."
         )
         yield Alert("plugin-quarantined", f"plugin:{plugin_name}", text)
     for one in row.failing:
         name, incident = one.get("plugin", "?"), one.get("incident", "")
         text = (
-            f"{one.get('method', '?')} of plugin {name} {one.get('version', '')} fails in group {row.group}: "
-            f"`cs-cluster logs --incident {incident}` shows how."
+            f"{one.get('method', '?')} of plugin {name} {one.get('version', '')} is failing in group "
+            f"{row.group}. See `cs-cluster logs --incident {incident}` for the traceback."
         )
         yield Alert("plugin-failing", f"plugin:{name}", text)
     if row.slow:
         names = ", ".join(sorted(str(one.get("method", "?")) for one in row.slow))
         text = (
-            f"The worker of group {row.group} has more to do than one CPU core can: {names} runs less often "
-            "than declared. Do less in each run, declare a lower rate, or begin a cluster with more "
-            "partition groups."
+            f"The worker of group {row.group} needs more than one CPU core. The tick rate of {names} is "
+            "lower than declared. Do less work per tick, lower the rate, or split the group with "
+            f"`cs-cluster group split {row.group}`."
         )
         yield Alert("ticks-late", f"group:{row.group}", text)
     if row.parked_calls:
         text = (
-            f"Calls wait in group {row.group} because their continuation failed: `cs-cluster call list` "
-            "shows why. After a repair, `cs-cluster call retry`."
+            f"Calls are parked in group {row.group} because their `then` handler failed. See `cs-cluster "
+            "call list` for the cause. After fixing it, run `cs-cluster call retry`."
         )
         yield Alert("calls-parked", f"group:{row.group}", text)
     if row.held_timers:
         text = (
-            f"Timers are overdue in group {row.group} because no attached plugin has their method, or it is "
-            "quarantined. They run as soon as it is available."
+            f"Timers are overdue in group {row.group} because their method is quarantined or no attached "
+            "plugin defines it. They fire as soon as the method is available."
         )
         yield Alert("timers-overdue", f"group:{row.group}", text)
 
@@ -266,9 +271,12 @@ def _storage(cluster: ClusterState) -> Iterable[Alert]:
             yield Alert(name, "storage", f"Groups {which} are not archived: {error}.")
             continue
         if state == "behind":
-            text = f"{error[:1].upper()}{error[1:]}. A backup of PostgreSQL goes back to then."
+            text = f"{error[:1].upper()}{error[1:]}. A backup of PostgreSQL would restore that point in time."
             yield Alert(name, "storage", text)
             continue
         what = f"PostgreSQL is {state} for groups {which}" + (f": {error}" if error else "")
-        text = f"{what.rstrip('?')}. Commits continue, and the log grows until it is available again."
+        text = (
+            f"{what.rstrip('?')}. Commits continue, and the write-ahead log grows until PostgreSQL catches "
+            "up."
+        )
         yield Alert(name, "storage", text)

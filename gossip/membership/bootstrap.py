@@ -188,19 +188,19 @@ class NodePlacement:
         node = self._identity.node
         if self.placement is None:
             return [
-                Alert("placement-waits", "placement", f"Node {node} serves nothing yet: {self._waiting}.")
+                Alert("placement-waits", "placement", f"Node {node} is not serving yet: {self._waiting}.")
             ]
         if self._misfit:
-            return [Alert("placement-differs", "placement", f"Node {node} serves nothing: {self._misfit}.")]
+            return [Alert("placement-differs", "placement", f"Node {node} is not serving: {self._misfit}.")]
         compared = verdict(self.placement.digest, others)
         if not compared.differing:
             return []
-        consequence = "" if compared.serves else f" Until then {node} serves nothing."
+        consequence = "" if compared.serves else f" Until then, {node} is not serving."
         text = (
-            f"Nodes {node} and {_names(compared.differing)} are of different clusters, although their "
-            "cluster.toml is the same: one of their state folders is of another cluster. Stop the node whose "
-            "folder is wrong, move the whole folder away, but keep it, and start the node: it copies the "
-            f"groups from the others.{consequence}"
+            f"Nodes {node} and {_names(compared.differing)} belong to different clusters. Their cluster.toml "
+            "is the same, but one has the state directory of another cluster. Stop that node, move its "
+            "whole state directory aside (do not delete it), and start it again; it then copies the groups "
+            f"from the other nodes.{consequence}"
         )
         return [Alert("placement-differs", "placement", text)]
 

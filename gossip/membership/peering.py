@@ -166,7 +166,8 @@ class Peering:
             return False
         text = (
             f"Node {peer} has another secret than node {self.identity.node}, so they cannot connect. Copy "
-            f"{file or 'cluster.secret'} to all machines, and restart the node that had a wrong one or none."
+            f"{file or 'cluster.secret'} to all machines, and restart the node whose secret was wrong or "
+            "missing."
         )
         self._refused[peer] = _Refusal(inf, text)
         return True
@@ -213,8 +214,8 @@ class Peering:
             if node.state is NodeState.ALIVE and is_other and long:
                 text = (
                     f"Two processes use the name {peer}: the one at {address_of(node.process)} is the node, "
-                    f"and the one at {address_of(stranger.told.process)} is ignored. Stop that one: run "
-                    "`cs-cluster down` on its machine."
+                    f"and the one at {address_of(stranger.told.process)} is ignored. To stop the duplicate, "
+                    "run `cs-cluster down` on its machine."
                 )
                 yield Alert("node-twice", f"node:{peer}", text)
 
@@ -227,8 +228,8 @@ class Peering:
         theirs = f"version {version[:40]}" if version else "an older version"
         return (
             f"Node {peer} runs {theirs} of ConnServer, which is too old for this cluster, and is refused. "
-            f"Install version {self.identity.version} on its machine, and restart it with that. Until then "
-            f"the groups of {peer} have a copy less, and can stop when one more node fails."
+            f"Install version {self.identity.version} on its machine and restart it. Until then the groups "
+            f"of {peer} have one replica fewer, and may stop if another node fails."
         )
 
     def _fault(self, peer: str, heartbeat: Heartbeat) -> str:
@@ -248,15 +249,15 @@ class Peering:
             where = " and ".join(f"[{name}]" for name in differing) or "a section that is not known yet"
             return (
                 f"Node {peer} runs with another cluster or database in its cluster.toml, and is refused: "
-                f"{where} differs. Make the files equal and restart the node whose file was wrong. To change "
-                "this on purpose, stop all."
+                f"{where} differs. Make the files identical and restart the node whose file was wrong. To "
+                "change these settings deliberately, stop all nodes first."
             )
         if heartbeat.level > own.level:
             told = announcement.read(self._speakers.get(peer, b""))
             return (
                 f"Node {own.node} runs version {own.version} of ConnServer, which is too old for this "
-                f"cluster, and node {peer} refuses it. Install version {told.version[:40]} here, and restart "
-                f"{own.node} with that."
+                f"cluster, and node {peer} refuses it. Install version {told.version[:40]} here and restart "
+                f"{own.node}."
             )
         fault = _impossible(heartbeat)
         return f"Node {peer} sends heartbeats with {fault}, and is ignored. Restart it." if fault else ""

@@ -159,14 +159,15 @@ class SettingsBook:
             found = [str(each) for each in changes(self.in_force.text, self.known.file)]
             more = [f"{len(found) - SHOWN} more"] if len(found) > SHOWN else []
             text = (
-                f"The cluster.toml of {listed(same)} has changed, and does not count yet: "
-                f"{'; '.join([*found[:SHOWN], *more])}. It counts when all nodes have it: run `cs-cluster "
-                f"apply` on {same[0]}, or copy it to {listed(others) or 'the others'} and restart them."
+                f"The cluster.toml of {listed(same)} has changes that have not been applied: "
+                f"{'; '.join([*found[:SHOWN], *more])}. They take effect once all nodes have the file: run "
+                f"`cs-cluster apply` on {same[0]}, or copy it to {listed(others) or 'the others'} and "
+                "restart them."
             )
             yield Alert("settings-differ", f"settings:{self._file}", text)
         elif not self.in_force.number and others:
             text = (
-                f"Node {self._node} has another cluster.toml than {listed(others)}, and each uses its own. "
-                "Run `cs-cluster apply` where the right one is."
+                f"Node {self._node} has a different cluster.toml from {listed(others)}, and each is using "
+                "its own. Run `cs-cluster apply` on the machine with the correct file."
             )
             yield Alert("settings-differ", "settings", text)

@@ -22,7 +22,7 @@ def describe_damage(damage: list[str], node: DurableNode, aside: Path) -> str:
     which = "every group of this node recovers" if not node.generation else "these groups recover"
     return (
         f"{found}. The damaged log is not used: {which} from the other replicas. It is kept in {aside}: "
-        "look at the disk and the kernel's log, and delete that folder once the groups are normal"
+        "check the disk and the kernel log, and delete that directory once the groups are healthy"
     )
 
 

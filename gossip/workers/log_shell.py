@@ -57,8 +57,8 @@ CALM_AFTER_MS = 3_000
 CALM_USES = 20
 """See *calm* in `gossip.consensus`. Entries need no leases, and few of them no quick notice of a loss."""
 MAKE_ROOM = (
-    "this node accepts no new entries, and its groups are served elsewhere or refuse writes as overloaded. "
-    "Make room there; the node continues by itself"
+    "this node accepts no new entries, and its groups are served elsewhere or reject writes as overloaded. "
+    "Free up space; the node then resumes automatically"
 )
 
 log = telemetry.get_logger(__name__)
@@ -335,8 +335,8 @@ class LogShell:
     def _given_up(self, old: GivenUp) -> None:
         log.warning("log.given_up", group=old.group, era=old.era, head=old.head, by=old.by)
         self.problems.append(
-            f"the log of group {old.group} in era {old.era}, up to op {old.head}, was replaced by that of "
-            f"era {old.by}, which `cs-cluster recover` has begun"
+            f"the log of group {old.group} in era {old.era}, up to op {old.head}, was replaced by the log of "
+            f"era {old.by}, which `cs-cluster recover` started"
         )
 
     # --- effects ----------------------------------------------------------------------------------------

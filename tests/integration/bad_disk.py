@@ -184,7 +184,7 @@ def about_log(status: Any, node: str) -> list[str]:
     return [
         row["text"]
         for row in status["alerts"]
-        if row["about"] == f"node:{node}" and "Replicated log" in row["text"]
+        if row["about"] == f"node:{node}" and "Write-ahead log" in row["text"]
     ]
 
 

@@ -127,7 +127,9 @@ def test_a_damaged_record_is_reported_and_its_group_recovers_from_both_peers(dis
         assert back(demo, node).learn(len(expected)) == expected
         found = f"segment {int(hit.path.stem)}: damaged records of groups {G}"
         for asked in demo.names:
-            demo.status_when(asked, partial(told, node, (found, f"{disks.folder(node)}/damaged-", "look at")))
+            demo.status_when(
+                asked, partial(told, node, (found, f"{disks.folder(node)}/damaged-", "check the disk"))
+            )
             demo.status_when(asked, everywhere_normal)
         wanted = ["lost" if group == G else "open" for group in (0, 1, 2)]
         assert phases_of(disks.segments(node)[0]) == wanted
@@ -358,7 +360,7 @@ def test_entries_of_an_older_era_are_dropped_when_a_node_joins_the_new_one(disks
     assert demo.worker_of(old.node, G).learn(3) == expected
     demo.status_when(old.node, everywhere_normal)
     assert log_on_disk(disks, old.node) == expected
-    given_up = f"the log of group {G} in era 1, up to op 3, was replaced by that of era 2"
+    given_up = f"the log of group {G} in era 1, up to op 3, was replaced by the log of era 2"
     demo.status_when(old.node, lambda status: any(given_up in alert["text"] for alert in status["alerts"]))
 
 

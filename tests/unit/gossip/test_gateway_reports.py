@@ -82,7 +82,7 @@ def test_a_gateway_that_refuses_clients_is_an_alert_on_all_nodes() -> None:
     advice(mesh, "n3", [0], "a broken link")
     assert not mesh.alerts("n1"), "it can be about to exit"
     mesh.run(4.0)
-    assert any("Gateway gw-n3-0 refuses clients" in text for text in mesh.alerts("n1"))
+    assert any("Gateway gw-n3-0 is refusing clients" in text for text in mesh.alerts("n1"))
     advice(mesh, "n3")
     mesh.run(3.0)
     assert not mesh.alerts("n1")

@@ -385,14 +385,14 @@ def test_the_supervisor_reports_why_a_worker_is_missing(mesh: Mesh) -> None:
     entry = mesh.route("n1", 1)
     assert entry.state == "unavailable" and reason in entry.reason
     assert asdict(row) == mesh.result("n3", "status", verbose=True)["processes"][0]
-    assert any("w-n2-1 on n2 is left down" in text for text in mesh.alerts("n3"))
+    assert any("w-n2-1 on n2 is down" in text for text in mesh.alerts("n3"))
 
 
 def test_a_full_disk_of_the_log_files_is_an_alert(mesh: Mesh) -> None:
     row = ProcessRecord("n2", "supervisor", "supervisor", 1, "ready", 0, "", "the disk of /log is full")
     mesh.local("n2", b"supervisor:1", ProcessTable("host", [row], {"state": "ok", "error": ""}))
     mesh.run(0.3)
-    assert mesh.alerts("n1") == ["Log lines of node n2 are lost: the disk of /log is full."]
+    assert mesh.alerts("n1") == ["Node n2 is losing log lines: the disk of /log is full."]
 
 
 def test_a_supervisor_that_falls_silent_is_an_alert(mesh: Mesh) -> None:
@@ -400,7 +400,7 @@ def test_a_supervisor_that_falls_silent_is_an_alert(mesh: Mesh) -> None:
     mesh.run(4.0)
     assert mesh.alerts("n2") == []
     mesh.run(2.5)
-    assert "supervisor of node n2's host is silent" in mesh.alerts("n1")[0]
+    assert "supervisor of node n2 is not responding" in mesh.alerts("n1")[0]
 
 
 def test_the_first_of_many_grants_is_published_at_once_and_the_others_together() -> None:

@@ -278,8 +278,8 @@ def test_a_node_with_another_placement_serves_nothing_and_the_others_continue(me
         "its placement differs from that of n1, n2"
         in mesh.hosts["n1"].machine.record_book.records["n3"].refusal
     )
-    assert any("n1 and n3 are of different clusters" in text for text in mesh.alerts("n1"))
-    assert any("Until then n3 serves nothing" in text for text in mesh.alerts("n1"))
+    assert any("n1 and n3 belong to different clusters" in text for text in mesh.alerts("n1"))
+    assert any("Until then, n3 is not serving" in text for text in mesh.alerts("n1"))
     assert mesh.role("n1", b"worker:0:10000").grant
     mesh.kill("n2")
     mesh.run(2.0)
@@ -400,7 +400,10 @@ def test_a_second_worker_process_is_an_alert_and_one_in_the_wrong_place_stays_id
     mesh.attach("n1", 0, 100)
     mesh.attach("n1", 0, 200)
     mesh.run(0.5)
-    assert any("(pid 200) waits because the first (pid 100) still runs" in text for text in mesh.alerts("n2"))
+    assert any(
+        "(pid 200) is waiting because the first (pid 100) is still running" in text
+        for text in mesh.alerts("n2")
+    )
     assert mesh.role("n4", b"worker:0:500").grant == 0
 
 

@@ -79,7 +79,7 @@ def test_edited_files_count_once_all_nodes_were_restarted_with_them() -> None:
         mesh.pass_time(6.0)
         if name != "n3":
             (text,) = mesh.alerts("n2")
-            assert "has changed, and does not count yet: limits.burst: 1 → 2" in text
+            assert "has changes that have not been applied: limits.burst: 1 → 2" in text
             assert f"copy it to {'n2 and n3' if name == 'n1' else 'n3'} and restart them" in text
     mesh.pass_time(20.0)
     assert {*mesh.running.values()} == {NEW} and sorted(mesh.restarted) == [*NAMES]
@@ -107,7 +107,10 @@ def test_a_node_that_fails_with_new_settings_ends_it_and_is_the_first_to_get_oth
     assert mesh.restarted == ["n1"] and mesh.running == {"n1": NEW, "n2": OLD, "n3": OLD}
     assert mesh.route_states("n2") == ["ready"] * mesh.groups
     (text,) = (text for text in mesh.alerts("n3") if "new settings" in text)
-    assert "n2 and n3 wait with the new settings, because node n1 restarts" in text and "--undo" in text
+    assert (
+        "The new settings have not been applied on n2 and n3, because node n1 restarts" in text
+        and "--undo" in text
+    )
     propose(mesh, "n3", mesh.result("n3", "settings")["former"])
     mesh.pass_time(20.0)
     assert mesh.restarted == ["n1", "n1"] and {*mesh.running.values()} == {OLD}

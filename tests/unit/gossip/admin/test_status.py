@@ -117,13 +117,13 @@ def test_a_silent_gossip_process_that_runs_has_not_exited(mesh: Mesh) -> None:
         mesh.local(name, b"supervisor:9", ProcessTable("host", [running], {"state": "ok"}))
     mesh.run(0.5)
     (alert,) = (text for text in mesh.alerts("n1") if "Node n2 is dead" in text)
-    assert "runs but is silent" in alert and "`kill -9 50`" in alert and "SIGKILL" not in alert
+    assert "running but unresponsive" in alert and "`kill -9 50`" in alert and "SIGKILL" not in alert
     ended = ProcessRecord("n2", "gossip", "g-n2", 0, "backoff", 2, "", "exit status 1", "exit status 1")
     for name in ("n1", "n3"):
         mesh.local(name, b"supervisor:9", ProcessTable("host", [ended], {"state": "ok"}))
     mesh.run(0.5)
     (alert,) = (text for text in mesh.alerts("n1") if "Node n2 is dead" in text)
-    assert "exited, and reported: exit status 1" in alert
+    assert "exited and reported: exit status 1" in alert
 
 
 def test_what_a_replica_has_committed_is_shown(mesh: Mesh) -> None:
@@ -279,9 +279,12 @@ def test_what_waits_for_an_operator_is_an_alert(mesh: Mesh) -> None:
     alert = "\n".join(mesh.alerts("n3"))
     assert f"toy.burn of plugin toys 1.2 crashed its worker and is quarantined in group {group}" in alert
     assert "`cs-cluster logs --incident n1-x`" in alert and "`cs-cluster plugin release n1-x`" in alert
-    assert f"toy.break of plugin toys 1.2 fails in group {group}: `cs-cluster logs --incident n1-y`" in alert
+    assert (
+        f"toy.break of plugin toys 1.2 is failing in group {group}. See `cs-cluster logs --incident n1-y`"
+        in alert
+    )
     assert "`cs-cluster call list`" in alert and "Timers are overdue" in alert
-    assert "toy.spin runs less often than declared" in alert
+    assert "tick rate of toy.spin is lower than declared" in alert
     mesh.report("n1", identity, 20, 17)
     mesh.run(1.5)
     assert mesh.alerts("n3") == []
@@ -294,7 +297,7 @@ def test_a_full_worker_and_a_damaged_object_are_alerts(mesh: Mesh) -> None:
         mesh.report(node, identity, 20, 17, damaged=damaged, full_mb=256 if node == "n2" else 0)
     mesh.run(1.5)
     broken, full = sorted(mesh.alerts("n3"))
-    assert full.startswith("The worker of group 0 on n2 has reached its memory limit, 256 MiB")
+    assert full.startswith("The worker of group 0 on n2 has reached its memory limit of 256 MiB")
     assert "`worker_memory_mb`" in full
     assert broken.startswith("Object 00fe800000000001 of kind player in group 0 is damaged.")
     assert "`cs-cluster object delete 00fe800000000001`" in broken
@@ -306,4 +309,4 @@ def test_a_plugin_that_cannot_be_loaded_is_an_alert(mesh: Mesh) -> None:
     mesh.run(1.5)
     (alert,) = mesh.alerts("n1")
     assert "toys 1.2 of group 0 on n2 cannot be loaded: no module named squeak." in alert
-    assert "does not take over" in alert
+    assert "cannot become the group's primary" in alert

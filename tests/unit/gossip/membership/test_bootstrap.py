@@ -117,12 +117,12 @@ def test_a_node_with_another_placement_than_the_majority_serves_nothing() -> Non
     odd = NodePlacement(identity(), OTHER, damaged=False, random=NUMBER)
     others = {"n2": PLACEMENT.digest, "n3": PLACEMENT.digest}
     assert odd.refusal(others) == "its placement differs from that of n2, n3"
-    assert "n1 serves nothing" in odd.alerts(others)[0].text
+    assert "n1 is not serving" in odd.alerts(others)[0].text
     most = NodePlacement(identity(), PLACEMENT, damaged=False, random=NUMBER)
     others = {"n2": OTHER.digest, "n3": PLACEMENT.digest}
     assert most.refusal(others) == ""
     (alert,) = most.alerts(others)
-    assert "n1 and n2 are of different clusters" in alert.text and "serves nothing" not in alert.text
+    assert "n1 and n2 belong to different clusters" in alert.text and "is not serving" not in alert.text
 
 
 def introduction(cluster_id: str, *rows: list[str]) -> Introduction:

@@ -133,7 +133,9 @@ def test_a_second_process_is_a_backup_and_an_alert_while_it_waits(mesh: Mesh) ->
     assert 2 <= len(roles) <= 4, "one at once, then every 500 ms"
     assert {(role.grant, role.role, role.attached) for role in roles} == {(0, BACKUP, False)}
     (alert,) = mesh.alerts("n1")
-    assert f"w-n2-1 (pid 999) waits because the first (pid {first.pid}) still runs" in alert
+    assert (
+        f"w-n2-1 process (pid 999) is waiting because the first (pid {first.pid}) is still running" in alert
+    )
     mesh.crash_worker("n2", first.pid)
     mesh.run(0.5)
     assert mesh.role("n2", identity).attached and mesh.alerts("n1") == []
