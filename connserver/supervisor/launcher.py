@@ -38,6 +38,14 @@ LAST_BYTES: Final = 1 << 14
 """The end of a log that is searched for that line."""
 
 _HEAD = re.compile(r"time=\S+ level=\S+ node=\S+ process=\S+ ")
+_C_STACK = (
+    "Current thread's C stack trace",
+    "Binary file ",
+    "<truncated ",
+    "<cannot get C ",
+    "<unknown> at ",
+)
+"""How the lines of the C stack begin, which faulthandler also dumps since Python 3.14."""
 
 OnEvent = Callable[[SupervisorEvent], None]
 
@@ -286,6 +294,7 @@ class SpawnLauncher(Launcher):
 
 def _innermost_call(lines: list[str]) -> str:
     """The innermost call, if the log ends with a dump of all threads (by faulthandler); else ""."""
+    lines = [line for line in lines if not line.startswith(_C_STACK)]
     if not lines or not lines[-1].startswith(('File "', "Extension modules: ")):
         return ""
     heads = [at for at, line in enumerate(lines[:-1]) if line.endswith("(most recent call first):")]

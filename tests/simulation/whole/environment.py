@@ -190,7 +190,7 @@ def surroundings(world: WholeWorld) -> Iterator[None]:
         (time, "time", wall),
         (time, "monotonic", monotonic),
         (time, "perf_counter", monotonic),
-        (running, "clock_gettime_ns", lambda clock: int(boot_clock() * 1e9)),
+        (running, "boot_clock_ns", lambda: int(boot_clock() * 1e9)),
         (driver.Flush.__init__, "__defaults__", clocked(driver.Flush, clocks)),
         (SteadyClock.__init__, "__defaults__", clocked(SteadyClock, clocks)),
         (secrets, "randbits", bits),

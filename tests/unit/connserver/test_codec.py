@@ -41,7 +41,7 @@ def test_an_integer_is_accepted_as_a_float() -> None:
         (b"\x01" + msgpack.packb([13, 1, 1, 1, [True], [0], [1], [b""]]), "got `bool` - at `connections"),
         (b"\x01" + msgpack.packb([43, "h", [[1]], {}]), "ProcessTable: Expected `array` .* at `processes"),
         (b"\x01" + b"\x91" * 2000, "Expected `int`, got `array`"),
-        (b"\x01" + b"\x94\x33\x01" + b"\x91" * 20_000, "recursion"),
+        (b"\x01" + b"\x94\x33\x01" + b"\x91" * 20_000, "recursion|truncated"),  # 3.14 nests deeper
         (b"\x01\x92\x29\x81\x91\x01\x02", "Expected `str`, got `object`"),
     ],
 )

@@ -21,7 +21,7 @@ from connserver.levels import KNOWN
 from connserver.limits import GOSSIP_MESSAGE_BYTES
 from connserver.messages import AdminReply, ForwardReply, GetRecords
 from connserver.process import ProcessOptions
-from connserver.running import kernel_boot_id
+from connserver.system import boot_id
 from connserver.timers import JoinedTimers
 from gossip import daemon
 from gossip.consensus.records import Boot, Formed, NodeGeneration, Opened
@@ -79,7 +79,7 @@ def taken(tmp_path: Path) -> Iterator[ProcessOptions]:
         config = load_cluster(file, environ={"HOME": str(tmp_path), "CS_STATE_DIR": str(tmp_path)})
         locations = Locations(config)
         log = locations.node_dir("n1") / LOG_FOLDER
-        files = WalFiles.open(log, Boot(kernel_boot_id(), False, "demo", "n1")).files
+        files = WalFiles.open(log, Boot(boot_id(), False, "demo", "n1")).files
         group = GroupId(0)
         files.append((NodeGeneration(1), Formed(group, 1, 0, ("n1", "n2", "n3"), False, "n1")), sync=True)
         files.append((Opened(group),), sync=True)
