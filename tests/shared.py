@@ -8,7 +8,8 @@ import os
 import shutil
 import subprocess
 import tempfile
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from functools import cache
 from pathlib import Path
 
@@ -28,6 +29,14 @@ def folder() -> Path:
         atexit.register(shutil.rmtree, made, ignore_errors=True)
         os.environ[VARIABLE] = made
     return Path(os.environ[VARIABLE])
+
+
+@contextmanager
+def public_directory() -> Iterator[Path]:
+    """A temporary directory that root's PostgreSQL, which runs under another account, can reach."""
+    with tempfile.TemporaryDirectory(prefix="cs-test-") as name:
+        Path(name).chmod(0o755)
+        yield Path(name)
 
 
 def once(name: str, make: Callable[[Path], object]) -> Path:

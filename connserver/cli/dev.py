@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import threading
+import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import asdict
 from functools import partial
@@ -17,6 +18,7 @@ import click
 
 from connserver.cli.find import load
 from connserver.cli.host.outside import other_game
+from connserver.cli.host.progress import progress
 from connserver.cli.host.reporters import TerminalReporter
 from connserver.cli.host.watch import run_supervisor
 from connserver.cli.output import console, echo, json_option, print_json, words
@@ -43,6 +45,8 @@ CHECK_S: Final = 10.0
 BEGIN_S: Final = 0.5
 BEGIN_ATTEMPTS: Final = 120
 """Attempts, BEGIN_S apart, to reach the game after its start."""
+STABLE_S: Final = 2.0
+"""How long gateways that crashed during the start must stay up before the page's address is printed."""
 BACK: Final = "back"
 """What the author types to run the previous version again, if a reload has made stored data invisible."""
 STYLES: Final = {"error": "red", "warning": "yellow"}
@@ -63,30 +67,30 @@ def _address(context: click.Context, parameter: click.Parameter, value: str) -> 
     callback=_address,
     default="127.0.0.1",
     show_default=True,
-    help="IP address of this machine at which others in its network can play, too; 0.0.0.0: all.",
+    help="Local IP address on which other devices in the network can connect; 0.0.0.0 for all.",
 )
 @click.option(
     "--port",
     type=click.IntRange(0, 65_535),
     default=8080,
     show_default=True,
-    help="Port of the web page; 0: any.",
+    help="Port of the web client; 0 picks a free one.",
 )
 @json_option
 @click.pass_context
 def dev_command(context: click.Context, host: str, port: int, as_json: bool) -> int:
-    """Run the game in this folder, and reload its plugins when a file is saved.
+    """Run the game in this directory, and hot-reload its plugins when you save a file.
 
-    Serves the folder `web` beside cluster.toml to browsers on this machine. If a plugin cannot be
-    loaded, the error is shown and its previous version keeps running. Clients stay connected. What
-    the plugins print, and errors of their callbacks, are shown here and in a corner of the page.
+    Serves the `web` directory next to cluster.toml to browsers on this machine. Clients stay connected
+    during a reload. If a plugin fails to load, the error is shown and the previous version keeps running.
+    Plugin output and handler errors appear here and in a corner of the web client.
 
-    Whatever [auth] says, clients can also log in under any name without a token or password.
+    Regardless of [auth], clients can also log in under any name without a token or password.
 
     \b
     Examples:
       cs-cluster new meadow && cd meadow && cs-cluster dev
-      cs-cluster dev --host 192.168.1.5     # for phones in the same network
+      cs-cluster dev --host 192.168.1.5     # for phones on the same network
     """
     from connserver.addresses import is_loopback
     from connserver.cli.pages import PageServer, page_urls
@@ -142,12 +146,25 @@ class DevReporter(TerminalReporter):
         self._pages = pages
         self._for_others = for_others
         self.runs_files = False
+        self._gateway_restarts = 0
+        self._stable_at = 0.0
         self._early: list[Callable[[], None]] = []
         """Print results of reloads during the start, after the addresses."""
 
     def starting(self, records: Sequence[ProcessRecord]) -> bool:
         """See Reporter."""
-        return super().starting(records) and self.runs_files
+        restarts = sum(record.restarts for record in records if record.role == "gateway")
+        is_ready = super().starting(records)
+        if restarts > self._gateway_restarts or (restarts and not is_ready):
+            self._gateway_restarts, self._stable_at = restarts, time.monotonic() + STABLE_S
+        return is_ready and self.runs_files and time.monotonic() >= self._stable_at
+
+    def start_failure(self, records: Sequence[ProcessRecord]) -> str:
+        """The web client is given all gateways, so it needs each of them, and their gossip processes."""
+        failed = [row for row in records if row.state == "failed" and row.role in ("gateway", "gossip")]
+        if not failed:
+            return ""
+        return f"{progress(failed).reasons}; see `cs-cluster logs --process {failed[0].name}`"
 
     def up(self, records: Sequence[ProcessRecord]) -> None:
         """See Reporter."""
@@ -156,11 +173,11 @@ class DevReporter(TerminalReporter):
         gateways = [record.endpoint for record in records if record.role == "gateway"]
         failed = [record for record in records if record.state == "failed"]
         urls = self._pages.urls if self._pages else []
+        for record in failed:
+            echo(f"{record.name}: {record.reason}", err=self._as_json)
         if self._as_json:
             print_json({"page": urls[0] if urls else "", "gateways": gateways}, pretty=False)
         else:
-            for record in failed:
-                echo(f"{record.name}: {record.reason}")
             echo(f"page      {' '.join(urls) or 'none (there is no folder `web`)'}")
             echo(f"gateway   {' '.join(gateways)}")
             if self._for_others:

@@ -166,6 +166,11 @@ class Supervisor:
         """Stop all processes in order; `at_once`: kill the workers and gateways."""
         self._handle(StopRequested(at_once))
 
+    def abort(self, error: BaseException) -> None:
+        """Make `run` raise `error` without a graceful shutdown. Processes exit as the lifeline closes."""
+        if not self._ended.done():
+            self._ended.set_exception(error)
+
     def restart(self, names: tuple[str, ...]) -> None:
         """Stop these processes and start them again."""
         self._handle(RestartRequested(names))
@@ -329,7 +334,8 @@ class Supervisor:
                     self._link.changed()
                 self._on_change()
             case AllStopped():
-                self._ended.set_result(None)
+                if not self._ended.done():
+                    self._ended.set_result(None)
             case _:
                 assert_never(effect)
 

@@ -17,7 +17,12 @@ from connserver.records import asdict
 if TYPE_CHECKING:
     from connserver.config import ClusterConfig
 
-CRASHES: Final = {"process.died": "{} crashed and is restarted: {}", "process.left_down": "{} {}"}
+TASK_FAILED: Final = "supervisor.task_failed"
+CRASHES: Final = {
+    "process.died": "{} crashed and is restarted: {}",
+    "process.left_down": "{} {}",
+    TASK_FAILED: "{1}",
+}
 """Log events of the supervisor that are also shown on the terminal, with their texts."""
 
 
@@ -27,6 +32,10 @@ class Reporter:
     def starting(self, records: Sequence[ProcessRecord]) -> bool:
         """The table has changed during the start; returns whether the start is complete."""
         raise NotImplementedError
+
+    def start_failure(self, records: Sequence[ProcessRecord]) -> str:
+        """Why this command gives up a start that the cluster itself would continue; "" if it does not."""
+        return ""
 
     def cannot_serve(self, records: Sequence[ProcessRecord], outlook: Outlook) -> None:
         """The processes run, and the start will not end before something changes on other hosts."""

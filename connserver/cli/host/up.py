@@ -21,17 +21,15 @@ from connserver.errors import ConfigError, ConnServerError
 
 @click.command("up")
 @click.argument("file", type=click.Path(dir_okay=False), required=False)
-@click.option("--node", metavar="NAME", help="Run only this node of the file.")
-@click.option("--state-dir", type=click.Path(file_okay=False), metavar="FOLDER", help="Folder for the state.")
-@click.option(
-    "--detach", is_flag=True, help="Return when the cluster is ready, and keep it running in the background."
-)
+@click.option("--node", metavar="NAME", help="Run only this node.")
+@click.option("--state-dir", type=click.Path(file_okay=False), metavar="FOLDER", help="The state directory.")
+@click.option("--detach", is_flag=True, help="Run in the background, and return once the cluster is ready.")
 @click.option(
     "--from",
     "backup",
     type=click.Path(dir_okay=False, path_type=Path),
     metavar="BACKUP",
-    help="Begin with the world in this file of `cs-cluster backup`.",
+    help="Restore the world from this file, written by `cs-cluster backup`.",
 )
 @click.option("--report-fd", type=int, hidden=True)
 @json_option
@@ -46,14 +44,14 @@ def up_command(
     report_fd: int | None,
     as_json: bool,
 ) -> int:
-    """Start this host's processes, and restart those that crash.
+    """Start this host's processes, and restart any that crash.
 
-    Shows the progress of the start, then a table of processes. A process that crashes five times in a
-    minute is then restarted only every 30 s, or not at all if it was never ready. ^C, SIGTERM and
-    `cs-cluster down` stop all processes; a second ^C does not wait for clients and plugins.
+    Shows startup progress, then a table of processes. After five crashes in a minute, a process is retried
+    every 30 s, or left down if it was never ready. ^C, SIGTERM and `cs-cluster down` shut down gracefully; a
+    second ^C stops without waiting for clients and plugins.
 
-    With --from, the cluster must be new. Its name, nodes and partition groups can be others than those of the
-    backup. If it has several machines, use --from on one of them, and start the others as usual.
+    --from needs a new cluster, whose name, nodes and partition groups may differ from the backup's. With
+    several machines, use --from on one of them and start the others as usual.
 
     \b
     Examples:

@@ -3,17 +3,18 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
+import logging
 import signal
+import sys
 from collections.abc import Callable, Coroutine, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
 from connserver import hangup
 from connserver.cli.host.outlook import SETTLED_S, Outlook, ask
 from connserver.cli.host.outside import refuse_renamed_node, remember_file
-from connserver.cli.host.reporters import Reporter
+from connserver.cli.host.reporters import TASK_FAILED, Reporter
 from connserver.cli.host.taken_ports import refuse_taken_endpoints
-from connserver.errors import ClusterError
+from connserver.errors import ClusterError, ConnServerError
 
 if TYPE_CHECKING:
     from connserver.config import ClusterConfig, Locations
@@ -60,13 +61,33 @@ def run_supervisor(
             telemetry.configure(node=first, name="supervisor", format=form, level=level, stream=stream)
 
         log_as(config)
-        with asyncio.Runner() as runner:
-            watch = Watch(runner.get_loop(), config, locations, reporter, tasks or {}, log_as)
-            failure = runner.run(watch.run(lock, companion))
+        try:
+            with asyncio.Runner() as runner:
+                watch = Watch(runner.get_loop(), config, locations, reporter, tasks or {}, log_as)
+                failure = runner.run(watch.run(lock, companion))
+        except ConnServerError:
+            raise
+        except Exception as error:
+            failure = report_crash(error, locations)
+        finally:
+            sys.excepthook = sys.__excepthook__  # telemetry's hook writes to the log, which is about to close
     reporter.end(failure)
     if failure:
         raise ClusterError(failure)
     return 0
+
+
+def report_crash(error: BaseException, locations: Locations) -> str:
+    """Log the traceback of an exception in the supervisor; returns the message for the user."""
+    from connserver import telemetry
+
+    if isinstance(error, ConnServerError):
+        return str(error)
+    telemetry.get_logger(__name__).log(logging.ERROR, "process.exception", {}, error)
+    return (
+        f"the supervisor failed with {type(error).__name__}: {error}; the traceback is in "
+        f"{locations.log_file('supervisor')}"
+    )
 
 
 class Watch:
@@ -100,24 +121,44 @@ class Watch:
             on_note=reporter.note,
             on_settings=on_settings,
         )
+        loop.set_exception_handler(self._callback_failed)
         loop.add_signal_handler(signal.SIGINT, self._interrupt)
         loop.add_signal_handler(signal.SIGTERM, self._stop)
         self._hangup = hangup.Hangup(loop, self._supervisor.read_again, self._stop)
 
     async def run(self, lock: StateLock, companion: Companion | None) -> str:
         """Run until all processes have stopped; returns the reason, or "" if the user has stopped them."""
-        beside = asyncio.ensure_future(companion(self._supervisor)) if companion else None
-        timer = asyncio.ensure_future(self._poll(lock))
+        tasks = [asyncio.ensure_future(companion(self._supervisor))] if companion else []
+        tasks.append(asyncio.ensure_future(self._poll(lock)))
+        for task in tasks:
+            task.add_done_callback(self._task_ended)
         try:
             await self._supervisor.run()
         finally:
             self._hangup.close()
-            timer.cancel()
-            if beside is not None:
-                beside.cancel()
-                with contextlib.suppress(asyncio.CancelledError):
-                    await beside
+            for task in tasks:
+                task.cancel()
+            await asyncio.wait(tasks)
         return self._failure or self._supervisor.removed
+
+    def _task_ended(self, task: asyncio.Future[None]) -> None:
+        """Without its tasks a start would never complete. A cluster that is up keeps serving."""
+        error = None if task.cancelled() else task.exception()
+        if error is None:
+            return
+        message = report_crash(error, self._locations)
+        if self._is_up:
+            self._reporter.note(TASK_FAILED, "supervisor", message)
+        else:
+            self._failure = self._failure or message
+            self._stop()
+
+    def _callback_failed(self, loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
+        """An exception during the start can leave a process half started, which a stop would wait for."""
+        if not self._is_up and "handle" in context and "exception" in context:
+            self._supervisor.abort(context["exception"])
+        else:
+            loop.default_exception_handler(context)
 
     async def _poll(self, lock: StateLock) -> None:
         """Update the progress of the start at intervals; after it, check that the state folder exists."""
@@ -169,6 +210,9 @@ class Watch:
         if hopeless if not self._is_up else now.nothing_left:
             self._failure = now.reasons
             self._stop()
+        elif not self._is_up and (failure := self._reporter.start_failure(records)):
+            self._failure = failure
+            self._stop()
         elif not self._is_up and self._reporter.starting(records):
-            self._is_up = True
             self._reporter.up(records)
+            self._is_up = True

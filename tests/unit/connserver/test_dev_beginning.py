@@ -97,3 +97,21 @@ def test_the_start_ends_when_the_game_runs_the_files(capsys: pytest.CaptureFixtu
         "reload",
         "invisible",
     ]
+
+
+def test_gateways_that_crashed_must_stay_up_before_the_start_is_complete(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    reporter = DevReporter(ClusterConfig(), None, as_json=True)
+    reporter.runs_files = True
+
+    def is_complete(now: float, state: str, restarts: int) -> bool:
+        monkeypatch.setattr("connserver.cli.dev.time", SimpleNamespace(monotonic=lambda: now))
+        return reporter.starting([ProcessRecord("n1", "gateway", "gw-n1-0", 1, state, restarts, "", "")])
+
+    assert is_complete(0, "ready", restarts=0)
+    assert not is_complete(1, "ready", restarts=1)
+    assert not is_complete(2, "starting", restarts=2)
+    assert not is_complete(10, "starting", restarts=2)
+    assert not is_complete(11, "ready", restarts=2)
+    assert is_complete(13, "ready", restarts=2)
