@@ -1,14 +1,22 @@
 #!/bin/sh
-# ./cs up cluster.toml    ./cs status    ./cs test [arguments of pytest]
+# Runs cs-cluster from this clone: ./cs new gems    ./cs up cluster.toml    ./cs status
+# `./cs test [--slow] [pytest arguments]` runs ConnServer's own tests; in a game's directory, that game's tests.
 # The first call installs everything into .venv, and so does the first call after requirements.lock has changed.
-# `test` needs more packages, which its first call adds.
-# PYTHON=/path/to/python selects another Python than python3.
+# ConnServer's own tests need more packages, which their first run adds.
+# PYTHON=/path/to/python selects the Python; the default is python3, or python3.X if that is too old.
 set -eu
 home=$(CDPATH='' cd -- "$(dirname -- "$0")" && pwd)
 venv=$home/.venv
 made=$venv/.made-$({ echo "$home"; cat "$home/requirements.lock" "$home/pyproject.toml"; } | cksum | tr ' ' -)
 complete=$made
-[ "${1-}" != test ] || complete=$made-$(cksum <"$home/requirements-dev.lock" | tr ' ' -)
+is_in_game() {
+  [ ! . -ef "$home" ] || return 1
+  for file in pytest.ini ../pytest.ini cluster.toml plugin.toml plugin/plugin.toml; do [ ! -e "$file" ] || return 0; done
+  return 1
+}
+own_tests=false
+[ "${1-}" != test ] || is_in_game || own_tests=true
+! $own_tests || complete=$made-$(cksum <"$home/requirements-dev.lock" | tr ' ' -)
 is_usable() { [ -e "$made" ] && [ -x "$venv/bin/python" ]; }
 is_made() { is_usable && [ -e "$complete" ]; }
 say() { echo "cs: $*" >&2; }
@@ -17,19 +25,34 @@ if ! is_made && [ -x "$venv/bin/cs-cluster" ]; then
   for word; do [ "$word" != down ] || CONNSERVER_CALLED_AS=$0 exec "$venv/bin/cs-cluster" "$@"; done
 fi
 if ! is_made; then
-  python=${PYTHON:-python3}
+  case $(uname -s) in MINGW* | MSYS* | CYGWIN*)
+    say "ConnServer does not run on Windows itself; run it in WSL: https://learn.microsoft.com/windows/wsl/install"
+    exit 1 ;;
+  esac
+  find_python() {  # the python3 of macOS and of older Linux distributions is too old
+    for name in python3 python3.14 python3.13 python3.12 python3.11; do
+      "$name" -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null && { echo "$name"; return; }
+    done
+    echo python3
+  }
+  python=${PYTHON:-$(find_python)}
   command -v "$python" >/dev/null || { say "there is no $python; install Python 3.11 or newer"; exit 1; }
   exec 9<"$home/requirements.lock"  # the lock below is on this descriptor, so it ends with this shell
-  "$python" -c 'import fcntl, glob, sys, sysconfig
+  "$python" -c 'import fcntl, glob, subprocess, sys, sysconfig
 if sys.version_info < (3, 11): sys.exit("cs: Python 3.11 or newer is needed; PYTHON=/path/to/python names one")
 if "musl" in str(sysconfig.get_config_var("SOABI")): sys.exit("cs: this needs a Linux with glibc; Alpine has musl")
-def runs(file):
-    try: words = open(file, "rb").read().split(b"\0")
-    except OSError: return False
-    return words[0].decode(errors="replace") == sys.argv[1] and b"connserver.supervisor.forkserver" in words
-if any(map(runs, glob.glob("/proc/[0-9]*/cmdline"))): sys.exit("""cs: a cluster runs with the files of this folder, \
-which have changed. Put the new version into a folder of its own, and run `./cs upgrade` there. Or, to stop the cluster: \
-./cs down""")
+def command_lines():
+    if sys.platform != "linux":
+        yield from subprocess.run(["ps", "-axww", "-o", "command="], capture_output=True).stdout.splitlines()
+    for file in glob.glob("/proc/[0-9]*/cmdline"):
+        try: yield open(file, "rb").read().replace(b"\0", b" ")
+        except OSError: pass
+def is_cluster(line):
+    words = line.decode(errors="replace")
+    if not sys.argv[1] or not words.startswith(sys.argv[1] + " "): return False
+    return any(word in words for word in ("connserver.supervisor.forkserver", " -m gossip cs:"))
+if any(map(is_cluster, command_lines())): sys.exit("""cs: a cluster is running from this directory, whose files have \
+changed. Put the new version into a directory of its own and run `./cs upgrade` there, or stop the cluster: ./cs down""")
 try: fcntl.flock(9, fcntl.LOCK_EX | fcntl.LOCK_NB)
 except BlockingIOError:
     print("cs: another call is installing, waiting for it", file=sys.stderr); fcntl.flock(9, fcntl.LOCK_EX)' \
@@ -44,7 +67,7 @@ except BlockingIOError:
       { $sudo apt-get update -q && $sudo apt-get install -yq --no-install-recommends "$package"; } </dev/null >&2 ||
         { say "the installation failed; run as root: apt-get install $package"; exit 1; }
     fi
-    say "installing into $venv, once; this takes about 15 seconds"
+    say "installing into $venv, once; this takes about 20 seconds"
     rm -f "$venv"/.made-*  # first, so that an interrupted installation does not count as complete
     "$python" -m venv --clear "$venv" >&2
     pip --require-hashes -r "$home/requirements.lock"
@@ -60,5 +83,5 @@ except BlockingIOError:
 fi
 # Without bytecode, every process would compile all modules again: a second for each start and each command.
 unset PYTHONDONTWRITEBYTECODE
-[ "${1-}" != test ] || { shift; cd "$home"; exec "$venv/bin/python" -m pytest "$@"; }
+! $own_tests || { shift; cd "$home"; exec "$venv/bin/python" -m pytest "$@"; }
 CONNSERVER_CALLED_AS=$0 exec "$venv/bin/cs-cluster" "$@"

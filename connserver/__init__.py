@@ -1,4 +1,4 @@
-"""ConnServer: a server for shared worlds such as games and live rooms.
+"""ConnServer: an authoritative server for multiplayer games and persistent worlds.
 
 Exports the names that plugins import. They are loaded at first use, because every process of the
 cluster imports this package first and must start quickly.
@@ -64,7 +64,8 @@ def __getattr__(name: str) -> object:
         except ModuleNotFoundError as error:
             if error.name != "connserver.plugin":
                 raise
-            raise ImportError(f"{name} is part of the server: install connserver, too") from None
+            advice = "install connserver instead of connserver-client"
+            raise ImportError(f"{name} is part of the server: {advice}") from None
     value = globals()[name] = getattr(source, name)
     return value
 

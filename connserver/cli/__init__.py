@@ -23,6 +23,7 @@ SECTIONS: Final = {
     "Develop": {
         "new": ("connserver.cli.new", "Create a game: plugin, test, cluster.toml and web client."),
         "dev": ("connserver.cli.dev", "Run the game in this directory, with hot reload."),
+        "test": ("connserver.cli.game_tests", "Run the game's tests with pytest."),
         "types": ("connserver.cli.types", "Generate client types for TypeScript, Python, Godot and Unity."),
         "check": ("connserver.cli.check", "Validate a cluster.toml and report every error."),
         "docs": ("connserver.cli.docs", "Open the documentation in a browser (works offline)."),
@@ -118,6 +119,7 @@ CHANGING: Final[dict[str, tuple[str, ...]]] = {
 
 FAILED: Final = 1
 INTERRUPTED: Final = 130
+USE_WSL: Final = "ConnServer does not run on Windows itself; run it in WSL: https://learn.microsoft.com/windows/wsl/install"
 
 
 class LazyGroup(click.Group):
@@ -186,6 +188,8 @@ def group(ctx: click.Context, cluster: str, state_dir: str | None, node: str | N
 
 def main(arguments: list[str] | None = None) -> NoReturn:
     """The program `cs-cluster`."""
+    if sys.platform == "win32":
+        sys.exit(USE_WSL)
     atexit.register(gc.freeze)  # or the interpreter would look for garbage before it ends, for 40 ms
     if isinstance(sys.stdout, TextIOWrapper):
         sys.stdout.reconfigure(errors="backslashreplace")  # a terminal can lack characters of a name

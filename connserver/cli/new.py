@@ -21,19 +21,19 @@ from connserver.scaffold import GAMES, RESERVED, Game, is_game_name, scaffold
     type=click.IntRange(1, 65_533),
     default=9000,
     show_default=True,
-    help="Port of the first gateway; the others have the next two.",
+    help="Port of the first gateway; the other two use the following ports.",
 )
 @click.option(
     "--template",
     type=click.Choice(list(GAMES)),
     default=next(iter(GAMES)),
     show_default=True,
-    help="gems: matches with bots, a lobby and a leaderboard. trade: accounts, a shop, friends, payments, a "
-    "chat with moderators. plain: one room, for a game of your own.",
+    help="gems: matches with bots, a lobby and a leaderboard. trade: accounts, a shop, private matches, "
+    "payments and moderated chat. plain: a single room, to start from scratch.",
 )
 @json_option
 def new_command(game: str, gateway_port: int, template: str, as_json: bool) -> None:
-    """Create a folder GAME with a plugin, its test, a cluster.toml and a web page.
+    """Create the directory GAME with a plugin, its tests, a cluster.toml and a web client.
 
     \b
     Example:
@@ -43,7 +43,8 @@ def new_command(game: str, gateway_port: int, template: str, as_json: bool) -> N
     """
 
     def write(folder: Path) -> list[Path]:
-        return scaffold(Game(name=folder.name, gateway_port=gateway_port), folder, template)
+        values = Game(name=folder.name, gateway_port=gateway_port, command=program(folder))
+        return scaffold(values, folder, template)
 
     folder, written = write_folder(game, "GAME", write)
     if as_json:

@@ -1,7 +1,7 @@
 """Templates of the files that `cs-cluster new` and `cs-cluster plugin new` create.
 
 In the `*.template` files of this folder and those of the games below it, only GAME_NAME,
-GAME_MODULE, GAME_LOGINS, GATEWAY_PORT, GATEWAY_2 and GATEWAY_3 are replaced.
+GAME_MODULE, GAME_LOGINS, CS_CLUSTER_COMMAND, GATEWAY_PORT, GATEWAY_2 and GATEWAY_3 are replaced.
 """
 
 from __future__ import annotations
@@ -74,6 +74,8 @@ class Game:
     name: str
     gateway_port: int
     logins: str = ANONYMOUS
+    command: str = "cs-cluster"
+    """How its author calls the command line from the game's directory."""
 
     def fill(self, text: str) -> str:
         """Replace the placeholders in a text or path."""
@@ -81,6 +83,7 @@ class Game:
             "GAME_NAME": self.name,
             "GAME_MODULE": self.name.replace("-", "_"),
             "GAME_LOGINS": self.logins,
+            "CS_CLUSTER_COMMAND": self.command,
             "GATEWAY_PORT": str(self.gateway_port),
             "GATEWAY_2": str(self.gateway_port + 1),
             "GATEWAY_3": str(self.gateway_port + 2),

@@ -10,7 +10,7 @@ WORKDIR /source
 COPY . .
 # Download the locked packages and verify their hashes, then install only those that the server needs.
 RUN python3 -m venv /opt/connserver \
-  && /opt/connserver/bin/pip download -q --no-deps --require-hashes -r requirements-dev.lock -d /packages \
+  && /opt/connserver/bin/pip download -q --no-deps --require-hashes -r requirements.lock -d /packages \
   && /opt/connserver/bin/pip install -q --no-index --find-links=/packages . \
   && /opt/connserver/bin/python -m connserver.storage.fetch
 

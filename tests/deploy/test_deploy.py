@@ -52,7 +52,7 @@ def test_the_dockerfile_uses_what_is_there() -> None:
 
 def test_docker_gets_what_the_package_is_built_from_and_no_secret() -> None:
     wheel = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["hatch"]["build"]["targets"]["wheel"]
-    needed = [*wheel["packages"], "docs/tutorial.md"]
+    needed = [*wheel["only-include"], *wheel["force-include"], "docs/tutorial.md"]
     assert [file for file in needed if is_ignored(file)] == []
     assert all(map(is_ignored, [".venv/bin/python", "games/cluster.secret", "deploy/docker/secrets/dsn"]))
 

@@ -25,6 +25,10 @@ TREE = (
     "requirements.lock",
     "requirements-dev.lock",
     "README.md",
+    "ARCHITECTURE.md",
+    "CHANGELOG.md",
+    "LICENSE",
+    "cluster.toml",
     "connserver",
     "gateway",
     "partition",
@@ -172,6 +176,31 @@ def test_test_runs_pytest_in_the_tree(tree: Tree, tmp_path: Path) -> None:
     status, out, errors = tree.run("test", "-k", "a or b", cwd=tmp_path)
     assert status == 0, errors
     assert out.splitlines() == [str(tree.root), "-m", "pytest", "-k", "a or b"]
+
+
+def test_test_in_a_game_runs_the_games_tests(tree: Tree) -> None:
+    game = tree.root / "gems"
+    game.mkdir()
+    (game / "cluster.toml").touch()
+    (tree.root / "cluster.toml").touch()
+    assert tree.run("test", "-x", cwd=game)[1].splitlines() == [str(game), "test", "-x"]
+    assert not tree.calls("requirements-dev.lock")
+    assert tree.run("test")[1].splitlines() == [str(tree.root), "-m", "pytest"]
+
+
+def test_a_newer_python_is_found_if_python3_is_too_old(tree: Tree) -> None:
+    (tree.tools / "python3").symlink_to("/bin/false")
+    (tree.tools / "python3.14").symlink_to(tree.tools / "fake-python")
+    status, _, errors = tree.run("status", path=f"{tree.tools}:/usr/bin:/bin", PYTHON="")
+    assert status == 0, errors
+    assert tree.calls("-m venv") == 1
+
+
+def test_git_bash_on_windows_is_pointed_to_wsl(tree: Tree) -> None:
+    (tree.tools / "uname").write_text("#!/bin/sh\necho MINGW64_NT-10.0\n")
+    (tree.tools / "uname").chmod(0o755)
+    status, _, errors = tree.run("new", "game", path=f"{tree.tools}:/usr/bin:/bin")
+    assert status == 1 and "WSL" in errors and errors.count("\n") == 1
 
 
 def test_what_only_tests_need_is_added_by_the_first_of_them(tree: Tree) -> None:
@@ -378,9 +407,7 @@ def check_installation(root: Path, elsewhere: Path) -> None:
     """The lock file has everything that the packages need, and the source tree is installed."""
     python = root / ".venv/bin/python"
     check = subprocess.run([python, "-m", "pip", "check"], capture_output=True, text=True, timeout=240)
-    in_the_tree = "requires connserver-client, which is not installed."
-    missing = [line for line in check.stdout.splitlines() if not line.endswith(in_the_tree)]
-    assert not check.returncode or not missing, f"requirements.lock is not complete:\n{check.stdout}"
+    assert not check.returncode, f"requirements.lock is not complete:\n{check.stdout}"
     where = subprocess.run(
         [python, "-P", "-c", "import connserver; print(connserver.__file__)"],
         cwd=elsewhere,

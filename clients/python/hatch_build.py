@@ -1,0 +1,27 @@
+"""Adds the client's modules to its wheel and source distribution; hatchling runs this file."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+from hatchling.builders.hooks.plugin.interface import BuildHookInterface
+
+MODULES = (
+    "__init__.py", "addresses.py", "annotations.py", "backoff.py", "client", "close_codes.py",
+    "conversion.py", "encodings", "errors.py", "ids.py", "limits.py", "model.py", "names.py", "packing.py",
+    "protocol.json", "py.typed", "resolver.py", "shared_changes.py", "typed_dicts.py",
+)  # fmt: skip
+"""The part of the `connserver` package that the client imports."""
+
+
+class ClientModules(BuildHookInterface[Any]):
+    """Takes the modules from the repository, or from the source distribution that is being built."""
+
+    def initialize(self, version: str, build_data: dict[str, Any]) -> None:
+        """Add the modules and the licence to the files that are packed."""
+        here = Path(self.root)
+        source = here if (here / "connserver").is_dir() else here.parents[1]
+        files = {source / "connserver" / name: f"connserver/{name}" for name in MODULES}
+        files[source / "LICENSE"] = "LICENSE" if self.target_name == "sdist" else "connserver/client/LICENSE"
+        build_data["force_include"].update({str(path): target for path, target in files.items()})

@@ -1,0 +1,24 @@
+"""`cs-cluster test`: runs a game's tests with the Python that ConnServer is installed in."""
+
+from __future__ import annotations
+
+import os
+import sys
+
+import click
+
+
+@click.command("test", context_settings={"ignore_unknown_options": True})
+@click.argument("arguments", nargs=-1, type=click.UNPROCESSED, metavar="[PYTEST_ARGUMENTS]...")
+def test_command(arguments: tuple[str, ...]) -> None:
+    """Run the tests of the game in this directory with pytest.
+
+    It is `python -m pytest` in the environment that ConnServer is installed in, which pipx and `uv tool` do
+    not put on the PATH. Tests that use TestWorld need no running cluster.
+
+    \b
+    Examples:
+      cs-cluster test
+      cs-cluster test -k trade -x
+    """
+    os.execv(sys.executable, [sys.executable, "-m", "pytest", *arguments])

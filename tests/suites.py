@@ -1,0 +1,82 @@
+"""A pytest plugin that divides the tests into the quick suite (`./cs test`) and the slow one (`--slow`).
+
+Every test is in exactly one of them. A quick test needs no browser, compiler, Node, Mono or root, and takes
+at most a few seconds. Tests that are selected by path, `-k` or `-m` run whichever suite they are in.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Generator
+from pathlib import Path
+
+import pytest
+
+ROOT = Path(__file__).resolve().parent
+
+QUICK = ("unit", "scenarios", "plugins", "simulation", "smoke")
+"""The directories of the quick suite, except for their tests that are marked `slow`."""
+
+NOT_APPLICABLE = "not applicable: "
+"""Begins the reason of a skip that does not depend on the machine, and that --fail-on-skip allows."""
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--slow", action="store_true", help="run the slow suite instead of the quick one")
+    parser.addoption("--fail-on-skip", action="store_true", help="a test that is skipped fails")
+
+
+def selected_suite(config: pytest.Config) -> str:
+    """Returns "quick", "slow", or "" if the command line selects tests from both."""
+    if config.getoption("slow"):
+        return "slow"
+    is_selection = (
+        config.args != config.getini("testpaths") or config.option.keyword or config.option.markexpr
+    )
+    return "" if is_selection else "quick"
+
+
+def is_in_quick_directory(path: Path) -> bool:
+    return path.relative_to(ROOT).parts[0] in QUICK
+
+
+def is_quick(item: pytest.Item) -> bool:
+    return is_in_quick_directory(item.path) and item.get_closest_marker("slow") is None
+
+
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """The quick suite does not even import the other directories."""
+    if collection_path.parent == ROOT and selected_suite(config) == "quick":
+        return None if is_in_quick_directory(collection_path) else True
+    return None
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    if suite := selected_suite(config):
+        wanted = suite == "quick"
+        config.hook.pytest_deselected(items=[item for item in items if is_quick(item) != wanted])
+        items[:] = [item for item in items if is_quick(item) == wanted]
+
+
+def _fail_if_skipped(config: pytest.Config, report: pytest.TestReport | pytest.CollectReport) -> None:
+    if config.getoption("fail_on_skip") and report.skipped and isinstance(report.longrepr, tuple):
+        reason = report.longrepr[2].removeprefix("Skipped: ")
+        if not reason.startswith(NOT_APPLICABLE):
+            report.outcome = "failed"
+            report.longrepr = f"skipped, which --fail-on-skip forbids: {reason}"
+
+
+@pytest.hookimpl(wrapper=True, tryfirst=True)
+def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestReport, pytest.TestReport]:
+    report = yield
+    _fail_if_skipped(item.config, report)
+    return report
+
+
+@pytest.hookimpl(wrapper=True, tryfirst=True)
+def pytest_make_collect_report(
+    collector: pytest.Collector,
+) -> Generator[None, pytest.CollectReport, pytest.CollectReport]:
+    report = yield
+    _fail_if_skipped(collector.config, report)
+    return report

@@ -1,0 +1,144 @@
+"""What depends on the operating system is in `connserver.system`, and its fallbacks behave like Linux."""
+
+from __future__ import annotations
+
+import errno
+import fcntl
+import os
+import re
+import resource
+import select
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from connserver import system
+from connserver.errors import PluginLoadError
+from connserver.native.build import build_plugin, host_library
+
+ROOT = Path(__file__).parents[3]
+NOT_PORTABLE = re.compile(
+    r"""["']/(proc|sys)/|CLOCK_BOOTTIME|RLIMIT_(DATA|NOFILE)|SOCK_NONBLOCK|TCP_(USER_TIMEOUT|NOTSENT|KEEP)"""
+    r"|select\.(epoll|EPOLL)|os\.(memfd|pidfd|eventfd|posix_f|f(data)?sync|sched_|pipe2)|sys\.platform"
+)
+EXCEPTIONS = {
+    "connserver/system.py",
+    "connserver/cli/__init__.py",  # refuses Windows, where connserver.system cannot be imported
+    "partition/native/dependencies.py",  # plugins in C++ need Linux
+}
+
+
+@pytest.fixture(params=["this system", "fallback"])
+def either_system(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
+    if request.param == "fallback":
+        monkeypatch.setattr(system, "LINUX", False)
+        monkeypatch.delattr(os, "posix_fallocate", raising=False)
+        monkeypatch.delattr(select, "epoll", raising=False)
+
+
+def test_no_other_module_depends_on_the_system() -> None:
+    files = [
+        file
+        for name in ("connserver", "gateway", "gossip", "partition")
+        for file in (ROOT / name).rglob("*.py")
+    ]
+    assert {
+        str(file.relative_to(ROOT)) for file in files if NOT_PORTABLE.search(file.read_text())
+    } == EXCEPTIONS
+
+
+@pytest.mark.usefixtures("either_system")
+class TestOnEitherSystem:
+    def test_allocating_keeps_the_content_and_never_shrinks(self, tmp_path: Path) -> None:
+        size = (1 << 20) + 5
+        with (tmp_path / "file").open("a+b", buffering=0) as file:
+            file.write(b"kept")
+            system.allocate(file.fileno(), size)
+            system.allocate(file.fileno(), 2)
+        assert (tmp_path / "file").read_bytes() == b"kept".ljust(size, b"\0")
+
+    def test_an_anonymous_file_is_read_by_descriptor_and_by_path(self) -> None:
+        with system.anonymous_file("test", b"content") as file:
+            assert os.fstat(file.fileno()).st_nlink == 0
+            assert os.lseek(file.fileno(), 0, os.SEEK_CUR) == 0
+            assert Path(system.descriptor_path(file.fileno())).read_bytes() == b"content"
+
+    def test_a_process_has_a_start_time_until_it_exits(self) -> None:
+        command = [sys.executable, "-S", "-c", "print(flush=True); input()", system.process_label("w-n1-0")]
+        with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
+            process.stdout.readline()
+            assert system.started_at(process.pid) == system.started_at(process.pid) > 0
+            assert system.runs_here("w-n1-0", process.pid) and not system.runs_here("w-n1-1", process.pid)
+            process.kill()
+        assert system.started_at(process.pid) == 0 and not system.runs_here("w-n1-0", process.pid)
+
+    def test_the_boot_id_is_stable_and_fits_into_the_log(self) -> None:
+        assert system.boot_id() == system.boot_id() and 0 < len(system.boot_id()) <= 36
+
+    def test_the_poller_reports_ready_descriptors(self) -> None:
+        poller, (read, write) = system.Poller(), os.pipe()
+        poller.register(read, select.POLLIN)
+        assert poller.wait(0.001) == poller.wait(-1) == []
+        os.write(write, b"x")
+        assert poller.wait(60) == [(read, select.POLLIN)]
+        os.close(read)
+        os.close(write)
+
+
+@pytest.mark.parametrize(("failure", "plain_syncs"), [(0, 0), (errno.ENOTSUP, 1), (errno.EIO, 0)])
+def test_macos_flushes_the_drives_cache(
+    failure: int, plain_syncs: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A plain fsync after an I/O error would report success for data that is lost."""
+    calls = []
+
+    def control(descriptor: int, command: int) -> None:
+        calls.append(command)
+        if failure:
+            raise OSError(failure, os.strerror(failure))
+
+    monkeypatch.setattr(system, "LINUX", False)
+    monkeypatch.setattr(fcntl, "F_FULLFSYNC", 51, raising=False)
+    monkeypatch.setattr(fcntl, "fcntl", control)
+    monkeypatch.setattr(os, "fsync", lambda descriptor: calls.append("fsync"))
+    if failure == errno.EIO:
+        with pytest.raises(OSError, match="Input/output"):
+            system.fdatasync(3)
+    else:
+        system.fdatasync(3)
+    assert calls == [51, *["fsync"] * plain_syncs]
+
+
+def test_the_limit_of_open_files_is_raised_as_far_as_macos_allows(monkeypatch: pytest.MonkeyPatch) -> None:
+    def set_limit(kind: int, limits: tuple[int, int]) -> None:
+        if limits[0] > 10_240:
+            raise ValueError("current limit exceeds maximum limit")
+
+    monkeypatch.setattr(resource, "getrlimit", lambda kind: (256, resource.RLIM_INFINITY))
+    monkeypatch.setattr(resource, "setrlimit", set_limit)
+    assert system.raise_open_files_limit(100) == 256
+    assert system.raise_open_files_limit(5_000) == 5_000
+    assert 7_000 < system.raise_open_files_limit(100_000) <= 10_240
+
+
+def test_native_plugins_are_refused_on_other_systems(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(system, "LINUX", False)
+    for action in (host_library, lambda: build_plugin(tmp_path, "plugin.so")):
+        with pytest.raises(PluginLoadError, match="need Linux"):
+            action()
+
+
+@pytest.mark.parametrize("arguments", [["new", "game"], ["--help"]])
+def test_on_windows_every_command_points_to_wsl(arguments: list[str], tmp_path: Path) -> None:
+    program = (
+        "import sys, click\n"
+        "sys.modules.update(dict.fromkeys(('fcntl', 'resource', 'pwd', 'termios', 'uvloop')))\n"
+        "sys.platform = 'win32'; from connserver.cli import main; main()"
+    )
+    done = subprocess.run(
+        [sys.executable, "-c", program, *arguments], cwd=tmp_path, capture_output=True, text=True
+    )
+    assert (done.returncode, done.stdout) == (1, "")
+    assert re.fullmatch(r"ConnServer does not run on Windows.* WSL: \S+\n", done.stderr)
