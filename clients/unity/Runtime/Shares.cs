@@ -93,7 +93,8 @@ namespace ConnServer
             Merge(Shared, message.GetMap("set"));
             foreach (object one in splices)
                 Splice((List<object>)one);
-            Told.Enqueue(() => Time = sent);
+            if (sent != 0)  // only changes of fast fields carry a time
+                Told.Enqueue(() => Time = sent);
             foreach (var entry in before)
             {
                 var place = entry.Key;
