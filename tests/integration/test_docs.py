@@ -1,6 +1,6 @@
 """The commands in the documents work, in a fresh copy of the source tree.
 
-The README starts a cluster, the pages on plugins and operations use it, and the latter stops it.
+The page on the demo cluster starts it, the pages on plugins and operations use it, and the latter stops it.
 """
 
 import os
@@ -35,6 +35,7 @@ def test_all_commands_in_the_documents_work() -> None:
             sys.executable,
             str(ROOT / "scripts" / "readme-blocks"),
             "README.md",
+            "docs/demo-cluster.md",
             "docs/plugins.md",
             "docs/operations.md",
             "docs/tutorial.md",

@@ -35,25 +35,26 @@ def test_links_lead_somewhere(page: Path) -> None:
 
 
 def test_the_readme_quotes_the_present_figures() -> None:
-    figures = (ROOT / "docs" / "performance.md").read_text().partition("\n### ")[0]
-    cells = [line.split("|") for line in figures.splitlines() if line.startswith("| ")]
-    on_three_nodes = {row[1].strip(): row[-2] for row in cells}
+    rows = [line.split("|")[1:-1] for line in (ROOT / "docs" / "performance.md").read_text().splitlines()]
+    cells = {row[0].strip(): [cell.strip() for cell in row[1:]] for row in rows if row}
 
-    def first(pattern: str, row: str) -> str:
-        return re.findall(pattern, on_three_nodes[row])[0]
+    def pause_ms(killed: str) -> str:
+        return re.findall("p50 ([0-9]+)", cells[f"pause when a {killed} is killed"][-1])[0]
 
-    times = [
+    one_match, ten_matches = (cell.split()[0] for cell in cells["three nodes"])
+    ratios = [
         float(found)
-        for row, cell in on_three_nodes.items()
-        if "echoes" in row or "messages" in row
-        for found in re.findall(r"([\d.]+) ×", cell)
+        for label, row in cells.items()
+        if "echoes" in label or "messages/s" in label
+        for found in re.findall(r"([\d.]+) ×", row[-1])
     ]
     readme = " ".join((ROOT / "README.md").read_text().split())
     for quoted in (
-        f"answered in {first('; ([0-9.]+) /', '200 clients, 1,000 stored changes/s')} ms (median)",
-        f"killed worker is replaced in {first('p50 ([0-9]+)', 'pause when a worker is killed')} ms",
-        f"killed node in {first('p50 ([0-9]+)', 'pause when a node is killed')} ms (median)",
-        f"costs {min(times)} to {max(times)} times the CPU time",
+        f"uses {one_match} % of a core, and ten matches use {ten_matches} %",
+        f"acknowledged in {cells['p50 / p99 latency'][1].split()[0]} ms (median)",
+        f"killed worker is replaced in {pause_ms('worker')} ms",
+        f"killed node in {pause_ms('node')} ms (median)",
+        f"costs {min(ratios)} to {max(ratios)} times the CPU time",
     ):
         assert quoted in readme
 
