@@ -13,15 +13,17 @@ import pytest
 from hypothesis import settings
 
 from connserver.config import LocalConfig, locations
-from tests import distribution, shared
+from tests import distribution, shared, suites
 
 ROOT = Path(__file__).resolve().parent
 
 ORDER = (
+    "smoke",
     "failures",
     "clients",
     "integration/test_docs.py",
     "compatibility",
+    "install",
     "integration",
     "plugins",
     "simulation",
@@ -31,7 +33,7 @@ ORDER = (
 ONE_AT_A_TIME = "failures"
 """Tests in this folder load a cluster as much as they can. Two of them at once would disturb each other."""
 
-INDEPENDENT = ("simulation/test_whole.py", "simulation/test_directed.py")
+INDEPENDENT = ("install/test_install.py", "simulation/test_whole.py", "simulation/test_directed.py")
 """Files with long tests that share nothing: each test may run in any process. Others stay together."""
 
 # A shell starts what runs in its background with SIGINT ignored, and children inherit that: then ^C
@@ -68,10 +70,10 @@ def _no_state_of_this_host() -> Iterator[None]:
 
 @pytest.hookimpl(optionalhook=True)
 def pytest_xdist_auto_num_workers(config: pytest.Config) -> int:
-    """One for each processor, and additional ones for all tests; none for a single file or test."""
+    """One for each core, and additional ones for the whole slow suite; none for a single file or test."""
     if len(config.args) == 1 and ".py" in config.args[0]:
         return 0
-    is_whole = config.args == config.getini("testpaths")
+    is_whole = config.args == config.getini("testpaths") and suites.selected_suite(config) == "slow"
     return distribution.PROCESSORS + (len(distribution.ADDITIONAL) if is_whole else 0)
 
 

@@ -7,22 +7,22 @@ more of those than processors run at once, they disturb each other.
 
 from __future__ import annotations
 
-import os
-
 from xdist.scheduler import LoadGroupScheduling
 from xdist.workermanage import WorkerController
 
-PROCESSORS = len(os.sched_getaffinity(0))
+from connserver.system import usable_cores
+
+PROCESSORS = usable_cores()
 ADDITIONAL = (f"gw{PROCESSORS}", f"gw{PROCESSORS + 1}")
 """The names of the additional processes."""
 PRIORITY = 5
 """What is added to their nice value."""
 WITHOUT_CLUSTER = (
     "unit/", "scenarios/", "simulation/", "plugins/", "compatibility/test_programs.py",
-    "console/test_server.py", "console/page/test_page.py", "integration/test_packages.py",
+    "console/test_server.py", "console/page/test_page.py",
 )  # fmt: skip
 QUIET = (
-    "clients/", "integration/test_client", "integration/test_npm_package.py",
+    "clients/", "install/", "integration/test_client", "integration/test_npm_package.py",
     "integration/test_bad_disks.py", "integration/test_gossip",
     "integration/test_archive", "integration/test_backup.py", "integration/test_reset.py",
     "integration/test_storage", "integration/test_two_clusters.py",

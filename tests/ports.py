@@ -16,6 +16,8 @@ from connserver.config import Endpoint
 from tests import shared
 
 KERNEL_RANGE = Path("/proc/sys/net/ipv4/ip_local_port_range")
+IANA_RANGE = (49_152, 65_535)
+"""The kernel's range on macOS."""
 LOWEST = 10_000
 """The ports below are those of the documentation, and of clusters that run beside the tests."""
 
@@ -43,7 +45,7 @@ def free_port() -> int:
 
 def _not_chosen_by_the_kernel() -> range:
     """Or all ports, on a machine whose kernel uses nearly all."""
-    first, last = map(int, KERNEL_RANGE.read_text().split())
+    first, last = map(int, KERNEL_RANGE.read_text().split()) if KERNEL_RANGE.exists() else IANA_RANGE
     larger = max(range(LOWEST, first), range(last + 1, 65_536), key=len)
     return larger if len(larger) >= 1_000 else range(LOWEST, 65_536)
 

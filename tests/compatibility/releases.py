@@ -23,7 +23,7 @@ from tests.commits import CommitMissing, skip_without, unpack
 RELEASES = ("8264140", "a1d12c1")
 """The first release and the last one.
 
-Each stored format in ARCHITECTURE.md has at most two versions: the first release writes the older one, and
+Each stored format in CHANGELOG.md has at most two versions: the first release writes the older one, and
 the last one the newer. The last one also has all interfaces of the releases between them, so those are not
 tested. Keep another release if it was the last that wrote some version, or had some interface.
 """

@@ -22,6 +22,7 @@ import pytest
 from tests.compatibility.releases import Release, output_of, run_commands, run_python
 from tests.integration.cluster import ROOT, Cluster, new_cluster, wait_for
 from tests.integration.voices import Message, Voice, login, names_in_groups
+from tests.suites import NOT_APPLICABLE
 
 pytestmark = pytest.mark.integration
 
@@ -287,7 +288,7 @@ def test_a_session_resumes(today: Past, address: tuple[str, int]) -> None:
 
 def test_a_room_with_an_object_continues(today: Past, address: tuple[str, int]) -> None:
     if not today.player:
-        pytest.skip("the release has none")
+        pytest.skip(f"{NOT_APPLICABLE}this release has no room objects")
     with Voice(address) as player:
         player.good("session.resume", resume=today.player)
         assert scores(player) == [2]

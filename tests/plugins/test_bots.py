@@ -12,7 +12,7 @@ import pytest
 from partition.testing import Client, TestWorld
 from tests.native import PLUGINS, compiler, loaded
 
-pytestmark = pytest.mark.timeout(700)  # a compiler on a busy machine takes its time
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(700)]  # a compiler on a busy machine takes its time
 
 SIDE = 64
 

@@ -20,7 +20,7 @@ USERS = ("ann", "bob", "dora", "eve")
 """Two of them live in each of the two partition groups."""
 
 
-@pytest.fixture(scope="module", params=["world", "world_native"])
+@pytest.fixture(scope="module", params=["world", pytest.param("world_native", marks=pytest.mark.slow)])
 def plugin(request: pytest.FixtureRequest) -> Plugin:
     return loaded(request.param)
 

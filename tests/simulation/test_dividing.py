@@ -6,6 +6,8 @@ import pytest
 
 from tests.simulation.whole import dividing
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize(("seed", "faults"), [(1, False), (4, True), (7, True)])
 def test_nothing_is_lost_or_doubled(seed: int, faults: bool) -> None:

@@ -13,6 +13,8 @@ import pytest
 from tests.simulation import batches, found_by, mutations, runner
 from tests.simulation.test_directed import RANDOM_ONLY
 
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).resolve().parents[2]
 SEEDS = 30
 MOST = 90

@@ -9,6 +9,8 @@ import pytest
 from tests.simulation.whole import trade
 from tests.simulation.whole.failpoints import in_the_source
 
+pytestmark = pytest.mark.slow
+
 SOON_S = 0.1
 """Virtual seconds: a first call to another group waits for a connection, and for no interval."""
 

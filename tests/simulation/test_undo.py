@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
+import pytest
+
 from tests.simulation.whole import trade, undo
+
+pytestmark = pytest.mark.slow
 
 EVERY = 2
 """Only one in so many commits is tried here."""

@@ -11,6 +11,8 @@ from tests.commits import CommitMissing, skip_without
 from tests.simulation import batches, mutations, upgrades
 from tests.simulation.older import older_core
 
+pytestmark = pytest.mark.slow
+
 SEEDS = 10
 MOST = 60
 """Seeds within which everything in MINIMA has to be reached."""

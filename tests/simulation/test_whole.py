@@ -33,11 +33,13 @@ DIRECTED = (
 run_once = cache(runner.run)
 
 
+@pytest.mark.slow
 def test_seeds_hold() -> None:
     """Despite all crashes every request is answered once, and all members see the same events."""
     assert batches.check_seeds(batches.WHOLE, run_once, SEEDS, MOST, BY_TRACES) > SEEDS * 40
 
 
+@pytest.mark.slow
 def test_the_printed_command_runs_the_same_trace() -> None:
     """The same seed gives the same trace in another process, too; another seed another."""
     seed, other = 1, 2  # a mixed batch runs the first in the other kind of world
@@ -56,6 +58,7 @@ def test_trace(trace: Callable[[], None]) -> None:
 
 
 @pytest.mark.parametrize("name", DIRECTED)
+@pytest.mark.slow
 def test_rare_bug_is_caught(name: str) -> None:
     """With the bug put back a directed trace fails."""
     with mutations.put_back(name):
@@ -63,6 +66,7 @@ def test_rare_bug_is_caught(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", [name for name in WHOLE if name not in DIRECTED])
+@pytest.mark.slow
 def test_bug_is_caught(name: str) -> None:
     """With the bug put back a checker fails."""
     seeds = (found_by.SEEDS.get(name, 1), *range(1, ENOUGH + 1))

@@ -22,12 +22,14 @@ def promtool(*arguments: str | Path) -> None:
 
 
 @needs_promtool
+@pytest.mark.slow
 def test_alert_rules_fire_when_they_must() -> None:
     promtool("check", "rules", RULES)
     promtool("test", "rules", FOLDER / "alerts_test.yml")
 
 
 @needs_promtool
+@pytest.mark.slow
 def test_queries_of_the_dashboard_are_valid(tmp_path: Path) -> None:
     rules = [{"record": f"panel:{at}", "expr": query} for at, query in enumerate(dashboard_queries())]
     file = tmp_path / "rules.yml"

@@ -25,7 +25,7 @@ from connserver.native.build import (
 )
 from tests.native import compiler, folder
 
-pytestmark = pytest.mark.timeout(700)  # a compiler on a busy machine takes its time
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(700)]  # a compiler on a busy machine takes its time
 
 MANIFEST = 'name = "tiny"\nversion = "1.0.0"\nlanguage = "c++"\nentry = "libtiny.so"\n'
 TINY = """

@@ -12,6 +12,8 @@ from gossip.consensus.replica import Replica
 from tests.unit.gossip.mesh import Mesh
 from tests.unit.gossip.model_worker import ModelWorker
 
+pytestmark = pytest.mark.slow
+
 STEPS = 30
 FAULTS = ("kill", "kill gossip", "pause", "cut", "die", "die", "lose")
 REMEDIES = ("start", "wake", "heal", "staff", "staff")

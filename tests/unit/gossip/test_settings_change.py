@@ -9,6 +9,8 @@ import pytest
 from gossip.rollout import Turn
 from tests.unit.gossip.settings_mesh import NEW, OLD, OTHER, SettingsMesh, file, settled
 
+pytestmark = pytest.mark.slow
+
 NAMES = ("n1", "n2", "n3")
 
 

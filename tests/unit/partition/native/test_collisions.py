@@ -16,6 +16,8 @@ from partition.native.elf import Elf
 from partition.testing import TestWorld
 from tests.native import KEPT_APART, compiler, folder, library
 
+pytestmark = pytest.mark.slow  # needs a compiler
+
 SOURCE = """// c++
 #include "connserver.h"
 

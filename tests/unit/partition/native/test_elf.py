@@ -11,6 +11,8 @@ import pytest
 from partition.native.elf import read_elf
 from tests.native import compiler, library
 
+pytestmark = pytest.mark.slow  # needs a compiler
+
 SOURCE = """// c++
 int shown = 1;
 static int hidden = 2;

@@ -14,6 +14,8 @@ from partition.callbacks.loader import load_plugin, load_plugins
 from partition.testing import TestWorld
 from tests.native import KEPT_APART, folder, library
 
+pytestmark = pytest.mark.slow  # needs a compiler
+
 SOURCE = Path(__file__).with_name("hostile.c")
 
 

@@ -13,7 +13,7 @@ from partition.callbacks.loader import load_plugin
 from partition.testing import TestWorld
 from tests.native import KEPT_APART, folder, library
 
-pytestmark = pytest.mark.timeout(700)  # a compiler on a busy machine takes its time
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(700)]  # a compiler on a busy machine takes its time
 
 SOURCE = Path(__file__).with_name("wrapper.cpp")
 
