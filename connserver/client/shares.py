@@ -28,7 +28,7 @@ Entry = tuple[str, str | None]
 
 
 class Shares(Generic[S]):
-    """The client's synchronised copy of shared state: the base class of `Room` and `Client`."""
+    """The client's synchronized copy of shared state: the base class of `Room` and `Client`."""
 
     def __init__(self) -> None:
         self._shared: Message = {}

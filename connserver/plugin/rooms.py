@@ -1,7 +1,7 @@
 """Rooms with state and game logic: `RoomObject`, its shared fields, and the decorators for its methods.
 
 A room object is stored like any other object, in its room's partition. Fields declared with `shared` are
-synchronised to the members' clients.
+synchronized to the members' clients.
 """
 
 from __future__ import annotations
@@ -100,7 +100,7 @@ def shared(
     at: tuple[str, str] | None = None,
     deadline: bool = False,
 ) -> T:
-    """Declare a field that is synchronised to clients: `gems: list[Cell] = shared([])`.
+    """Declare a field that is synchronized to clients: `gems: list[Cell] = shared([])`.
 
     A shared field of a room object is sent to every member; a shared field of a user object is sent to that
     user's own clients. Clients receive the full value once, and then each change after it is committed.
