@@ -58,6 +58,26 @@ HERE = Path(__file__).parent / "unity"
 PACKAGE = Path(__file__).parents[2] / "clients" / "unity"
 LIBRARY = PACKAGE / "Runtime"
 SAMPLE = PACKAGE / "Samples~" / "Gems" / "Gems.cs"
+CLOCK = """
+using System;
+using System.Collections.Generic;
+using ConnServer;
+
+class Clock : Shares
+{
+    Clock() : base(new Queue<Action>()) { }
+
+    static void Main()
+    {
+        var room = new Clock();
+        room.Change(new Map { ["set"] = new Map { ["pawn"] = 1.0 }, ["t"] = 1234.0 });
+        room.Change(new Map { ["set"] = new Map { ["score"] = 1.0 } });
+        while (room.Told.Count > 0)
+            room.Told.Dequeue()();
+        Console.WriteLine(room.Time);
+    }
+}
+"""
 
 
 def compiled(target: Path, *sources: Path, define: str = "") -> list[str]:
@@ -103,6 +123,13 @@ def driver(tmp_path_factory: pytest.TempPathFactory) -> list[str]:
 def test_scenarios(cluster: Cluster, driver: list[str]) -> None:
     """With `ld`, all code is compiled ahead as on iOS and consoles, and none can be made later."""
     play(cluster, compiled_ahead(driver) if shutil.which("ld") else driver, "unity-")
+
+
+@needs_mono
+def test_a_change_without_a_timestamp_keeps_the_time(tmp_path: Path) -> None:
+    (tmp_path / "Clock.cs").write_text(CLOCK)
+    command = compiled(tmp_path / "clock.exe", LIBRARY, tmp_path / "Clock.cs")
+    assert subprocess.run(command, capture_output=True, text=True, check=True).stdout == "1234\n"
 
 
 @needs_mono

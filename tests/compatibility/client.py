@@ -9,10 +9,13 @@ from __future__ import annotations
 import json
 import sys
 
+from connserver.client import machine as module
 from connserver.client import transports
-from connserver.client.machine import Machine, Options
 
-machine = Machine(Options(), dict, float)
+if hasattr(module, "Options"):  # up to a1d12c1
+    machine = module.Machine(module.Options(), dict, float)
+else:
+    machine = module.Machine(module.Session(None, None), dict, float)
 machine.start(0.0)
 print(json.dumps(machine.opened(1, 0.0)[0].message))  # type: ignore[union-attr]  # it is a Send
 of = vars(transports)

@@ -20,13 +20,8 @@ from connserver.storage.account import own_account
 from connserver.storage.programs import find_programs
 from tests.commits import CommitMissing, skip_without, unpack
 
-RELEASES = ("8264140", "a1d12c1")
-"""The first release and the last one.
-
-Each stored format in CHANGELOG.md has at most two versions: the first release writes the older one, and
-the last one the newer. The last one also has all interfaces of the releases between them, so those are not
-tested. Keep another release if it was the last that wrote some version, or had some interface.
-"""
+RELEASES = ("8264140", "a1d12c1", "4ef248e")
+"""The releases, oldest first. Together they write every stored format that CHANGELOG.md lists."""
 SAMPLES = ("8264140",)
 """Those whose sample plugins are tested. Add the next release if its samples use something that none before
 used; `tests/plugins` tests today's."""
