@@ -105,10 +105,12 @@ _WORDS: Final[dict[Any, Word]] = {
     ObjectId: Word("id"),
 }
 _ANY: Final = Word("any")
+ALIAS_DEPTH: Final = 4
+"""A generic alias can occur in its own arguments, as in `Pair[Pair[int]]`; deeper, it is recursive."""
 
 
 def read_annotation(annotation: Any, inside: tuple[Any, ...] = ()) -> Type:
-    """The type that an annotation means. `inside`: the TypedDicts around it."""
+    """The type that an annotation means. `inside`: the TypedDicts and type aliases around it."""
     if annotation.__hash__ and annotation in _WORDS:
         return _WORDS[annotation]
     if annotation == Value:
@@ -118,6 +120,8 @@ def read_annotation(annotation: Any, inside: tuple[Any, ...] = ()) -> Type:
     if typing.is_typeddict(annotation):
         return _record(annotation, inside)
     origin, arguments = typing.get_origin(annotation), typing.get_args(annotation)
+    if type(origin or annotation).__name__ == "TypeAliasType":  # Python 3.11 lacks the class
+        return _alias(origin or annotation, arguments, inside)
     if origin is typing.Annotated:
         return read_annotation(arguments[0], inside)
     if origin is typing.Literal:
@@ -147,14 +151,31 @@ def _reference(annotation: Any, origin: Any) -> Type:
 
     if annotation is Ref or origin is Ref:
         return Word("reference")
-    advice = "use str, int, float, bool, bytes, None, Ref, list[…], dict[str, …], TypedDict or Literal"
-    if origin is dict:
+    advice = (
+        "use str, int, float, bool, bytes, None, Ref, list[…], dict[str, …], TypedDict, Literal or a union"
+    )
+    if typing.is_typeddict(origin):
+        advice = "a TypedDict cannot be generic: declare one for each type"
+    elif origin is dict:
         advice = "the keys of a map must be str"
     elif annotation in (tuple, set, frozenset) or origin in (set, frozenset):
         advice = "write list[…]"
     elif isinstance(annotation, type) and issubclass(annotation, Object):
         advice = f"write Ref[{annotation.__name__}], a reference to the object"
     return Unknown(annotation, advice)
+
+
+def _alias(alias: Any, arguments: tuple[Any, ...], inside: tuple[Any, ...]) -> Type:
+    """The type that a `type` statement names, with the arguments of a generic alias filled in."""
+    if inside.count(alias) > (ALIAS_DEPTH if arguments else 0):
+        return Unknown(alias, "it contains itself: write Any for the inner one")
+    value = alias.__value__
+    given = dict(zip(alias.__type_params__, arguments, strict=False))
+    if isinstance(value, typing.TypeVar):
+        return read_annotation(given.get(value, Any), inside)
+    if parameters := getattr(value, "__parameters__", ()):
+        value = value[tuple(given.get(parameter, Any) for parameter in parameters)]
+    return read_annotation(value, (*inside, alias))
 
 
 def _record(record: Any, inside: tuple[Any, ...]) -> Type:

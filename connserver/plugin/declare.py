@@ -164,7 +164,8 @@ class Plugin:
         """Register a subclass of `Object` as a kind (a type of persistent object).
 
         Fields, like method arguments, can have these types: `str`, `int` (within ±(2^53-1)), `float`, `bool`,
-        `bytes`, `None`, `Any`, `Ref`, `list[…]`, `dict[str, …]`, `TypedDict`, `Literal` and unions (`A | B`).
+        `bytes`, `None`, `Any`, `Ref`, `list[…]`, `dict[str, …]`, `TypedDict`, `Literal` and unions (`A | B`),
+        also through a `type` alias. A `TypedDict` cannot be generic, and no type can contain itself.
         A dict key can be any string of up to 256 characters, such as a user name.
 
         * `schema`: the schema version. Increment it when the fields change, and declare a migration with

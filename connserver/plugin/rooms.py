@@ -355,6 +355,8 @@ def declare_room(
     methods: list[tuple[RoomMethod, Callable[..., Any]]] = []
     ticks: list[tuple[RoomTick, Callable[..., Any]]] = []
     for attribute in dict.fromkeys(one for base in reversed(cls.__mro__) for one in vars(base)):
+        if attribute.startswith("__annotat"):
+            continue  # since Python 3.14, reading these evaluates names that the module may define later
         function = getattr(cls, attribute, None)
         declared = _declared(cls, attribute) if callable(function) else None
         if isinstance(declared, RoomMethod):
