@@ -64,12 +64,12 @@ def convert(value: Value, annotation: Any) -> Value:
 
 def converter(annotation: Any) -> Converter:
     """`convert` for one annotation, prepared once."""
-    return _kind(annotation).convert
+    return _prepared(read_annotation(annotation)).convert
 
 
 def type_name(annotation: Any) -> str:
     """The name of the type in messages to client authors, such as "list of integer"."""
-    return _kind(annotation).name
+    return _prepared(read_annotation(annotation)).name
 
 
 def to_text(value: Value) -> str:
@@ -221,7 +221,8 @@ _WORDS: Final = {
 
 @lru_cache(maxsize=4096, typed=True)
 def _kind(annotation: Any) -> _Kind:
-    """Prepare an annotation. They come from plugins, never from clients, so the cache cannot be flooded."""
+    """Prepare one of the server's own annotations. Those of plugins are not cached, because `A | B` equals
+    `B | A` although their order decides the conversion."""
     return _prepared(read_annotation(annotation))
 
 

@@ -81,3 +81,8 @@ def test_parameters_after_result_are_passed_by_name() -> None:
     assert settle(None, None, *positional, **keywords) == ("a", ok, 2)  # type: ignore[arg-type]
     with pytest.raises(ClientError, match="can only be used as `then`"):
         signature.bind_internal({"thing": "a"}, None)
+
+
+def test_the_order_of_a_union_counts_whatever_was_declared_before() -> None:
+    assert argument("x", str | Ref[Object]).convert("user:bob") == "user:bob"
+    assert argument("x", Ref[Object] | str).convert("user:bob") == Ref(OID)
