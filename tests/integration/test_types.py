@@ -15,8 +15,9 @@ from connserver.cli import group
 from connserver.cli.game_types.csharp import write_csharp
 from connserver.cli.game_types.description import read_game
 from connserver.cli.game_types.python import write_python
+from connserver.cli.game_types.shapes import ANY
 from connserver.cli.game_types.typescript import write_typescript
-from connserver.scaffold import COPIES
+from connserver.scaffold import COPIES, Game, scaffold
 from tests.integration.client_drivers import HERE, LIBRARY
 
 pytestmark = pytest.mark.integration
@@ -232,3 +233,10 @@ def test_all_files_describe_the_same(folder: Path) -> None:
     assert 'Given(new Map { ["to"] = to }, "text", text)' in csharp
     everything = typescript + python + godot + csharp
     assert "secret" not in everything and "seed" not in everything
+
+
+def test_a_deferred_reply_can_have_any_fields(tmp_path: Path) -> None:
+    """`best.top` returns the Reply of a `ctx.call`, and its client receives `rows`, not `result`."""
+    scaffold(Game(name="gems", gateway_port=9000), tmp_path / "gems")
+    results = {method.name: method.result for method in read_game([tmp_path / "gems" / "plugin"]).methods}
+    assert results["best.top"] == ANY

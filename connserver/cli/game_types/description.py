@@ -11,6 +11,7 @@ from typing import Any, Final
 
 from connserver.annotations import MapOf, Member, OneOf, Record, Type, Word
 from connserver.cli.game_types.shapes import ANY, Shapes, one_of, unused
+from connserver.plugin import Reply
 from connserver.plugin.rooms import RoomObject
 from partition.callbacks.loader import load_plugins
 
@@ -136,7 +137,10 @@ class _Reader:
             for one in declared
             if one.kind is not one.VAR_KEYWORD
         )
-        result = self._result(self._shapes.of(hints.get("return", Any)))
+        returned = hints.get("return", Any)
+        # A deferred reply has the fields that another handler returns.
+        is_deferred = Reply in (returned, *typing.get_args(returned))
+        result = ANY if is_deferred else self._result(self._shapes.of(returned))
         return Method(name, arguments, len(arguments) < len(declared), result)
 
     def _result(self, returned: Type) -> Type:
