@@ -35,7 +35,7 @@ from rattler import (
 )
 from rattler.install import InstallerReporter
 
-from connserver.storage.programs import FETCHED_PREFIX, LOCK, MAJOR, environment_folder
+from connserver.storage.programs import FETCHED_PREFIX, LOCK, MAJOR, environment_folder, was_moved
 
 CHANNEL: Final = "conda-forge"
 UNUSED: Final = ("ncurses", "readline")
@@ -127,6 +127,8 @@ def main() -> None:
     target.parent.mkdir(parents=True, exist_ok=True)
     lock = os.open(target.parent, os.O_RDONLY)
     fcntl.flock(lock, fcntl.LOCK_EX)  # until this process ends
+    if was_moved(target):
+        shutil.rmtree(target)
     if target.exists():
         return
     unfinished = target.with_name(f"{FETCHED_PREFIX}unfinished")

@@ -36,6 +36,7 @@ SYSTEM_FOLDERS: Final = (
 """Where the packages of Debian, Red Hat and Homebrew (on Arm and on Intel) install the programs."""
 
 _VERSION = re.compile(rb"postgres \(PostgreSQL\) %d\b" % MAJOR)
+_PREFIX = re.compile(rb"'--prefix=(/[^\0]*?/%b[0-9a-f]{8})'" % FETCHED_PREFIX.encode())
 
 
 def find_programs(
@@ -47,7 +48,10 @@ def find_programs(
     """
     shared = environment_folder()
     own = state / shared.name
-    for folder in (*_installed(), shared / "bin", *([own / "bin"] if _is_safe(own) else [])):
+    fetched = [
+        place for place in (shared, own) if (place == shared or _is_safe(own)) and not was_moved(place)
+    ]
+    for folder in (*_installed(), *(place / "bin" for place in fetched)):
         if _can_run(account, folder):
             return folder
     environment = Path(sysconfig.get_path("data"))
@@ -68,6 +72,16 @@ def environment_folder() -> Path:
     """Where this Python environment has the programs if they were fetched."""
     name = FETCHED_PREFIX + hashlib.sha256(LOCK.read_bytes()).hexdigest()[:8]
     return Path(sysconfig.get_path("data")) / "lib" / "connserver" / name
+
+
+def was_moved(fetched: Path) -> bool:
+    """Whether fetched programs refer to a directory that no longer exists. They have their absolute path
+    compiled in, so they stop working when the Python environment or the state directory is moved."""
+    try:
+        found = _PREFIX.search((fetched / "bin" / "postgres").read_bytes())
+    except OSError:
+        return False
+    return found is not None and not os.path.exists(found[1])  # noqa: PTH110 - the path is bytes
 
 
 def _installed() -> Iterator[Path]:

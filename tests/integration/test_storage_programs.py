@@ -82,6 +82,17 @@ def test_missing_programs_are_fetched_once(machine: Machine, monkeypatch: pytest
             server.stop()
 
 
+def test_programs_are_fetched_again_after_the_environment_has_moved(machine: Machine) -> None:
+    machine.find()
+    machine.environment = machine.environment.rename(machine.environment.with_name("moved"))
+    with StateLock(machine.state) as lock:
+        server = EmbeddedPostgres(machine.state, lock=lock)
+        try:
+            psycopg.connect(server.start()).close()
+        finally:
+            server.stop()
+
+
 @as_root
 def test_programs_in_a_private_folder_are_not_used(machine: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
     """For example below /root, which PostgreSQL's account cannot reach. There is no home folder, either."""
