@@ -211,6 +211,12 @@ def main(arguments: list[str] | None = None) -> NoReturn:
         # The reader of our output, such as `head`, has exited. Closing stdout at exit would fail again.
         sys.stdout = None
         sys.exit(FAILED)
+    except ImportError as error:
+        # For example after uninstalling connserver-client, which deletes files that the server also uses.
+        sys.exit(
+            f"cs-cluster: the installation in {sys.prefix} is incomplete: {error}; install connserver again "
+            "with `pip install --force-reinstall`, or in a clone, delete .venv"
+        )
     except Exception as error:
         from connserver.cli.screen import as_typed
         from connserver.errors import ConnServerError

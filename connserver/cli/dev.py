@@ -107,6 +107,8 @@ def dev_command(context: click.Context, host: str, port: int, as_json: bool) -> 
         )
     if notice := other_game(config):
         echo(notice, err=True)
+    if not config.plugins:
+        echo(f"{config.file} has no [[plugins]], so only the built-in methods will work", err=True)
     folder = config.file.parent / "web"
     notes = PageNotes()
     gateways = [endpoint for node in config.nodes for endpoint in node.gateways]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
+from pathlib import Path
 
 import click
 
@@ -21,4 +22,7 @@ def test_command(arguments: tuple[str, ...]) -> None:
       cs-cluster test
       cs-cluster test -k trade -x
     """
+    here = Path.cwd()
+    if not arguments and here.name in ("plugin", "web") and (here.parent / "pytest.ini").exists():
+        os.chdir(here.parent)  # the tests are beside these directories
     os.execv(sys.executable, [sys.executable, "-m", "pytest", *arguments])

@@ -42,8 +42,9 @@ class Screen:
 
     def __init__(self, title: str, file: Path, *, quiet: bool = False) -> None:
         self._title = title
-        self._hint = f"this takes long; run `{command('status', file)}` in another terminal to see why"
-        self._begun = time.monotonic()
+        self._hint = f"this is taking a while; run `{command('status', file)}` in another terminal to see why"
+        self._begun = self._advanced_at = time.monotonic()
+        self._steps: tuple[str, ...] = ()
         self._quiet = quiet
         self._text = ChangingText()
         self._printed: set[str] = set()
@@ -54,8 +55,12 @@ class Screen:
         now = progress(records)
         if self._quiet:
             return now
+        if now.steps != self._steps:
+            self._steps, self._advanced_at = now.steps, time.monotonic()
         is_slow = now.waits and not outlook and time.monotonic() - self._begun >= SLOW_S
         hint = [self._hint] if is_slow else []
+        if time.monotonic() - self._advanced_at >= SLOW_S:
+            hint += now.stuck
         if at_terminal():
             waits = "".join(f"\n  {line}" for line in (*outlook, *now.waits[:5], *hint))
             self._text.show(f"{self._title}: {' · '.join(now.steps)}{waits}")

@@ -18,6 +18,7 @@ COMMON: Final = {
     "README.md": "README.md",
     "plugin.toml": "plugin/plugin.toml",
     "pytest.ini": "pytest.ini",
+    "gitignore": ".gitignore",
 }
 """Template → path in the new folder of a game."""
 

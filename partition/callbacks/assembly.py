@@ -274,7 +274,8 @@ def _check_visible(table: PluginTable, kinds: dict[str, tuple[Kind, SourceLine]]
         if kind.shared and kind.name != table.kinds.user and not issubclass(kind.cls, RoomObject):
             source.refuse(
                 f"kind {kind.name}: no client sees the shared field {kind.shared[0].name!r}: only those of "
-                "rooms (@plugin.room) and of users (the class with which methods annotate `me`) are sent"
+                "rooms (@plugin.room) and of users are sent. To make it the user's kind, declare a "
+                f"@plugin.method with `me: {kind.cls.__name__}`"
             )
 
 

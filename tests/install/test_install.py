@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 import sys
+import sysconfig
 import tarfile
 import zipfile
 from pathlib import Path
@@ -56,6 +57,17 @@ def test_the_client_works_without_the_server(source: str, tmp_path: Path) -> Non
     assert run(installation.python, "-I", "-c", CLIENT_ALONE, cwd=tmp_path) == (
         "Plugin is part of the server: install connserver instead of connserver-client\n"
     )
+
+
+def test_uninstalling_the_client_from_under_the_server_is_explained(tmp_path: Path) -> None:
+    with zipfile.ZipFile(package("connserver-*.whl")) as wheel:
+        wheel.extractall(
+            tmp_path, files_of(package("connserver-*.whl")) - files_of(package("connserver_client-*.whl"))
+        )
+    program = f"import sys; sys.path += {[str(tmp_path), sysconfig.get_path('purelib')]}\n"
+    program += "from connserver.cli import main; main(['dev'])"
+    with pytest.raises(AssertionError, match="install connserver again"):
+        run(sys.executable, "-I", "-S", "-c", program, cwd=tmp_path)  # -S: without the checkout's .pth file
 
 
 def test_a_wheel_built_from_the_sdist_is_complete() -> None:

@@ -34,6 +34,8 @@ class Progress:
     steps: tuple[str, ...]
     reached: tuple[str, ...]
     waits: tuple[str, ...]
+    silent: tuple[ProcessRecord, ...]
+    """Processes that are running, but have reported neither that they are ready nor what they wait for."""
     failed: tuple[ProcessRecord, ...]
     ready: bool
     alone: bool
@@ -54,6 +56,16 @@ class Progress:
         for record in self.failed:
             by_reason.setdefault(record.reason, []).append(record.name)
         return "; ".join(f"{', '.join(names)} {reason}" for reason, names in by_reason.items())
+
+    @property
+    def stuck(self) -> list[str]:
+        """What to say about the silent processes if the start is slow."""
+        if not self.silent:
+            return []
+        line = f"still starting: {', '.join(record.name for record in self.silent)}"
+        if any(record.role == "worker" for record in self.silent):
+            line += "; a worker first imports the plugins, so check their top-level code for a loop"
+        return [line]
 
     @property
     def nothing_left(self) -> bool:
@@ -84,6 +96,7 @@ def progress(records: Sequence[ProcessRecord]) -> Progress:
             for record in records
             if record.reason and record.state in ("starting", "backoff")
         ),
+        silent=tuple(row for row in records if row.state == "starting" and row.pid and not row.reason),
         failed=failed,
         ready=all(record.state in ("ready", "failed") or record.node in cut_off for record in records),
         alone=bool(gossips) and all(record.state == "failed" for record in gossips),

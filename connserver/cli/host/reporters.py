@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 TASK_FAILED: Final = "supervisor.task_failed"
 CRASHES: Final = {
-    "process.died": "{} crashed and is restarted: {}",
+    "process.died": "{} crashed and is restarting: {}",
     "process.left_down": "{} {}",
     TASK_FAILED: "{1}",
 }

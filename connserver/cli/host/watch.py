@@ -83,6 +83,8 @@ def report_crash(error: BaseException, locations: Locations) -> str:
 
     if isinstance(error, ConnServerError):
         return str(error)
+    if isinstance(error, BrokenPipeError):
+        return "the program that reads the output has exited"
     telemetry.get_logger(__name__).log(logging.ERROR, "process.exception", {}, error)
     return (
         f"the supervisor failed with {type(error).__name__}: {error}; the traceback is in "
@@ -155,10 +157,14 @@ class Watch:
 
     def _callback_failed(self, loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
         """An exception during the start can leave a process half started, which a stop would wait for."""
-        if not self._is_up and "handle" in context and "exception" in context:
-            self._supervisor.abort(context["exception"])
-        else:
+        error = context.get("exception")
+        if self._is_up or error is None or "handle" not in context:
             loop.default_exception_handler(context)
+        elif isinstance(error, BrokenPipeError):
+            self._failure = report_crash(error, self._locations)
+            self._stop()
+        else:
+            self._supervisor.abort(error)
 
     async def _poll(self, lock: StateLock) -> None:
         """Update the progress of the start at intervals; after it, check that the state folder exists."""

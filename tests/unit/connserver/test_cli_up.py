@@ -8,6 +8,7 @@ import sys
 from contextlib import ExitStack
 from dataclasses import replace
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -22,6 +23,7 @@ from connserver.cli.host.outside import (
     remember_file,
 )
 from connserver.cli.host.taken_ports import refuse_taken_endpoints
+from connserver.cli.screen import SLOW_S, Screen
 from connserver.cli.waiting import until_shown
 from connserver.config import (
     AuthConfig,
@@ -204,3 +206,21 @@ def test_secrets_that_others_can_read_are_noted(tmp_path: Path) -> None:
     for file in files:
         file.chmod(0o600)
     assert exposed_secrets(config) == ("", "")
+
+
+def test_a_start_that_stands_still_names_the_silent_processes(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """As with an endless loop at the top level of a plugin."""
+    now = 0.0
+    monkeypatch.setattr("connserver.cli.screen.time", SimpleNamespace(monotonic=lambda: now))
+    screen = Screen("game", Path("cluster.toml"))
+    records = [
+        ProcessRecord("n1", "worker", "w-n1-0", 7, "starting", 0, "", ""),
+        ProcessRecord("n1", "gateway", "gw-n1-0", 0, "starting", 0, "", ""),
+    ]
+    screen.show(records)
+    assert capsys.readouterr().out == ""
+    now += SLOW_S
+    screen.show(records)
+    assert capsys.readouterr().out.startswith("still starting: w-n1-0; a worker first imports the plugins")
