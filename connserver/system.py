@@ -143,6 +143,12 @@ def descriptor_path(descriptor: int) -> str:
     return f"/proc/self/fd/{descriptor}" if LINUX else f"/dev/fd/{descriptor}"
 
 
+def user_cache_directory() -> Path:
+    """$XDG_CACHE_HOME if it is an absolute path, else ~/.cache. RuntimeError if the user has no home."""
+    given = Path(os.environ.get("XDG_CACHE_HOME", ""))
+    return given if given.is_absolute() else Path.home() / ".cache"
+
+
 def raise_open_files_limit(wanted: int) -> int:
     """Raise this process's limit of open files towards `wanted`; returns the limit now in force."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)

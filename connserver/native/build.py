@@ -193,9 +193,8 @@ def cache_folder() -> Path:
 
 
 def _user_cache() -> Path:
-    given = os.environ.get("XDG_CACHE_HOME")
     try:
-        return Path(given) if given and Path(given).is_absolute() else Path.home() / ".cache"
+        return system.user_cache_directory()
     except RuntimeError:
         raise PluginLoadError("this user has no home folder; set CS_NATIVE_CACHE to a folder") from None
 

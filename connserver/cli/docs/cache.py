@@ -17,6 +17,7 @@ from typing import Final
 
 from connserver.cli.docs.sources import HOME_URL
 from connserver.errors import ClusterError
+from connserver.system import user_cache_directory
 
 KEPT_SITES: Final = 3
 """More than one, so that a page stays usable in the browser while another installation renders its own."""
@@ -26,10 +27,9 @@ _REMEDY: Final = "set XDG_CACHE_HOME to a writable directory"
 
 
 def cache_directory() -> Path:
-    """Return `connserver/docs` in $XDG_CACHE_HOME, or in ~/.cache if that is not an absolute path."""
-    base = Path(os.environ.get("XDG_CACHE_HOME", ""))
+    """Return `connserver/docs` in the user's cache directory."""
     try:
-        return (base if base.is_absolute() else Path.home() / ".cache") / "connserver" / "docs"
+        return user_cache_directory() / "connserver" / "docs"
     except RuntimeError:
         raise ClusterError(f"this user has no home directory for the documentation; {_REMEDY}") from None
 
