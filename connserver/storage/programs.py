@@ -81,7 +81,12 @@ def was_moved(fetched: Path) -> bool:
         found = _PREFIX.search((fetched / "bin" / "postgres").read_bytes())
     except OSError:
         return False
-    return found is not None and not os.path.exists(found[1])  # noqa: PTH110 - the path is bytes
+    try:
+        if found is not None:
+            Path(os.fsdecode(found[1])).stat()
+    except OSError as error:
+        return isinstance(error, FileNotFoundError)  # a directory that cannot be inspected may still exist
+    return False
 
 
 def _installed() -> Iterator[Path]:
