@@ -8,7 +8,6 @@ import fcntl
 import os
 import resource
 import select
-import selectors  # noqa: F401 - imported first, so that asyncio keeps epoll in place of kqueue
 import socket
 import sys
 import time

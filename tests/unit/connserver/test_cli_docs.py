@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import json
+import os
 import posixpath
 import re
 import stat
-import time
 from concurrent.futures import ThreadPoolExecutor
 from html.parser import HTMLParser
 from pathlib import Path
@@ -240,9 +240,10 @@ def test_a_site_is_rendered_again_only_if_it_is_damaged(tmp_path: Path) -> None:
 def test_only_the_most_recently_used_sites_are_kept(tmp_path: Path) -> None:
     cached_site(tmp_path, FINGERPRINT, lambda: FILES)
     for number in range(KEPT_SITES + 2):
+        for entry in tmp_path.iterdir():  # a minute passes
+            os.utime(entry, (0, entry.stat().st_mtime - 60))
         cached_site(tmp_path, FINGERPRINT, must_not_render)
         newest = cached_site(tmp_path, f"{number:016x}", lambda: FILES)
-        time.sleep(0.02)  # longer than the resolution of file times
     assert len(entries(tmp_path)) == KEPT_SITES
     assert {FINGERPRINT, newest.name} <= set(entries(tmp_path))
 

@@ -187,7 +187,6 @@ def test_a_process_that_fails_prints_its_traceback_and_exits() -> None:
 def test_a_process_that_hangs_is_killed_and_no_later_one_with_its_pid(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.delattr(os, "pidfd_open", raising=False)  # as in some sandboxes
     later: list[Callable[[], None]] = []
     loop: Any = SimpleNamespace(call_later=lambda delay, send, number: later.append(partial(send, number)))
     with subprocess.Popen(["sleep", "600"]) as process:

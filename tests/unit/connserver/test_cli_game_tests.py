@@ -1,0 +1,25 @@
+"""`cs-cluster test` passes its arguments and pytest's exit status on, and finds the game's tests."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+
+@pytest.mark.parametrize(
+    ("directory", "arguments", "status", "summary"),
+    [(".", "-k good", 0, "1 passed, 1 deselected"), ("web", "", 1, "1 failed, 1 passed")],
+)
+def test_the_games_tests_run(
+    directory: str, arguments: str, status: int, summary: str, tmp_path: Path
+) -> None:
+    for name in ("tests", "web"):
+        (tmp_path / name).mkdir()
+    (tmp_path / "pytest.ini").write_text("[pytest]\ntestpaths = tests\naddopts = --disable-plugin-autoload\n")
+    (tmp_path / "tests" / "test_game.py").write_text("def test_good(): pass\ndef test_bad(): assert False\n")
+    command = [sys.executable, "-m", "connserver.cli", "test", *arguments.split()]
+    done = subprocess.run(command, cwd=tmp_path / directory, capture_output=True, text=True)
+    assert done.returncode == status and summary in done.stdout, done.stdout + done.stderr
