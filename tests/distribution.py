@@ -1,8 +1,8 @@
 """Distributes the tests to the processes of pytest-xdist.
 
-There is a process for each processor, and two more. Tests that start clusters wait often, so the additional
-processes use the time with others. They have a lower priority, and start no cluster that has much to do: if
-more of those than processors run at once, they disturb each other.
+There is a process for each core, and two more in the slow suite. Tests that start clusters wait often, so the
+additional processes use that time for other tests. They have a lower priority and start no busy cluster: if
+there are more of those than cores, they disturb each other.
 """
 
 from __future__ import annotations

@@ -17,7 +17,7 @@ QUICK = ("unit", "scenarios", "plugins", "simulation", "smoke")
 """The directories of the quick suite, except for their tests that are marked `slow`."""
 
 NOT_APPLICABLE = "not applicable: "
-"""Begins the reason of a skip that does not depend on the machine, and that --fail-on-skip allows."""
+"""Begins the reason of a skip that --fail-on-skip allows, because no missing tool or permission causes it."""
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:

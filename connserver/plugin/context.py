@@ -323,9 +323,8 @@ class Room(ABC):
         If the room's name is that of a room kind with matchmaking, such as `"match"`, matchmaking picks the
         room.
 
-        * `others`: users who join as a party with `user`; matchmaking picks a room with enough seats for
-          everyone. Those who are in the current room bring only the client that is there, not all of their
-          sessions.
+        * `others`: users who join as a party with `user`; matchmaking picks a room with enough slots for
+          everyone. For a user who is a member of the current room, only the session in that room joins.
         * `fields`: for rooms with a room object, the fields that a client would send with `room.join`.
         * `then`: an internal method that runs on `me` afterwards. Its `result` contains the name of the
           `room`, or the error that kept the first user out, such as `refused` from `on_join`. It also
