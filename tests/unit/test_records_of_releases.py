@@ -11,24 +11,64 @@ from msgspec import inspect
 from connserver.codec import decode
 from connserver.messages import ProcessTable
 from connserver.records import Record, record_reader
-from tests.compatibility.record_descriptions import FILE, describe, name_of, records, stored
+from tests.compatibility.record_descriptions import (
+    FILE,
+    broken_records,
+    current_layouts,
+    parse_layouts,
+    record_classes,
+)
 
-RECORDS = [each for each in records() if inspect.type_info(each).fields]  # type: ignore[attr-defined]
+RECORDS = [record for record in record_classes() if record.__struct_fields__]
+
+EXAMPLE = """
+list tag 1: Ping
+  group int
+  view int
+  peer <Peer>
+
+list tag 2: Pong
+  group int
+  view int
+  peer <Peer>
+
+map: Peer
+  node str
+  port int =
+"""
 
 
 def test_the_records_of_the_last_release_are_unchanged() -> None:
-    today = {name_of(record): describe(record) for record in records()}
-    broken = []
-    for name, then in stored().items():
-        now = today.get(name, ["missing"])
-        added = now[len(then) :] if now[: len(then)] == then else [line for line in now if line not in then]
-        is_same = now[: len(then)] == then if then[0].startswith("list") else set(then) <= set(now)
-        if not is_same or not all(line.endswith("=") for line in added):
-            broken.append(f"{name}: {then} is {now}")
+    broken = broken_records(parse_layouts(FILE.read_text()), current_layouts())
     assert not broken, (
         f"{FILE.name} has the records of the last release, which runs beside this one during an upgrade. "
-        "Keep the fields with their types, and add new ones at the end, with a default"
+        "Keep tags, map keys, and the order and types of fields. Add new fields at the end, with a default"
     )
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "broken"),
+    [
+        ("Ping", "Probe", []),
+        ("Peer", "Address", []),
+        ("view int", "term int", []),
+        ("port int =", "port int =\n  zone str =", []),
+        ("port int =", "port int =\n  zone str", ["Peer", "Ping", "Pong"]),
+        ("port int =", "port int", ["Peer", "Ping", "Pong"]),
+        ("node str", "name str", ["Peer", "Ping", "Pong"]),
+        ("tag 1", "tag 3", ["Ping"]),
+        ("view int", "view str", ["Ping", "Pong"]),
+        ("group int\n  view int", "view int\n  group int", ["Ping", "Pong"]),
+        ("\n  peer <Peer>", "", ["Ping", "Pong"]),
+    ],
+)
+def test_only_a_change_of_the_encoding_breaks_a_record(old: str, new: str, broken: list[str]) -> None:
+    assert broken_records(parse_layouts(EXAMPLE), parse_layouts(EXAMPLE.replace(old, new))) == broken
+
+
+def test_records_with_the_same_fields_cannot_swap_tags() -> None:
+    swapped = EXAMPLE.replace("1: Ping", "2: Ping").replace("2: Pong", "1: Pong")
+    assert broken_records(parse_layouts(EXAMPLE), parse_layouts(swapped)) == ["Ping", "Pong"]
 
 
 def sample(found: Any, *, further: bool, newest: bool) -> Any:
