@@ -18,6 +18,7 @@ from typing import Any
 import zmq
 
 from connserver import telemetry
+from connserver.clock import SteadyClock
 from connserver.driver import open_context, process_loop
 from connserver.errors import TRY_AGAIN, ClusterError, PluginLoadError
 from connserver.levels import Level
@@ -46,7 +47,6 @@ from partition.attachment import ATTEMPTS_APART_S, Attachment
 from partition.callbacks.deadline import Watchdog
 from partition.callbacks.incident_file import IncidentFile
 from partition.callbacks.log_attribution import LogAttribution
-from partition.clock import SteadyClock
 from partition.gossip_link import GrantedLog, WorkerGossipLink
 from partition.half_done import end_after_exceptions, end_after_memory_errors
 from partition.listener import WorkerListener

@@ -23,6 +23,7 @@ from typing import TYPE_CHECKING, Any
 from unittest.mock import patch
 
 from connserver import driver, running, sockets
+from connserver.clock import SteadyClock
 from connserver.config import ClusterConfig
 from connserver.plugin.package import Package, digest_of, pack, unpack
 from partition import gossip_link, half_done, promotion, state_loading, worker, worker_state
@@ -30,7 +31,6 @@ from partition.callbacks import deadline
 from partition.callbacks.loader import load_plugins
 from partition.callbacks.manifest import read_manifest
 from partition.callbacks.plugin_table import PluginTable
-from partition.clock import SteadyClock
 from partition.versions import version_manager
 from partition.versions.choice import Choice
 from partition.versions.loading import LoadedPlugins, PluginLoader, time_limits_of
