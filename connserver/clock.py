@@ -1,4 +1,4 @@
-"""The clock of a worker: Unix time that does not jump when the system clock is set.
+"""The clock of workers and gateways: Unix time that does not jump when the system clock is set.
 
 A jump would run the timers of the next hour at once, or delay all of them by an hour. So this clock
 approaches the system clock slowly after a change.

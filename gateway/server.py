@@ -373,6 +373,7 @@ class Gateway:
         """Use certificates, secrets and keys that have changed: called at intervals, and after SIGHUP."""
         self._files_timer.cancel()
         self._files_timer = self.loop.call_later(FILES_S, self.read_again)
+        self.rules.clock()  # left unread, it would make up for a step of the system clock all at once
         if self._options.joined:
             self._worker_links.request_configuration()
         self._certificate.refresh()

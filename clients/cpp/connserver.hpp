@@ -965,6 +965,14 @@ class Mixer {
   /// The sum of the differences of all interpolated numbers except angles.
   double distance(Value from, const Value& to) const { return move(from, to, 0, field_, 0, true); }
 
+  /// How far an entry has moved: the distance of its coordinates, if it has any.
+  double travel(const Value& from, const Value& to) const {
+    Value::Map position;
+    for (const char* name : {"x", "y", "z"})
+      if (from.map().count(name)) position[name] = from[name];
+    return position.empty() ? distance(from, to) : distance(std::move(position), to);
+  }
+
  private:
   /// Mixes in place, and returns the distance. `turn`: if what contains the value is an angle.
   double move(Value& value, const Value& to, double part, std::string_view name, double turn,
@@ -1009,6 +1017,18 @@ class Mixer {
   Properties continuous_;  // those that have had a value other than a whole number
 };
 
+/// The distance of a step at full speed, after a step of `distance`.
+inline double usual_distance(double usual, double distance) {
+  return distance > 0 ? std::max(distance, usual + FORGET * (distance - usual)) : usual;
+}
+
+/// What the tracks of a field share to recognize teleports.
+struct Pace {
+  std::optional<double> snap;  // the game's distance, if it has given one
+  double usual = 0;            // the distance of a step of the field's fast entries, before the current message
+  double longest = 0;          // the longest step in the current message
+};
+
 /// The values of one entry on the room's timeline; see docs/netcode.md, "Interpolation".
 class Track {
  public:
@@ -1039,22 +1059,26 @@ class Track {
     points_ = {{timing.render_time, points_.back().value}};
   }
 
-  void add(const Mixer& mixer, const Value& value, const Timing& timing) {
+  void add(const Mixer& mixer, const Value& value, const Timing& timing, Pace& pace) {
     prune(timing.render_time);
     const Point last = points_.back();
     const double time = std::max(timing.end, last.time), now = timing.now;
-    if (last.value.is_null()) return points_.push_back({timing.is_exact ? time : last.time, value, true});
-    const double distance = mixer.distance(last.value, value);
-    const bool is_far = usual_ > 0 && distance > FAR_STEPS * usual_;
-    if (is_far && !timing.is_timely) {
+    if (last.value.is_null()) {
+      usual_ = far_distance_ = 0;
+      return points_.push_back({timing.is_exact ? time : last.time, value, true});
+    }
+    const double distance = mixer.travel(last.value, value), usual = usual_ > 0 ? usual_ : pace.usual;
+    bool jumps = false;
+    if (pace.snap) {
+      jumps = distance > *pace.snap;
+    } else if (timing.is_timely || (timing.is_exact && !timing.is_reset)) {
+      jumps = is_teleport(distance, usual, timing, pace) && (timing.is_exact || usual > 0);
+    } else if (usual > 0 && distance > FAR_STEPS * usual) {
       glide(draw(mixer, timing.render_time, now), now, GLIDE_S);
       points_ = {{timing.render_time, value}};
       return;
     }
-    const bool jumps = is_far && !last.jumps;
     const double late = timing.render_time - timing.start;
-    if (timing.is_timely && !jumps && distance > 0)
-      usual_ = std::max(distance, usual_ + FORGET * (distance - usual_));
     if (jumps)
       glide_end_ = 0;
     else if (late > 0)
@@ -1077,6 +1101,22 @@ class Track {
     bool is_first = false, jumps = false;
   };
 
+  /// A far move is a teleport, unless it directly follows a similar one. Learns from all other moves.
+  bool is_teleport(double distance, double usual, const Timing& timing, Pace& pace) {
+    if (distance == 0) return false;
+    const bool follows = timing.end - far_at_ < TIMELY_STEPS * (timing.end - timing.start);
+    const bool is_similar = distance <= FAR_STEPS * far_distance_ && far_distance_ <= FAR_STEPS * distance;
+    if (distance > FAR_STEPS * usual && !(follows && is_similar)) {
+      far_distance_ = distance;
+      far_at_ = timing.end;
+      return true;
+    }
+    far_distance_ = 0;
+    usual_ = usual_distance(usual_, distance);
+    pace.longest = std::max(pace.longest, distance);
+    return false;
+  }
+
   void glide(Value from, double now, double duration) {
     glide_from_ = std::move(from);
     glide_start_ = now;
@@ -1085,6 +1125,7 @@ class Track {
 
   std::vector<Point> points_;
   double usual_ = 0;  // the distance from one update to the next at full speed
+  double far_distance_ = 0, far_at_ = 0;  // the last move, if it was far and unconfirmed
   Value glide_from_;
   double glide_start_ = 0, glide_end_ = 0;
 };
@@ -1093,12 +1134,15 @@ class Track {
 class Smoother {
  public:
   Mixer mixer;
+  Pace pace;
 
   explicit Smoother(std::string field) : mixer(std::move(field)) {}
 
   /// Call it for every message, before its changes.
   void begin(const Timing& room_timing) {
     const Timing& timing = timing_ = cadence_.adjust(room_timing);
+    pace.usual = usual_distance(pace.usual, pace.longest);
+    pace.longest = 0;
     for (auto track = tracks_.begin(); track != tracks_.end();) {
       if (timing.jumped) track->second.restart(mixer, timing);
       track = track->second.prune(timing.render_time) ? std::next(track) : tracks_.erase(track);
@@ -1115,7 +1159,7 @@ class Smoother {
       tracks_.try_emplace(key, timing.is_exact ? timing.end : timing.render_time, value);
     } else if (!value.is_null()) {
       if (track->second.exists()) cadence_.changed(timing.time);
-      track->second.add(mixer, value, timing);
+      track->second.add(mixer, value, timing, pace);
     } else if (timing.is_exact) {
       track->second.remove(timing);
     } else {
@@ -1174,6 +1218,13 @@ class Shared {
     return draw(field, angles, &fields);
   }
 
+  /// Like `smooth`, but an entry has teleported exactly if it moves further than `snap` in one update, rather
+  /// than when its speed suggests so.
+  Value smooth(const std::string& field, const detail::Angles& angles, const detail::Properties& fields,
+               double snap) {
+    return draw(field, angles, &fields, snap);
+  }
+
  protected:
   explicit Shared(std::shared_ptr<detail::Link> link) : link_(std::move(link)) {}
   ~Shared() = default;
@@ -1192,13 +1243,15 @@ class Shared {
   /// The names that lead to a value: a field, a key in it, and so on.
   using Path = std::vector<std::string>;
 
-  Value draw(const std::string& field, const detail::Angles& angles, const detail::Properties* fields) {
+  Value draw(const std::string& field, const detail::Angles& angles, const detail::Properties* fields,
+             std::optional<double> snap = {}) {
     detail::Timing timing{clock()};
     timing.render_time = timeline_.read(timing.now);
     const auto [found, is_new] = smoothers_.try_emplace(field, field);
     detail::Smoother& smoother = found->second;
     for (const auto& [name, turn] : angles) smoother.mixer.angles[name] = turn;
     if (fields) smoother.mixer.properties = *fields;
+    if (snap) smoother.pace.snap = snap;
     if (is_new) {
       smoother.begin(timing);
       for (const auto& [key, value] : shared_[field].map()) smoother.change(key, value);

@@ -14,6 +14,7 @@ const at = (state, path) => path.reduce((found, name) => isMap(found) ? found[na
 
 const copy = value => isMap(value) ? merge(empty(), value) : Array.isArray(value) ? value.map(copy) : value;
 const same = (one, other) => one === other || !!one && !!other && typeof one === "object" && typeof other === "object"
+  && Array.isArray(one) === Array.isArray(other)
   && Object.keys(one).length === Object.keys(other).length && Object.keys(one).every(name => same(one[name], other[name]));
 
 /** Sets new values in the maps that contain them. */
@@ -41,6 +42,7 @@ const CLOCK_FIRST_POLL_S = 0.2, CLOCK_POLL_S = 10;
 
 class Clock {
   #samples = []; #offset; #target; #advancedAt; #polledAt = -Infinity; #pollInterval = CLOCK_FIRST_POLL_S;
+  #wallOffset;  // the device's wall clock minus the local time, at the last request
   rtt = 0;
 
   /** Adds a sample: a request sent at the local time `sentAt` was answered with `serverTime` at `now`. */
@@ -69,10 +71,13 @@ class Clock {
 
   /** Whether to request another sample now. If so, the caller must request it. */
   poll(now) {
-    if (this.#samples.length < CLOCK_SAMPLES) this.#pollInterval = CLOCK_FIRST_POLL_S;
+    // On some systems the local time stands still while the device sleeps, and only the wall clock shows that.
+    const wallOffset = Date.now() / 1000 - now, hasSlept = wallOffset - this.#wallOffset > CLOCK_STEP_S;
+    if (hasSlept || this.#samples.length < CLOCK_SAMPLES) this.#pollInterval = CLOCK_FIRST_POLL_S;
     if (now - this.#polledAt < this.#pollInterval) return false;
     this.#pollInterval = min(2 * this.#pollInterval, CLOCK_POLL_S);
     this.#polledAt = now;
+    this.#wallOffset = wallOffset;
     return true;
   }
 }
@@ -391,6 +396,12 @@ class Mixer {
     return this.#distance;
   }
 
+  /** How far an entry has moved: the distance of its coordinates, if it has any. */
+  travel(from, to) {
+    const position = isMap(from) ? Object.entries(from).filter(([name]) => isCoordinate(name)) : [];
+    return this.distance(position.length ? Object.fromEntries(position) : from, to);
+  }
+
   #shift(value, from, to, weight, name, turn, isEntry) {
     turn = this.#angles[name] ?? turn;
     if (typeof value === "number") {
@@ -519,8 +530,8 @@ class Prediction {
 
 // The render time of a room and its fields: docs/netcode.md, "Timeline" and "Slow fields". Times are in seconds.
 
-const PAUSE_S = 1;
-const BEHIND_STEPS = 1.5, WEIGHT = 0.1, FIRST_STEP_S = 0.1, TIMELY_STEPS = 2.5;
+const PAUSE_S = 1, TIMELY_STEPS = 2.5;
+const BEHIND_STEPS = 1.5, WEIGHT = 0.1, FIRST_STEP_S = 0.1;
 const JITTER_FACTOR = 2, MAX_JITTER_S = 0.1, SLEW = 0.1, EASE_S = 0.5, RESYNC_S = 0.18;
 const CADENCE_GAPS = 5, SLOW_STEPS = 1.25;
 
@@ -621,9 +632,17 @@ class Cadence {
 
 const GLIDE_S = 0.3, LATE_FACTOR = 2;
 
+/** What the tracks of a field share to recognize teleports. */
+class Pace {
+  snap;  // the game's distance, if it has given one
+  usual = 0;  // the distance of a step of the field's fast entries, before the current message
+  longest = 0;  // the longest step in the current message
+}
+
 /** The values of one entry on the room's timeline. A point without a value means that the entry does not exist. */
 class Track {
   #mixer; #points; #usual = 0; #glideFrom; #glideStart = 0; #glideEnd = 0;
+  #farDistance = 0; #farAt = 0;  // the last move, if it was far and unconfirmed
 
   constructor(mixer, time, value) {
     this.#mixer = mixer;
@@ -655,18 +674,23 @@ class Track {
     this.#points = [{ time: renderTime, value: this.#points.at(-1).value }];
   }
 
-  add(value, { now, renderTime, start, end, isTimely, isExact }) {
+  add(value, { now, renderTime, start, end, isTimely, isExact, isReset }, pace) {
     this.prune(renderTime);
     const points = this.#points, last = points.at(-1), time = max(end, last.time);
-    if (last.value === undefined) return points.push({ time: isExact ? time : last.time, value, isFirst: true });
-    const distance = this.#mixer.distance(last.value, value), isFar = this.#usual > 0 && distance > FAR * this.#usual;
-    if (isFar && !isTimely) {
+    if (last.value === undefined) {
+      this.#usual = this.#farDistance = 0;
+      points.push({ time: isExact ? time : last.time, value, isFirst: true });
+      return;
+    }
+    const distance = this.#mixer.travel(last.value, value), usual = this.#usual || pace.usual, late = renderTime - start;
+    let jumps = false;
+    if (pace.snap != null) jumps = distance > pace.snap;
+    else if (isTimely || isExact && !isReset) jumps = this.#isTeleport(distance, usual, start, end, pace) && (isExact || usual > 0);
+    else if (usual > 0 && distance > FAR * usual) {
       this.#glide(this.draw(renderTime, now), now, GLIDE_S);
       this.#points = [{ time: renderTime, value }];
       return;
     }
-    const jumps = isFar && !last.jumps, late = renderTime - start;
-    if (isTimely && !jumps) this.#usual = usualDistance(this.#usual, distance);
     if (jumps) this.#glideEnd = 0;
     else if (late > 0) this.#glide(this.draw(renderTime, now), now, min(PAUSE_S, LATE_FACTOR * late));
     if (last.time < start) points.push({ time: start, value: last.value });
@@ -679,6 +703,19 @@ class Track {
     this.#points.push({ time: last.time >= start && !last.isFirst ? last.time : max(end, last.time) });
   }
 
+  /** A far move is a teleport, unless it directly follows a similar one. Learns from all other moves. */
+  #isTeleport(distance, usual, start, end, pace) {
+    if (!distance) return false;
+    const previous = end - this.#farAt < TIMELY_STEPS * (end - start) ? this.#farDistance : 0;
+    const isTeleport = distance > FAR * usual && (distance > FAR * previous || previous > FAR * distance);
+    this.#farDistance = isTeleport ? distance : 0;
+    this.#farAt = end;
+    if (isTeleport) return true;
+    this.#usual = usualDistance(this.#usual, distance);
+    pace.longest = max(pace.longest, distance);
+    return false;
+  }
+
   #glide(from, now, duration) {
     this.#glideFrom = from;
     this.#glideStart = now;
@@ -688,29 +725,36 @@ class Track {
 
 /** The tracks of all entries of one field. */
 class Smoother {
-  #tracks = new Map(); #cadence = new Cadence(); #update;
+  #tracks = new Map(); #cadence = new Cadence(); #pace = new Pace(); #update;
 
   constructor(field) { this.mixer = new Mixer(field); }
 
+  configure(options) {
+    this.mixer.configure(options);
+    this.#pace.snap = options.snap ?? this.#pace.snap;
+  }
+
   /** Call for every message before its changes, with the result of `Timeline.receive`. */
   begin(roomUpdate) {
-    const update = this.#update = this.#cadence.adjust(roomUpdate);
+    const update = this.#update = this.#cadence.adjust(roomUpdate), pace = this.#pace;
+    pace.usual = usualDistance(pace.usual, pace.longest);
+    pace.longest = 0;
     for (const [key, track] of this.#tracks) {
       if (update.jumped) track.restart(update);
       if (!track.prune(update.renderTime)) this.#tracks.delete(key);
     }
   }
 
-  /** An entry has a new value, which the smoother keeps; null or undefined if it was removed. */
+  /** An entry has a new value, which the smoother keeps; undefined if it was removed. */
   change(key, value) {
     const track = this.#tracks.get(key), update = this.#update;
     this.mixer.observe(value);
-    if (value == null) {
+    if (value === undefined) {
       if (update.isExact) track?.remove(update);
       else this.#tracks.delete(key);
     } else if (track) {
       if (track.exists) this.#cadence.changed(update.t);
-      track.add(value, update);
+      track.add(value, update, this.#pace);
     } else this.#tracks.set(key, new Track(this.mixer, update.isExact ? update.end : update.renderTime, value));
   }
 
@@ -759,7 +803,7 @@ class Shares {
     const isNew = !this.#smoothers.has(field);
     if (isNew) this.#smoothers.set(field, new Smoother(field));
     const smoother = this.#smoothers.get(field);
-    if (options) smoother.mixer.configure(options);
+    if (options) smoother.configure(options);
     if (isNew) smoother.begin({ now, renderTime });
     if (isNew && isMap(entries)) for (const key in entries) smoother.change(key, copy(entries[key]));
     return smoother.draw(renderTime, now);

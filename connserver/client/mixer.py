@@ -47,6 +47,12 @@ class Mixer:
             end = self._interpolated(start, end)
         return self._distance(start, end, self._field, 0.0)
 
+    def travel(self, start: Value, end: Value) -> float:
+        """How far an entry has moved: the distance of its coordinates, if it has any."""
+        if isinstance(start, dict):
+            start = {name: value for name, value in start.items() if name in COORDINATES} or start
+        return self.distance(start, end)
+
     def _is_continuous(self, value: Value, name: str) -> bool:
         if name in self._angles:
             return True

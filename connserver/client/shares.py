@@ -66,7 +66,12 @@ class Shares(Generic[S]):
         return stop
 
     def smooth(
-        self, field: str, angles: Mapping[str, float] | None = None, *, fields: Iterable[str] | None = None
+        self,
+        field: str,
+        angles: Mapping[str, float] | None = None,
+        *,
+        fields: Iterable[str] | None = None,
+        snap: float | None = None,
     ) -> dict[str, Any]:
         """Return the entries of a shared field, interpolated for rendering at the current time.
 
@@ -78,6 +83,9 @@ class Shares(Generic[S]):
 
         `fields` names the other properties of an entry to interpolate. By default, whole numbers beside a
         position (`x`, `y` or `z`), such as hit points, are left alone.
+
+        An entry that moves further than `snap` in one update has teleported, and is not drawn along the way.
+        By default, teleports are guessed from the entry's speed.
         """
         entries, now = cast(Message, self.shared).get(field), local_time()
         render_time = self._timeline.read(now)
@@ -86,6 +94,8 @@ class Shares(Generic[S]):
             self._smoothers[field] = Smoother(field)
         smoother = self._smoothers[field]
         smoother.mixer.configure(angles, fields)
+        if snap is not None:
+            smoother.pace.snap = snap
         if is_new and isinstance(entries, dict):
             smoother.begin(Timing(render_time, now=now))
             for key, value in entries.items():

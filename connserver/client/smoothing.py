@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections import deque
+from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 from connserver.client.mixer import Mixer
-from connserver.client.timeline import PAUSE_S, Cadence, Timing
+from connserver.client.timeline import PAUSE_S, TIMELY_STEPS, Cadence, Timing
 from connserver.model import Value
 
 FORGET: Final = 0.01
@@ -15,11 +16,29 @@ GLIDE_S: Final = 0.3
 LATE_FACTOR: Final = 2.0
 
 
+def _learned(usual: float, distance: float) -> float:
+    """The distance of a step at full speed, after a step of this distance."""
+    return max(distance, usual + FORGET * (distance - usual)) if distance else usual
+
+
+@dataclass(slots=True)
+class Pace:
+    """What the tracks of a field share to recognize teleports."""
+
+    snap: float | None = None
+    """The game's distance, if it has given one."""
+    usual: float = 0.0
+    """The distance of a step of the field's fast entries, before the current message."""
+    longest: float = 0.0
+    """The longest step in the current message."""
+
+
 class Smoother:
     """The tracks of all entries of one field."""
 
     def __init__(self, field: str) -> None:
         self.mixer = Mixer(field)
+        self.pace = Pace()
         self._tracks: dict[str, Track] = {}
         self._cadence = Cadence()
         self._timing = Timing(0.0)
@@ -27,6 +46,7 @@ class Smoother:
     def begin(self, timing: Timing) -> None:
         """Call for every message, before its changes."""
         timing = self._timing = self._cadence.adjust(timing)
+        self.pace.usual, self.pace.longest = _learned(self.pace.usual, self.pace.longest), 0.0
         for key, track in list(self._tracks.items()):
             if timing.jumped:
                 track.restart(timing.before, track.newest, timing)
@@ -45,7 +65,7 @@ class Smoother:
         elif track is not None:
             if track.newest is not None:
                 self._cadence.changed(timing.t)
-            track.add(value, timing)
+            track.add(value, timing, self.pace)
         else:
             self._tracks[key] = Track(
                 self.mixer, timing.end if timing.is_exact else timing.render_time, value
@@ -74,6 +94,8 @@ class Track:
         self._points = deque([Point(time, value, is_first=True)])
         self._usual = 0.0
         """The distance of a step at full speed."""
+        self._far_distance = self._far_at = 0.0
+        """The last move, if it was far and unconfirmed."""
         self._glide_from: Value = None
         self._glide_start = self._glide_end = 0.0
 
@@ -108,25 +130,27 @@ class Track:
         self._glide(drawn_at, timing.now, GLIDE_S)
         self._points = deque([Point(timing.render_time, value)])
 
-    def add(self, value: Value, timing: Timing) -> None:
+    def add(self, value: Value, timing: Timing, pace: Pace) -> None:
         self.prune(timing.render_time)
         last = self._points[-1]
         time = max(timing.end, last.time)
         if last.value is None:
+            self._usual = self._far_distance = 0.0
             self._points.append(Point(time if timing.is_exact else last.time, value, is_first=True))
             return
-        distance = self._mixer.distance(last.value, value)
-        is_far = distance > FAR * self._usual > 0
-        if is_far and not timing.is_timely:
+        distance, usual = self._mixer.travel(last.value, value), self._usual or pace.usual
+        is_jump, late = False, timing.render_time - timing.start
+        if pace.snap is not None:
+            is_jump = distance > pace.snap
+        elif timing.is_timely or (timing.is_exact and not timing.is_reset):
+            is_jump = self._is_teleport(distance, usual, timing, pace) and (timing.is_exact or usual > 0)
+        elif distance > FAR * usual > 0:
             self.restart(timing.render_time, value, timing)
             return
-        is_jump, late = is_far and not last.is_jump, timing.render_time - timing.start
         if is_jump:
             self._glide_end = 0.0
         elif late > 0:
             self._glide(timing.render_time, timing.now, min(PAUSE_S, LATE_FACTOR * late))
-        if timing.is_timely and distance and not is_jump:
-            self._usual = max(distance, self._usual + FORGET * (distance - self._usual))
         if last.time < timing.start:  # the entry was at rest
             self._points.append(Point(timing.start, last.value))
         self._points.append(Point(time, value, is_jump=is_jump))
@@ -136,6 +160,19 @@ class Track:
         last = self._points[-1]
         was_moving = last.time >= timing.start and not last.is_first
         self._points.append(Point(last.time if was_moving else max(timing.end, last.time), None))
+
+    def _is_teleport(self, distance: float, usual: float, timing: Timing, pace: Pace) -> bool:
+        """A far move is a teleport, unless it directly follows a similar one. Learns from all other moves."""
+        if not distance:
+            return False
+        follows = timing.end - self._far_at < TIMELY_STEPS * (timing.end - timing.start)
+        is_confirmed = follows and self._far_distance / FAR <= distance <= FAR * self._far_distance
+        if distance > FAR * usual and not is_confirmed:
+            self._far_distance, self._far_at = distance, timing.end
+            return True
+        self._far_distance = 0.0
+        self._usual, pace.longest = _learned(self._usual, distance), max(pace.longest, distance)
+        return False
 
     def _glide(self, drawn_at: float, now: float, duration: float) -> None:
         self._glide_from = self.draw(drawn_at, now)

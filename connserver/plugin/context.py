@@ -207,17 +207,19 @@ class Context(ABC):
         *,
         fields: Collection[str] | None = None,
         angles: Mapping[str, float] | None = None,
+        snap: float | None = None,
     ) -> dict[str, Any]:
         """Return copies of a fast field's entries as clients drew them at the time `at`: lag compensation.
 
         The field must belong to the current room and be declared with `shared({}, fast=True, rewind_s=…)`.
         `at` defaults to `render_time`, and is clamped to the last `rewind_s` seconds. Numbers are
-        interpolated between the published states as by the clients' `smooth`, with the same `fields` and
-        `angles`. A teleport is not interpolated.
+        interpolated between the published states as by the clients' `smooth`, with the same `fields`,
+        `angles` and `snap`. A teleport is not interpolated: that is a move of more than `snap` in one update,
+        or by default one that is far beyond the entry's speed.
 
         Entries that have been deleted since are left out, so every key is also in the field itself. Entries
-        that were created since are left out too, but indexing the result with such a key returns the entry
-        as it is now.
+        that were created since are left out too, even under a key that was in use before, but indexing the
+        result with such a key returns the entry as it is now. The player's view does not limit the result.
         """
 
     @abstractmethod

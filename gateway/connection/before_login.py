@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 from msgspec import Struct
 
 from connserver.buckets import AddressLimit
+from connserver.clock import SteadyClock
 from connserver.encodings import Encoding
 from connserver.errors import ClientError
 from connserver.ids import Groups
@@ -41,6 +42,8 @@ class Rules:
     authenticator: Authenticator
     wall: Callable[[], float]
     is_dev: bool = False
+    clock: Callable[[], float] = field(default_factory=SteadyClock)
+    """The time that clients are told. Like the workers' clock, it does not jump when `wall` is set."""
     secrets: ResumeSecrets = field(default_factory=ResumeSecrets)
     rates: ClientRates = field(init=False)
     in_flight: int = field(init=False)
@@ -78,7 +81,7 @@ def handle_before_login(
     """
     match message["msg"]:
         case "hello":
-            reply = replies.hello(message, rules.limits, rules.keepalive_ms, rules.wall())
+            reply = replies.hello(message, rules.limits, rules.keepalive_ms, rules.clock())
             if accepts_padding(message, encoding):
                 reply["wake_bytes"] = WAKE_BYTES
             if rules.is_dev:
@@ -87,7 +90,7 @@ def handle_before_login(
         case "ping":
             return LocalReply(replies.ping(message))
         case "time":
-            return LocalReply(replies.time(message, rules.wall()))
+            return LocalReply(replies.time(message, rules.clock()))
         case "methods":
             group = home_of_connection(number, rules.groups)
             return FirstRequests(group, [(RequestKind.CALL, pack(message))], begins_session=False)

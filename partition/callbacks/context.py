@@ -348,9 +348,10 @@ class RunContext(Context):
         *,
         fields: Collection[str] | None = None,
         angles: Mapping[str, float] | None = None,
+        snap: float | None = None,
     ) -> dict[str, Any]:
         room = self._current_room("ctx.rewind")
-        smoothing = checked_smoothing(self.plugins.kinds.of_class(type(room)), field, fields, angles)
+        smoothing = checked_smoothing(self.plugins.kinds.of_class(type(room)), field, fields, angles, snap)
         if at is None:
             at = self.render_time
         elif not isinstance(at, (int, float)) or isnan(at):

@@ -28,6 +28,7 @@ class Smoothing(Struct, frozen=True):
     field: str
     fields: Collection[str] | None = None
     angles: Mapping[str, float] = {}
+    snap: float | None = None
 
 
 def is_user(target: Object) -> bool:
@@ -82,7 +83,11 @@ def checked_follow(kind: Kind, field: str, key: str, radius: float) -> Follow:
 
 
 def checked_smoothing(
-    kind: Kind, field: str, fields: Collection[str] | None, angles: Mapping[str, float] | None
+    kind: Kind,
+    field: str,
+    fields: Collection[str] | None,
+    angles: Mapping[str, float] | None,
+    snap: float | None,
 ) -> Smoothing:
     """What `ctx.rewind` interpolates in a room of this kind."""
     if not isinstance(field, str):
@@ -96,7 +101,9 @@ def checked_smoothing(
         raise TypeError(
             f'ctx.rewind: `angles` gives a full turn for each name: {{"heading": 360}}, not {angles!r}'
         )
-    return Smoothing(field, [fields] if isinstance(fields, str) else fields, angles or {})
+    if snap is not None and not (type(snap) in (int, float) and snap >= 0):
+        raise ValueError(f"ctx.rewind: `snap` must be a distance of 0 or more, such as 100, not {snap!r}")
+    return Smoothing(field, [fields] if isinstance(fields, str) else fields, angles or {}, snap)
 
 
 def _checked_radius(what: str, radius: float) -> float:

@@ -139,7 +139,9 @@ def login(group: Group, session: Session, request: PendingRequest, fields: Messa
 
 def resume(group: Group, session: Session, request: PendingRequest, fields: Message) -> Message:
     """Refused: a connection has one session."""
-    raise ClientError("conflict", f"this connection is already logged in as {session.name}: log out first")
+    raise ClientError(
+        "conflict", f"this connection is already logged in as {session.name}: use a new connection"
+    )
 
 
 def room_join(group: Group, session: Session, request: PendingRequest, fields: Message) -> Message | None:

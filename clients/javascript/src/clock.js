@@ -6,6 +6,7 @@ const CLOCK_FIRST_POLL_S = 0.2, CLOCK_POLL_S = 10;
 
 export class Clock {
   #samples = []; #offset; #target; #advancedAt; #polledAt = -Infinity; #pollInterval = CLOCK_FIRST_POLL_S;
+  #wallOffset;  // the device's wall clock minus the local time, at the last request
   rtt = 0;
 
   /** Adds a sample: a request sent at the local time `sentAt` was answered with `serverTime` at `now`. */
@@ -34,10 +35,13 @@ export class Clock {
 
   /** Whether to request another sample now. If so, the caller must request it. */
   poll(now) {
-    if (this.#samples.length < CLOCK_SAMPLES) this.#pollInterval = CLOCK_FIRST_POLL_S;
+    // On some systems the local time stands still while the device sleeps, and only the wall clock shows that.
+    const wallOffset = Date.now() / 1000 - now, hasSlept = wallOffset - this.#wallOffset > CLOCK_STEP_S;
+    if (hasSlept || this.#samples.length < CLOCK_SAMPLES) this.#pollInterval = CLOCK_FIRST_POLL_S;
     if (now - this.#polledAt < this.#pollInterval) return false;
     this.#pollInterval = min(2 * this.#pollInterval, CLOCK_POLL_S);
     this.#polledAt = now;
+    this.#wallOffset = wallOffset;
     return true;
   }
 }

@@ -51,6 +51,12 @@ export class Mixer {
     return this.#distance;
   }
 
+  /** How far an entry has moved: the distance of its coordinates, if it has any. */
+  travel(from, to) {
+    const position = isMap(from) ? Object.entries(from).filter(([name]) => isCoordinate(name)) : [];
+    return this.distance(position.length ? Object.fromEntries(position) : from, to);
+  }
+
   #shift(value, from, to, weight, name, turn, isEntry) {
     turn = this.#angles[name] ?? turn;
     if (typeof value === "number") {

@@ -35,7 +35,7 @@ export class Shares {
     const isNew = !this.#smoothers.has(field);
     if (isNew) this.#smoothers.set(field, new Smoother(field));
     const smoother = this.#smoothers.get(field);
-    if (options) smoother.mixer.configure(options);
+    if (options) smoother.configure(options);
     if (isNew) smoother.begin({ now, renderTime });
     if (isNew && isMap(entries)) for (const key in entries) smoother.change(key, copy(entries[key]));
     return smoother.draw(renderTime, now);

@@ -1,8 +1,8 @@
 // The render time of a room and its fields: docs/netcode.md, "Timeline" and "Slow fields". Times are in seconds.
 import { abs, clamp, max, min } from "./values.js";
 
-export const PAUSE_S = 1;
-const BEHIND_STEPS = 1.5, WEIGHT = 0.1, FIRST_STEP_S = 0.1, TIMELY_STEPS = 2.5;
+export const PAUSE_S = 1, TIMELY_STEPS = 2.5;
+const BEHIND_STEPS = 1.5, WEIGHT = 0.1, FIRST_STEP_S = 0.1;
 const JITTER_FACTOR = 2, MAX_JITTER_S = 0.1, SLEW = 0.1, EASE_S = 0.5, RESYNC_S = 0.18;
 const CADENCE_GAPS = 5, SLOW_STEPS = 1.25;
 

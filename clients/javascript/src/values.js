@@ -8,6 +8,7 @@ export const at = (state, path) => path.reduce((found, name) => isMap(found) ? f
 
 export const copy = value => isMap(value) ? merge(empty(), value) : Array.isArray(value) ? value.map(copy) : value;
 export const same = (one, other) => one === other || !!one && !!other && typeof one === "object" && typeof other === "object"
+  && Array.isArray(one) === Array.isArray(other)
   && Object.keys(one).length === Object.keys(other).length && Object.keys(one).every(name => same(one[name], other[name]));
 
 /** Sets new values in the maps that contain them. */

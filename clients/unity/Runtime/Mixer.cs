@@ -55,6 +55,21 @@ namespace ConnServer
         /// <summary>The sum of the differences of all interpolated numbers except angles.</summary>
         public double Distance(NetValue from, NetValue to) => Distance(from, to, field, 0, from.IsMap);
 
+        /// <summary>How far an entry has moved: the distance of its coordinates, if it has any.</summary>
+        public double Travel(NetValue from, NetValue to)
+        {
+            if (!from.IsMap || !HasPosition(from))
+                return Distance(from, to);
+            double sum = 0;
+            for (int index = 0; index < from.Count; index++)
+            {
+                var item = from.At(index);
+                if (IsCoordinate(item.Key) && IsInterpolated(from, item.Key))
+                    sum += Distance(item, to.Find(item.Key, index), item.Key, TurnOf(field, 0), false);
+            }
+            return sum;
+        }
+
         void Shift(NetValue value, NetValue from, NetValue to, double weight, string name, double turn, bool isEntry)
         {
             turn = TurnOf(name, turn);
@@ -104,9 +119,12 @@ namespace ConnServer
                 return true;
             if (properties != null)
                 return Array.IndexOf(properties, name) >= 0;
-            return name == "x" || name == "y" || name == "z" || continuous.Contains(name)
-                || (entry.Get("x") ?? entry.Get("y") ?? entry.Get("z")) == null;
+            return IsCoordinate(name) || continuous.Contains(name) || !HasPosition(entry);
         }
+
+        static bool IsCoordinate(string name) => name == "x" || name == "y" || name == "z";
+
+        static bool HasPosition(NetValue entry) => (entry.Get("x") ?? entry.Get("y") ?? entry.Get("z")) != null;
 
         double TurnOf(string name, double inherited) => angles.TryGetValue(name, out double turn) ? turn : inherited;
 

@@ -17,6 +17,7 @@ namespace ConnServer
         /// <summary>In the order in which the entries appeared.</summary>
         readonly List<Track> tracks = new List<Track>();
         readonly List<NetValue> drawn = new List<NetValue>();
+        readonly Track.Pace pace = new Track.Pace();
         readonly NetValue received = new NetValue();
 
         internal SmoothedField(string field, Timeline timeline)
@@ -24,6 +25,16 @@ namespace ConnServer
             this.field = field;
             this.timeline = timeline;
             Mixer = new Mixer(field);
+        }
+
+        /// <summary>
+        /// An entry that moves further than this in one update has teleported, and is not drawn along the way. If it
+        /// is null, teleports are guessed from the entry's speed.
+        /// </summary>
+        public double? Snap
+        {
+            get => pace.Snap;
+            set => pace.Snap = value;
         }
 
         /// <summary>
@@ -54,6 +65,8 @@ namespace ConnServer
         internal void Apply(Map message, Map entries, Timing timing)
         {
             timing = cadence.Adjust(timing);
+            pace.Usual = Mixer.UsualDistance(pace.Usual, pace.Longest);
+            pace.Longest = 0;
             Advance(timing);
             if (message.GetFlag("all") || entries == null)
             {
@@ -115,7 +128,7 @@ namespace ConnServer
             if (track == null)
                 Add(new Track(key, Mixer, timing.IsExact ? timing.End : timing.RenderTime, received));
             else if (received.Exists)
-                track.Add(received, timing);
+                track.Add(received, timing, pace);
             else if (timing.IsExact)
                 track.Remove(timing);
             else

@@ -12,6 +12,17 @@ namespace ConnServer
         const double GlideS = 0.3;
         const double LateFactor = 2;
 
+        /// <summary>What the tracks of a field share to recognize teleports.</summary>
+        public sealed class Pace
+        {
+            /// <summary>The game's distance, if it has given one.</summary>
+            public double? Snap;
+            /// <summary>The distance of a step of the field's fast entries, before the current message.</summary>
+            public double Usual;
+            /// <summary>The longest step in the current message.</summary>
+            public double Longest;
+        }
+
         sealed class Point
         {
             /// <summary>Missing if the entry does not exist from this time on.</summary>
@@ -30,6 +41,8 @@ namespace ConnServer
         int count;
         /// <summary>The distance from one update to the next at full speed.</summary>
         double usual;
+        /// <summary>The last move, if it was far and unconfirmed.</summary>
+        double farDistance, farAt;
         NetValue glideFrom = new NetValue(), scratch = new NetValue();
         double glideStart, glideEnd;
 
@@ -64,29 +77,35 @@ namespace ConnServer
             KeepOnlyLast(timing.RenderTime);
         }
 
-        public void Add(NetValue value, Timing timing)
+        public void Add(NetValue value, Timing timing, Pace pace)
         {
             Prune(timing.RenderTime);
             var last = Last;
             double time = Math.Max(timing.End, last.Time);
             if (!last.Value.Exists)
             {
+                usual = farDistance = 0;
                 Push(timing.IsExact ? time : last.Time, value).IsFirst = true;
                 return;
             }
-            double distance = mixer.Distance(last.Value, value);
-            bool isFar = usual > 0 && distance > Mixer.Far * usual;
-            if (isFar && !timing.IsTimely)
+            double distance = mixer.Travel(last.Value, value), expected = usual > 0 ? usual : pace.Usual;
+            bool jumps = false;
+            if (pace.Snap.HasValue)
+            {
+                jumps = distance > pace.Snap.Value;
+            }
+            else if (timing.IsTimely || (timing.IsExact && !timing.IsReset))
+            {
+                jumps = IsTeleport(distance, expected, timing, pace) && (timing.IsExact || expected > 0);
+            }
+            else if (expected > 0 && distance > Mixer.Far * expected)
             {
                 Glide(timing.RenderTime, timing.Now, GlideS);
                 Push(time, value);
                 KeepOnlyLast(timing.RenderTime);
                 return;
             }
-            bool jumps = isFar && !last.Jumps;
             double late = timing.RenderTime - timing.Start;
-            if (timing.IsTimely && !jumps)
-                usual = Mixer.UsualDistance(usual, distance);
             if (jumps)
                 glideEnd = 0;
             else if (late > 0)
@@ -105,6 +124,27 @@ namespace ConnServer
             bool wasMoving = last.Time >= timing.Start && !last.IsFirst;
             scratch.SetMissing();
             Push(wasMoving ? last.Time : Math.Max(timing.End, last.Time), scratch);
+        }
+
+        /// <summary>
+        /// A far move is a teleport, unless it directly follows a similar one. Learns from all other moves.
+        /// </summary>
+        bool IsTeleport(double distance, double expected, Timing timing, Pace pace)
+        {
+            if (distance == 0)
+                return false;
+            bool follows = timing.End - farAt < Timeline.TimelySteps * (timing.End - timing.Start);
+            bool isSimilar = distance <= Mixer.Far * farDistance && farDistance <= Mixer.Far * distance;
+            if (distance > Mixer.Far * expected && !(follows && isSimilar))
+            {
+                farDistance = distance;
+                farAt = timing.End;
+                return true;
+            }
+            farDistance = 0;
+            usual = Mixer.UsualDistance(usual, distance);
+            pace.Longest = Math.Max(pace.Longest, distance);
+            return false;
         }
 
         void Draw(NetValue result, double renderTime, double now)

@@ -170,18 +170,21 @@ class Joins:
         is_new, was_online = join.user not in room.users, room.is_online(join.user)
         known = None if is_new else room.member(join.user).profile
         former = room.viewers.get(join.session)
-        viewer = self._rooms.add(room, replace(self._viewer(room, former, join, outcome), watches=watches))
+        viewer = self._rooms.add(
+            room, replace(self._viewer(room, former, join, outcome, watches), watches=watches)
+        )
         answer: Message = {"seq": room.history.last}
         if room.kind:
             answer = {"room": room.name, **answer, "key": room.key(join.user, join.name)}
         elif not room.name.isascii():  # the client may have sent another form of this name
             answer["room"] = room.name
         body = join.question.pack_reply(answer) if join.question is not None else b""
-        # the state is sent once to each connection, and the history once in a membership
+        # the state is sent once to each connection (again when a spectator becomes a member), and
+        # the history once in a membership
         self._shared.welcome(
             room,
             viewer,
-            has_state=former is not None and former.binding == join.binding,
+            has_state=former is not None and former.binding == join.binding and former.watches == watches,
             history=join.history if former is None else 0,
             reply=(join.question.source, body) if join.question is not None and not join.search else None,
         )
@@ -203,11 +206,16 @@ class Joins:
             self._members.back(room, join.user)
         self._members.profile_known(room, join.user, known)
 
-    def _viewer(self, room: Room, former: Viewer | None, join: Join, outcome: Outcome) -> Viewer:
+    def _viewer(
+        self, room: Room, former: Viewer | None, join: Join, outcome: Outcome, watches: bool
+    ) -> Viewer:
         """The session as a viewer. All sessions of a user have the same view, so none sees more."""
         known = former or next(iter(room.viewers_of_user(join.user)), None)
+        if known is not None and known.watches and not watches:
+            # A spectator who becomes a member starts like any new member.
+            known = next((other for other in room.viewers_of_user(join.user) if not other.watches), None)
         view, follow = (known.view, known.follow) if known is not None else (None, None)
-        if view is None and former is None:
+        if view is None and (former is None or known is not former):
             view = join.view
         for effect in outcome.effects:
             if isinstance(effect, SetView) and effect.user == join.user:

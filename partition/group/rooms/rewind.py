@@ -4,9 +4,7 @@ A history keeps the newest published entries and, for each update, the previous 
 changed. Memory and time therefore follow what has changed. It is not stored: after a failover or a reload it
 starts over.
 
-`FieldHistory.at` has to agree with the clients' `smooth`, which docs/netcode.md specifies. It is stricter
-about teleports: clients interpolate an entry's first move however far it goes, but here that move is compared
-with the other entries of the field, so that a respawn cannot be hit along the way.
+`FieldHistory.at` has to agree with the clients' `smooth`, which docs/netcode.md specifies.
 """
 
 from __future__ import annotations
@@ -41,19 +39,19 @@ WEIGHT: Final = 0.1
 
 _NUMBERS: Final = (int, float)
 _ABSENT: Any = object()
+_DEFAULTS: Final = Smoothing("")
 
 
 class _Update(Struct):
     """One published change, which clients draw as a movement from `start` to `time`.
 
-    `before`: the previous values of the changed entries. `held`: what is drawn until `time` of those that
-    teleport or vanish.
+    `before`: the previous values of the changed entries. `teleports`: those that seem to teleport.
     """
 
     start: float
     time: float
     before: dict[Any, Any]
-    held: dict[Any, Any]
+    teleports: set[Any]
 
 
 class Rewound(dict[Any, Any]):
@@ -118,10 +116,8 @@ class FieldHistory:
         """The distance per update of each entry that has moved."""
         self._field_speed = 0.0
         """The distance per update of the field's fast entries."""
-        self._jumps: dict[Any, tuple[float, _Update]] = {}
-        """The distance and update of each entry whose last move was a teleport."""
-        self._changed_at: dict[Any, float] = {}
-        """When each entry last got a new value, unless it still has its first."""
+        self._jumps: dict[Any, tuple[float, float]] = {}
+        """The distance and time of each entry whose last move was a teleport."""
         self._cadence = _Cadence()
         self._continuous = set(COORDINATES)
         """The properties that clients interpolate: coordinates, and those that have held a fraction."""
@@ -135,8 +131,8 @@ class FieldHistory:
 
         `start`, `time`: when the room's update begins and ends. `step`: the usual time between its updates.
         """
-        update = _Update(self._cadence.begin(start, time, step), time, {}, {})
-        newest, has_new_values = self._newest, False
+        update = _Update(self._cadence.begin(start, time, step), time, {}, set())
+        newest, has_new_values, longest = self._newest, False, 0.0
         for key in newest.keys() | dict.keys(entries) if keys is None else keys:
             old, new = newest.get(key, _ABSENT), dict.get(entries, key, _ABSENT)
             if old == new:
@@ -146,15 +142,16 @@ class FieldHistory:
                 del newest[key]
                 self._full_speed.pop(key, None)
                 self._jumps.pop(key, None)
-                if self._changed_at.pop(key, -inf) >= update.start:
-                    update.held[key] = _ABSENT  # a moving entry vanishes on reaching its last position
                 continue
             newest[key] = copied(new)
             self._note_fractions(new)
             if old is not _ABSENT:
-                self._changed_at[key], has_new_values = time, True
-                if distance := _distance(old, new):
-                    self._note_move(key, distance, update)
+                has_new_values = True
+                distance = _travel(old, new, _DEFAULTS)
+                if distance and not self._is_teleport(key, distance, update) and distance > longest:
+                    longest = distance
+        if longest:
+            self._field_speed = max(longest, self._field_speed + FORGET * (longest - self._field_speed))
         if has_new_values:
             self._cadence.changed(time)
         if update.before:
@@ -168,41 +165,44 @@ class FieldHistory:
                 if name not in self._continuous and _has_fraction(value):
                     self._continuous.add(name)
 
-    def _note_move(self, key: Any, distance: float, update: _Update) -> None:
-        """A move far beyond the entry's full speed is a teleport, unless it continues a similar one.
+    def _is_teleport(self, key: Any, distance: float, update: _Update) -> bool:
+        """A move far beyond the entry's full speed is a teleport, unless it directly follows a similar one.
 
-        An entry that has not moved yet is taken to be as fast as the others.
+        An entry that has not moved yet is taken to be as fast as the others. Learns from all other moves.
         """
-        usual, jump = self._full_speed.get(key, 0.0), self._jumps.pop(key, None)
+        usual, (previous, jumped_at) = self._full_speed.get(key, 0.0), self._jumps.pop(key, (0.0, 0.0))
         if distance > FAR * (usual or self._field_speed):
-            if (
-                jump is None
-                or update.time - jump[1].time > PAUSE_S
-                or not 1 / FAR <= distance / jump[0] <= FAR
-            ):
-                update.held[key] = update.before[key]
-                self._jumps[key] = distance, update
-                return
-            if not usual:
-                del jump[1].held[key]  # it was the entry's first step
+            follows = update.time - jumped_at < TIMELY_STEPS * (update.time - update.start)
+            if not (follows and previous / FAR <= distance <= FAR * previous):
+                update.teleports.add(key)
+                self._jumps[key] = distance, update.time
+                return True
         self._full_speed[key] = max(distance, usual + FORGET * (distance - usual))
-        self._field_speed = max(distance, self._field_speed + FORGET * (distance - self._field_speed))
+        return False
 
     def at(self, time: float, now: float, smoothing: Smoothing) -> dict[Any, Any]:
-        """The entries as clients drew them at this time, or at the limit. They must not be changed."""
+        """The entries as clients drew them at this time, or at the limit. They must not be changed.
+
+        Only entries that have existed ever since are included: a key that was reused names another entity.
+        """
         if time < now:  # `now` stands for a call without a render time, which gets the newest state
             time -= self._cadence.delay(now)
-        time, entries = max(time, now - self._limit_s), dict(self._newest)
+        time, entries, snap = max(time, now - self._limit_s), dict(self._newest), smoothing.snap
         for update in reversed(self._updates):
             if update.time <= time:
                 break
-            if time <= update.start:
-                entries.update(update.before)
-                continue
-            part = (time - update.start) / (update.time - update.start)
             for key, old in update.before.items():
-                entries[key] = self._mix(old, entries.get(key), part, smoothing)
-            entries.update(update.held)
+                if key not in entries:
+                    continue
+                if old is _ABSENT:
+                    del entries[key]
+                elif time <= update.start or (
+                    key in update.teleports if snap is None else _travel(old, entries[key], smoothing) > snap
+                ):
+                    entries[key] = old
+                else:
+                    part = (time - update.start) / (update.time - update.start)
+                    entries[key] = self._mix(old, entries[key], part, smoothing)
         return entries
 
     def _mix(self, old: Any, new: Any, part: float, smoothing: Smoothing) -> Any:
@@ -266,9 +266,7 @@ def rewound(
     past = present = room.__dict__[field]
     if history is not None and type(room) is history.kind.cls and field in history.fields:
         past = history.fields[field].at(at, now, smoothing)
-    entries = Rewound(
-        (key, copied(entry)) for key, entry in dict.items(past) if entry is not _ABSENT and key in present
-    )
+    entries = Rewound((key, copied(entry)) for key, entry in dict.items(past) if key in present)
     entries.room, entries.field = room, field
     return entries
 
@@ -279,13 +277,30 @@ def _has_fraction(value: Any) -> bool:
     return type(value) is float and not value.is_integer()
 
 
-def _distance(old: Any, new: Any) -> float:
-    """How far an entry has moved: by its coordinates or, if it has none, by all its numbers."""
+def _travel(old: Any, new: Any, smoothing: Smoothing) -> float:
+    """How far an entry has moved: by its coordinates or, if it has none, by all its interpolated numbers."""
+    angles, fields = smoothing.angles, smoothing.fields
+    if smoothing.field in angles:
+        return 0.0
+    if not (isinstance(old, dict) and isinstance(new, dict)):
+        return _distance(old, new, angles)
+    distance = 0.0
+    for name in old.keys() & COORDINATES or old:
+        if name not in angles and (fields is None or name in fields):
+            distance += _distance(old[name], new.get(name), angles)
+    return distance
+
+
+def _distance(old: Any, new: Any, angles: Mapping[str, float]) -> float:
+    """The sum of the differences of all numbers except angles."""
     if type(old) in _NUMBERS and type(new) in _NUMBERS:
         return float(abs(new - old))
     if isinstance(old, dict) and isinstance(new, dict):
-        return sum([_distance(old[name], new.get(name)) for name in old.keys() & COORDINATES or old])
-    return sum(map(_distance, old, new)) if isinstance(old, list) and isinstance(new, list) else 0.0
+        return sum([_distance(old[name], new.get(name), angles) for name in old if name not in angles])
+    if isinstance(old, list) and isinstance(new, list):
+        pairs = enumerate(zip(old, new, strict=False))
+        return sum([_distance(a, b, angles) for index, (a, b) in pairs if str(index) not in angles])
+    return 0.0
 
 
 def _between(old: Any, new: Any, part: float, turn: float, angles: Mapping[str, float]) -> Any:

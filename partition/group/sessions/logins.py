@@ -111,7 +111,7 @@ class Logins:
         ClientError if it is another user, or is refused.
         """
         if session.name not in (body.get("user"), *_names_in(body.get("other_names"))):
-            reason = f"this connection is already logged in as {session.name}: log out first"
+            reason = f"this connection is already logged in as {session.name}: use a new connection"
             raise ClientError("conflict", reason)
         # else a client could try passwords here
         error = self._outcomes.dispatcher.too_often(session.oid, "login", LOGINS_HZ, self._outcomes.now)

@@ -41,6 +41,9 @@ inline Value room_step(connserver::Client& client, FakeGateway& gateway, const V
     for (const auto& [name, turn] : step["options"]["angles"].map()) angles[name] = turn.number();
     for (const Value& name : step["options"]["fields"].list()) fields.insert(name.text());
     const std::string& field = step["smooth"].text();
+    if (const Value& snap = step["options"]["snap"]; snap.is_number())
+      return {{"expect", room->smooth(field, angles, fields, snap.number())},
+              {"render_time", room->render_time()}};
     const bool has_fields = step["options"]["fields"].is_list();
     return {{"expect", has_fields ? room->smooth(field, angles, fields) : room->smooth(field, angles)},
             {"render_time", room->render_time()}};

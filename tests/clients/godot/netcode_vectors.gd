@@ -44,7 +44,9 @@ func _run_step(step: Dictionary, room: ConnServerRoom) -> Dictionary:
 	if "receive" in step:
 		_link._received(step.receive)
 	elif "smooth" in step:
-		var entries := room.smooth(step.smooth, options.get("angles", {}), options.get("fields"))
+		var entries := room.smooth(
+			step.smooth, options.get("angles", {}), options.get("fields"), options.get("snap")
+		)
 		return {expect = entries, render_time = room.render_time}
 	elif "predict" in step:
 		options.erase("method")

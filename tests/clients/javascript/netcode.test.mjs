@@ -2,6 +2,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { connect, random, time, warnings } from "./harness.mjs";
+import { Clock } from "../../../clients/javascript/src/clock.js";
 
 const EPOCH = 1_790_000_000, HZ = 30, SPEED = 10;  // SPEED: per input
 const step = (ship, { dx }) => { ship.x += SPEED * dx; };
@@ -180,4 +181,41 @@ test("predict names the option that is missing", async context => {
   const { peer: { room } } = await simulate(context);
   assert.throws(() => room.predict("ships", { step }), /needs the options method/);
   assert.throws(() => room.predict("ships", { method: "move", step, read() {}, hz: 0 }), /needs hz/);
+});
+
+for (const [name, walks] of [["has walked", true], ["has never moved", false]]) {
+  test(`repeated teleports of an entry that ${name} are never drawn along the way`, async context => {
+    const world = await simulate(context), frame = () => world.peer.room?.smooth("ships").ann?.x;
+    world.run(0.5, frame);
+    if (walks) world.run(0.5, () => { world.ships.ann.x += 1; frame(); });
+    world.run(0.5, frame);
+    for (const x of [400, -400, 400]) {
+      const from = world.ships.ann.x;
+      world.ships.ann.x = x;
+      assert.deepEqual([...new Set(world.run(0.8, frame))], [from, x]);
+    }
+  });
+}
+
+test("smooth keeps null entries, and a map that becomes a list is a change", async context => {
+  const peer = await connect(), changes = [];
+  context.after(peer.close);
+  peer.shared({ all: true, set: { things: { a: null, b: {} } } });
+  peer.room.smooth("things");
+  peer.room.on("things", ({ key }) => changes.push(key));
+  peer.shared({ set: { things: { b: [] } } });
+  time.now += 1;
+  await null;
+  assert.equal(JSON.stringify(peer.room.smooth("things")), '{"a":null,"b":[]}');
+  assert.deepEqual(changes, ["a", "b", "b"]);
+});
+
+test("the clock is sampled at once after the device has slept", () => {
+  const clock = new Clock(), wallClock = Date.now;
+  for (let now = 0; now < 60; now += 0.25) if (clock.poll(now)) clock.sample(now, EPOCH + now, now);
+  assert.equal(clock.poll(60), false);
+  Date.now = () => wallClock() + 600_000;
+  const polls = clock.poll(60);
+  Date.now = wallClock;
+  assert.equal(polls, true);
 });

@@ -51,6 +51,7 @@ func adjust(room: Timeline.Timing) -> Timeline.Timing:
 	own.jumped = room.jumped
 	own.is_timely = room.is_timely
 	own.is_exact = room.is_exact
+	own.is_reset = room.is_reset
 	_target = _interval - room.step if is_slow else 0.0
 	if _delay - _target > Timeline.RESYNC_S:
 		_delay = _target

@@ -146,8 +146,8 @@ func room(room_name: String) -> ConnServerRoom:
 
 
 ## See [method ConnServerShared.smooth].
-func smooth(field: String, angles := {}, fields: Variant = null) -> Dictionary:
-	return _session.own.smooth(field, angles, fields)
+func smooth(field: String, angles := {}, fields: Variant = null, snap: Variant = null) -> Dictionary:
+	return _session.own.smooth(field, angles, fields, snap)
 
 
 ## The server's clock, in Unix seconds. Small corrections are applied gradually, so it does not run

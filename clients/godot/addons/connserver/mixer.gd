@@ -52,6 +52,16 @@ func distance(from: Variant, to: Variant) -> float:
 	return _distance(from, to, _angles.get(_field, 0.0), true)
 
 
+## How far an entry has moved: the distance of its coordinates, if it has any.
+func travel(from: Variant, to: Variant) -> float:
+	var position := {}
+	if from is Dictionary:
+		for name: String in ["x", "y", "z"]:
+			if name in from:
+				position[name] = from[name]
+	return distance(from, to) if position.is_empty() else distance(position, to)
+
+
 func _is_continuous(value: Variant, name: String) -> bool:
 	if name in _angles:
 		return true

@@ -48,8 +48,9 @@ func on(field: String, tell: Callable) -> Callable:
 ## The entries of a field, interpolated at [member render_time]. [param angles]: names of numbers that
 ## are angles, with the size of a full turn, such as [code]{heading = TAU}[/code]. [param fields]: an
 ## Array with the other properties to interpolate. By default, whole numbers beside a position, such
-## as hit points, are left alone.
-func smooth(field: String, angles := {}, fields: Variant = null) -> Dictionary:
+## as hit points, are left alone. [param snap]: an entry that moves further than this in one update has
+## teleported. By default, teleports are guessed from the entry's speed.
+func smooth(field: String, angles := {}, fields: Variant = null, snap: Variant = null) -> Dictionary:
 	var now: float = clock.call()
 	var drawn_at := _timeline.read(now)
 	var is_new := not field in _smoothers
@@ -57,6 +58,8 @@ func smooth(field: String, angles := {}, fields: Variant = null) -> Dictionary:
 		_smoothers[field] = Smoother.new(field)
 	var smoother: Smoother = _smoothers[field]
 	smoother.mixer.configure(angles, fields)
+	if snap != null:
+		smoother.pace.snap = snap
 	if is_new and shared.get(field) is Dictionary:
 		var timing := Timeline.Timing.new()
 		timing.now = now

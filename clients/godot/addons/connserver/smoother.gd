@@ -9,6 +9,7 @@ const GLIDE_S := 0.3
 const LATE_FACTOR := 2.0
 
 var mixer: Mixer
+var pace := Pace.new()
 
 var _tracks := {}
 var _cadence := Cadence.new()
@@ -22,6 +23,8 @@ func _init(field: String) -> void:
 ## Call for every message, before its changes.
 func begin(room_timing: Timing) -> void:
 	_timing = _cadence.adjust(room_timing)
+	pace.usual = Mixer.usual_distance(pace.usual, pace.longest)
+	pace.longest = 0
 	for key: String in _tracks.keys():
 		var track: Track = _tracks[key]
 		if _timing.jumped:
@@ -42,7 +45,7 @@ func change(key: String, value: Variant) -> void:
 	elif track:
 		if track.newest() != null:
 			_cadence.changed(_timing.t)
-		track.add(value, _timing)
+		track.add(value, _timing, pace)
 	else:
 		_tracks[key] = Track.new(mixer, _timing.end if _timing.is_exact else _timing.render_time, value)
 
@@ -55,6 +58,15 @@ func draw(render_time: float, now: float) -> Dictionary:
 		if value != null:
 			entries[key] = value
 	return entries
+
+
+## What the tracks of a field share to recognize teleports.
+class Pace:
+	extends RefCounted
+
+	var snap: Variant  # the game's distance, if it has given one
+	var usual := 0.0  # the distance of a step of the field's fast entries, before the current message
+	var longest := 0.0  # the longest step in the current message
 
 
 class Point:
@@ -79,6 +91,8 @@ class Track:
 	var _mixer: Mixer
 	var _points: Array[Point]
 	var _usual := 0.0  # the distance of a step at full speed
+	var _far_distance := 0.0  # of the last move, if it was far and unconfirmed
+	var _far_at := 0.0
 	var _glide_from: Variant
 	var _glide_start := 0.0
 	var _glide_end := 0.0
@@ -116,26 +130,30 @@ class Track:
 		_glide(drawn_at, timing.now, GLIDE_S)
 		_points = [Point.new(timing.render_time, value)]
 
-	func add(value: Variant, timing: Timing) -> void:
+	func add(value: Variant, timing: Timing, pace: Pace) -> void:
 		prune(timing.render_time)
 		var last := _points[-1]
 		var time := maxf(timing.end, last.time)
 		if last.value == null:
+			_usual = 0
+			_far_distance = 0
 			_points.append(Point.new(time if timing.is_exact else last.time, value, Point.Kind.FIRST))
 			return
-		var distance := _mixer.distance(last.value, value)
-		var is_far := _usual > 0 and distance > Mixer.FAR * _usual
-		if is_far and not timing.is_timely:
+		var distance := _mixer.travel(last.value, value)
+		var usual := _usual if _usual > 0 else pace.usual
+		var jumps := false
+		if pace.snap != null:
+			jumps = distance > pace.snap
+		elif timing.is_timely or (timing.is_exact and not timing.is_reset):
+			jumps = _is_teleport(distance, usual, timing, pace) and (timing.is_exact or usual > 0)
+		elif usual > 0 and distance > Mixer.FAR * usual:
 			restart(timing.render_time, value, timing)
 			return
-		var jumps := is_far and last.kind != Point.Kind.JUMP
 		var late := timing.render_time - timing.start
 		if jumps:
 			_glide_end = 0
 		elif late > 0:
 			_glide(timing.render_time, timing.now, minf(Timeline.PAUSE_S, LATE_FACTOR * late))
-		if timing.is_timely and not jumps:
-			_usual = Mixer.usual_distance(_usual, distance)
 		if last.time < timing.start:  # the entry was at rest
 			_points.append(Point.new(timing.start, last.value))
 		_points.append(Point.new(time, value, Point.Kind.JUMP if jumps else Point.Kind.STEP))
@@ -145,6 +163,21 @@ class Track:
 		var last := _points[-1]
 		var was_moving := last.time >= timing.start and last.kind != Point.Kind.FIRST
 		_points.append(Point.new(last.time if was_moving else maxf(timing.end, last.time), null))
+
+	## A far move is a teleport, unless it directly follows a similar one. Learns from all other moves.
+	func _is_teleport(distance: float, usual: float, timing: Timing, pace: Pace) -> bool:
+		if distance == 0:
+			return false
+		var follows := timing.end - _far_at < Timeline.TIMELY_STEPS * (timing.end - timing.start)
+		var is_similar := distance <= Mixer.FAR * _far_distance and _far_distance <= Mixer.FAR * distance
+		if distance > Mixer.FAR * usual and not (follows and is_similar):
+			_far_distance = distance
+			_far_at = timing.end
+			return true
+		_far_distance = 0
+		_usual = Mixer.usual_distance(_usual, distance)
+		pace.longest = maxf(pace.longest, distance)
+		return false
 
 	func _glide(drawn_at: float, now: float, duration: float) -> void:
 		_glide_from = draw(drawn_at, now)

@@ -45,7 +45,8 @@ sealed class Vectors
         var options = step.GetMap("options");
         if (step.ContainsKey("smooth"))
         {
-            room.Interpolate(step.GetText("smooth"), Fields(options), options.GetMap("angles"));
+            var view = room.Interpolate(step.GetText("smooth"), Fields(options), options.GetMap("angles"));
+            view.Snap = options.Get("snap") as double?;
             return new Map { ["expect"] = room.Smooth(step.GetText("smooth")), ["render_time"] = room.RenderTime };
         }
         if (step.ContainsKey("input"))

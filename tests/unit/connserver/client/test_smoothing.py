@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from itertools import pairwise
 from random import Random
+from typing import Any
 from unittest.mock import patch
 
 import pytest
@@ -17,7 +18,7 @@ SPEED = 10.0
 FRAME_S = 1 / 60
 
 
-def speeds(updates: list[tuple[float, float, float]], end: float) -> list[float]:
+def speeds(updates: list[tuple[float, float, float]], end: float, failover_at: float = -1) -> list[float]:
     """What a page sees between two frames, from second 2 on. `updates`: (arrives at, sent at, x)."""
     shares: Shares = Shares()
     places, now = [], 0.0
@@ -25,7 +26,9 @@ def speeds(updates: list[tuple[float, float, float]], end: float) -> list[float]
         while now < end:
             while updates and updates[0][0] <= now:
                 clock.monotonic.return_value, sent, x = updates.pop(0)
-                shares._change({"t": 1e9 + sent, "set": {"pawns": {"ann": {"x": x, "heading": sent * 900}}}})
+                pawn: Any = {"x": x, "heading": sent * 900}
+                gone: Any = [["pawns"]] if sent == failover_at else []  # a new primary replaces whole fields
+                shares._change({"t": 1e9 + sent, "gone": gone, "set": {"pawns": {"ann": pawn}}})
             clock.monotonic.return_value = now
             drawn = shares.smooth("pawns", {"heading": 360}).get("ann")
             if now > 2 and isinstance(drawn, dict):
@@ -50,7 +53,7 @@ def test_what_was_held_up_for_a_second_is_caught_up_with_gently() -> None:
 def test_values_from_before_a_failover_cause_no_jump() -> None:
     """The whole way back, 40, would be a speed of 2,400 in one frame."""
     sent = [number / 20 for number in range(200) if not 100 < number < 103]
-    found = speeds([(at + 0.02, at, at * SPEED - (40 if at > 5 else 0)) for at in sent], 9)
+    found = speeds([(at + 0.02, at, at * SPEED - (40 if at > 5 else 0)) for at in sent], 9, 103 / 20)
     assert min(found) > -15 * SPEED and max(found) < 3 * SPEED
 
 

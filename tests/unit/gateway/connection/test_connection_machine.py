@@ -81,7 +81,7 @@ class Story:
         encoding: Encoding | None = Encoding.JSON,
     ) -> None:
         who = who or Anonymous(lambda: "0badcafe")
-        self.rules = Rules(limits, even_groups(GROUPS), 30_000, who, lambda: WALL)
+        self.rules = Rules(limits, even_groups(GROUPS), 30_000, who, lambda: WALL, clock=lambda: WALL)
         self.machine = ConnectionMachine(5, self.rules, 0.0)
         self.machine.address = ADDRESS
         self.now = 0.0
@@ -155,6 +155,13 @@ def test_hello_ping_and_time_are_answered_at_once() -> None:
     assert ping == {"msg": "ping", "id": 7, "status": 0, "x": [1, None]}
     assert time == {"msg": "time", "status": 0, "time": WALL}
     assert len(effects) == 1 and story.machine.state is ConnectionState.OPEN
+
+
+def test_the_time_for_clients_does_not_jump_with_the_system_clock() -> None:
+    story = Story()
+    story.rules.wall = lambda: WALL + 30
+    hello, time = answers(story.receives({"msg": "hello"}, {"msg": "time"}))
+    assert hello["time_ms"] == int(WALL * 1000) and time["time"] == WALL
 
 
 def test_an_invalid_protocol_version_is_refused() -> None:

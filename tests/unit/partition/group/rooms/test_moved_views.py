@@ -278,3 +278,22 @@ def test_a_view_that_the_room_sets_ends_following(world: TestWorld) -> None:
     world.restart(1)
     put(ann, 900)
     assert sees(world, ann) == {"town"}
+
+
+@plugin.room("stage")
+class Stage(RoomObject):
+    things: dict[str, Point] = shared(
+        {name: {"x": x, "y": 0.0} for name, x in PLACES.items()}, fast=True, at=("x", "y")
+    )
+
+    def on_watch(self, ctx: Context, member: Member) -> None:
+        ctx.follow("things", "cave", 16)
+
+
+def test_a_spectator_who_becomes_a_member_starts_like_any_new_member(world: TestWorld) -> None:
+    world.login("ann").join("stage")
+    bob = world.login("bob")
+    bob.join("stage", watch=True)
+    assert sees(world, bob, "stage") == {"cave"}
+    bob.join("stage")
+    assert sees(world, bob, "stage") == set(PLACES)

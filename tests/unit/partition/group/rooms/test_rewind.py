@@ -206,7 +206,7 @@ def history_of(*states: Any) -> FieldHistory:
     ],
 )
 def test_numbers_are_interpolated_as_clients_do(states: Any, options: dict[str, Any], expected: Any) -> None:
-    drawn = history_of(*states).at(0.05, 0.3, Smoothing("ships", **options))
+    drawn = history_of(*states).at(0.05, 0.3, Smoothing("ships", snap=100, **options))
     assert drawn["a"] == pytest.approx(expected)
 
 
@@ -276,34 +276,61 @@ def test_a_first_move_is_a_teleport_only_if_it_is_far_for_the_field(first_move: 
     assert history.at(0.35, 0.5, Smoothing("ships"))["a"] == pytest.approx(halfway)
 
 
+@pytest.mark.parametrize(("snap", "halfway"), [(None, 2), (98, 51), (97, 2)])
+def test_snap_decides_what_a_teleport_is(snap: float | None, halfway: float) -> None:
+    past = history_of(0, 1, 2, 100).at(0.25, 0.4, Smoothing("ships", snap=snap))
+    assert past["a"] == pytest.approx(halfway)
+
+
+def test_snap_does_not_count_angles() -> None:
+    past = history_of({"a": 350}, {"a": 30}).at(0.05, 0.2, Smoothing("ships", angles={"a": 360}, snap=5))
+    assert past["a"] == pytest.approx({"a": 10})
+
+
+def test_teleports_with_a_rest_between_them_do_not_become_the_speed() -> None:
+    history = history_of(0, 1, 2, 3, 4, 5, 6, *[400] * 8, -400, -400, -400, -400, 400)
+    assert [history.at(time, 2.0, Smoothing("ships"))["a"] for time in (0.65, 1.45, 1.85)] == [6, 400, -400]
+
+
+def test_a_reused_key_is_not_found_at_the_place_of_its_former_entity(world: TestWorld, ann: Client) -> None:
+    ann.call("sea.put", room="sea", key="a")
+    world.advance(0.1)
+    ann.call("sea.put", room="sea", key="a", x=500.0)
+    world.advance(0.1)
+    assert past(ann, 0.3) == {} and past(ann, 0.02)["a"]["x"] >= 500
+
+
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.parametrize("period", [1, 4])
-def test_rewind_agrees_with_what_the_python_client_draws(seed: int, period: int) -> None:
+@pytest.mark.parametrize("snap", [None, 2.5])
+def test_rewind_agrees_with_what_the_python_client_draws(seed: int, period: int, snap: float | None) -> None:
     """Ships step, rest, respawn, vanish and return on every `period`th update of a room at 20 Hz."""
     random, history = Random(seed), FieldHistory(1.0, {})
     client: Shares = Shares()
     ships: dict[str, Any] = {}
-    steps: dict[str, int] = {}  # since the ship appeared or respawned
+    created: dict[str, float] = {}
     with patch("connserver.client.shares.time") as clock:
+        clock.monotonic.return_value = 1000.0
         client._timeline.set_rates(20, 20)
+        client.smooth("ships", snap=snap)
         for tick in range(1, 400):
             old, now = deepcopy(ships), 1000 + tick / 20
             for key in "abcde" if tick % period == 0 else "":
                 chance = random.random() if key != "a" else 1
                 if key not in ships:
-                    ships[key], steps[key] = {"x": random.uniform(0, 100)}, 0
+                    ships[key], created[key] = {"x": random.uniform(0, 100)}, now
                 elif chance < 0.05:
                     del ships[key]
-                elif chance < 0.15 and steps[key]:
-                    ships[key]["x"], steps[key] = ships[key]["x"] + 500, 0
+                elif chance < 0.15:
+                    ships[key]["x"] += 500
                 elif chance > 0.5:
-                    ships[key]["x"], steps[key] = ships[key]["x"] + random.uniform(1, 3), steps[key] + 1
+                    ships[key]["x"] += random.uniform(1, 3)
             history.record(ships, None, 1000 + (tick - 1) / 20, now, 0.05)
             clock.monotonic.return_value = now
             client._change({"t": now, **difference({"ships": old}, {"ships": ships}, splice=False)})
             clock.monotonic.return_value = now + random.uniform(0, 0.05)
             drawn, render_time = client.smooth("ships"), client._timeline.read(clock.monotonic())
             if tick > 140:  # the delay of a slow field has settled
-                past = history.at(render_time, now + 0.05, Smoothing("ships"))
-                expected = {key: pytest.approx(ship, abs=0.01) for key, ship in drawn.items()}
-                assert {key: ship for key, ship in past.items() if isinstance(ship, dict)} == expected
+                past = history.at(render_time, now + 0.05, Smoothing("ships", snap=snap))
+                assert {key for key in ships if created[key] < now - 0.5} <= past.keys() <= drawn.keys()
+                assert past == {key: pytest.approx(drawn[key], abs=0.01) for key in past}
