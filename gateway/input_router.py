@@ -59,7 +59,7 @@ class InputRouter:
         rules: Rules,
         flush: Callable[[int], None],
     ) -> None:
-        self.schedule = InputSchedule(loop, rules.wall, flush)
+        self.schedule = InputSchedule(loop, rules.clock, flush)
         self.receipts = PendingReceipts(loop, self.schedule)
         self.flush = flush
         self.is_enabled = False

@@ -11,6 +11,7 @@ import asyncio
 from collections.abc import Callable
 from typing import Final, Protocol
 
+from connserver.clock import CATCH_UP
 from connserver.messages.inputs import MAX_INPUT_DELAY_S
 
 BUSY_INPUTS_PER_S: Final = 200
@@ -61,15 +62,19 @@ class Cycle:
 
 
 class InputSchedule:
-    """The timers of the input stream. `wall()`: Unix seconds. `flush(group)`: send the batch of that group's
-    link at the end of this event loop iteration. `count`: all inputs so far."""
+    """The timers of the input stream.
+
+    `clock` must be a `SteadyClock`, because ticks are due at multiples of their period on the worker's, which
+    differs from the system clock after a step. `flush(group)` sends the batch of that group's link at the end
+    of this event loop iteration. `count` is the number of inputs so far.
+    """
 
     def __init__(
-        self, loop: asyncio.AbstractEventLoop, wall: Callable[[], float], flush: Callable[[int], None]
+        self, loop: asyncio.AbstractEventLoop, clock: Callable[[], float], flush: Callable[[int], None]
     ) -> None:
         self.count = 0
         self._loop = loop
-        self._wall = wall
+        self._clock = clock
         self._flush = flush
         self._cycles: dict[float, Cycle] = {}
         """By period; only while the gateway is busy."""
@@ -115,11 +120,11 @@ class InputSchedule:
 
     def _arm(self, cycle: Cycle, min_wait_s: float) -> None:
         lead_s = min(cycle.duration_s + MARGIN_S, cycle.period_s / 2)
-        wait_s = min_wait_s + -(self._wall() + min_wait_s + lead_s) % cycle.period_s
+        wait_s = min_wait_s + -(self._clock() + min_wait_s + lead_s) % cycle.period_s
         cycle.timer = self._loop.call_later(wait_s, self._begin_round, cycle)
 
     def _begin_round(self, cycle: Cycle) -> None:
-        self._poll(cycle, list(cycle.sockets), self._wall())
+        self._poll(cycle, list(cycle.sockets), self._clock())
 
     def _poll(self, cycle: Cycle, sockets: list[PolledSocket], started_at: float) -> None:
         now = self._loop.time()
@@ -129,11 +134,11 @@ class InputSchedule:
         if len(sockets) > SOCKETS_PER_TURN:
             cycle.timer = self._loop.call_soon(self._poll, cycle, sockets[SOCKETS_PER_TURN:], started_at)
             return
-        # clamped, because the wall clock can be stepped
-        duration_s = min(max(self._wall() - started_at, 0.0), cycle.period_s)
+        duration_s = min(self._clock() - started_at, cycle.period_s)
         cycle.duration_s += DURATION_WEIGHT * (duration_s - cycle.duration_s)
-        # A timer can fire a little early; without a minimum wait, the same tick would get a second round.
-        self._arm(cycle, MARGIN_S / 2)
+        # A timer can fire a little early, especially while the clock runs slow after a step. Without a
+        # minimum wait, the same tick would get a second round.
+        self._arm(cycle, MARGIN_S / 2 + CATCH_UP * cycle.period_s)
 
     def _review_later(self, count: int) -> None:
         self._review_timer = self._loop.call_later(REVIEW_S, self._review, count, self._loop.time())

@@ -20,6 +20,7 @@ from secrets import token_hex
 from typing import Final
 
 from connserver import driver, telemetry
+from connserver.clock import SteadyClock
 from connserver.close_codes import CloseCode
 from connserver.config import Endpoint, settings_of
 from connserver.errors import ClientError, ConfigError
@@ -113,6 +114,7 @@ class Gateway:
             ),
             time.time,
             is_dev=config.local.open_login,
+            clock=SteadyClock(time.time, time.monotonic),
         )
         self._certificate = Certificate(config.gateway)
         limits = config.limits

@@ -43,7 +43,7 @@ class Rules:
     wall: Callable[[], float]
     is_dev: bool = False
     clock: Callable[[], float] = field(default_factory=SteadyClock)
-    """The time that clients are told. Like the workers' clock, it does not jump when `wall` is set."""
+    """The time for clients and for the input schedule. Like the workers' clock, it does not jump."""
     secrets: ResumeSecrets = field(default_factory=ResumeSecrets)
     rates: ClientRates = field(init=False)
     in_flight: int = field(init=False)

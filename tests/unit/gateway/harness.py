@@ -38,15 +38,19 @@ PERIOD_S = 0.05
 
 
 class VirtualLoop:
-    """Runs scheduled calls when the test advances the time, which is also the gateway's Unix time."""
+    """Runs scheduled calls when the test advances the time. The system clock is `clock_step_s` ahead."""
 
     def __init__(self) -> None:
         self.now = 1_000.0
+        self.clock_step_s = 0.0
         self._calls: list[tuple[float, int, list[Callable[[], None]]]] = []
         self._order = itertools.count()
 
     def time(self) -> float:
         return self.now
+
+    def wall(self) -> float:
+        return self.now + self.clock_step_s
 
     def call_at(self, when: float, call: Callable[..., None], *arguments: Any) -> Any:
         slot = [lambda: call(*arguments)]
@@ -157,7 +161,7 @@ class Harness:
         loop: Any = self.loop
         fakes: Any = {name: MagicMock() for name in ("open_context", "RouteFeed", "GossipLink")}
         with patch.multiple("gateway.worker_links", **fakes), patch("gateway.server.time") as clock:
-            clock.time = self.loop.time
+            clock.time, clock.monotonic = self.loop.wall, self.loop.time
             self.gateway = Gateway(loop, options)
         self._grants = itertools.count(1)
         for group in range(2):

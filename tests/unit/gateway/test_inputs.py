@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from math import copysign
 from pathlib import Path
 from typing import Any
 
@@ -10,6 +11,7 @@ import msgpack
 import pytest
 from websockets.frames import Frame, Opcode
 
+from connserver.clock import CATCH_UP
 from connserver.ids import Groups, named_id
 from connserver.levels import Level
 from connserver.messages import GatewayAdvice, RequestKind
@@ -201,6 +203,22 @@ def test_a_busy_gateway_forwards_inputs_just_before_their_tick(world: Harness) -
     world.loop.run(1.0)
     client.data_received(line(world.input()))
     assert len(worker.take()) == 1, "with few inputs, each is forwarded at once"
+
+
+@pytest.mark.parametrize("step_s", [3_600.02, -3_600.02])
+def test_inputs_stay_in_phase_with_the_ticks_after_a_step_of_the_system_clock(
+    world: Harness, step_s: float
+) -> None:
+    world.keep_busy()
+    stepped_at, world.loop.clock_step_s = world.loop.now, step_s
+    world.loop.run(0.2)
+    world.workers[1].take()
+    world.loop.run(2.0)
+    rounds = {row.at for row in world.workers[1].take()}
+    worker_times = [at + copysign(CATCH_UP, step_s) * (at - stepped_at) for at in rounds]
+    assert len(rounds) >= 38
+    assert all(0 < -time % PERIOD_S < 2 * MARGIN_S for time in worker_times)
+    assert len({time // PERIOD_S for time in worker_times}) == len(rounds), "one round for each tick"
 
 
 def test_an_input_without_a_tick_does_not_wait(world: Harness) -> None:
