@@ -224,8 +224,9 @@ def attribute_sets() -> Iterator[frozenset[str]]:
     for module in import_server():
         for cls in vars(module).values():
             if isinstance(cls, type) and cls.__module__ == module.__name__:
-                for fields in ("__struct_fields__", "__dataclass_fields__", "_fields"):
-                    yield frozenset(vars(cls).get(fields, ()))
+                for attribute in ("__struct_fields__", "__dataclass_fields__", "_fields"):
+                    if isinstance(fields := getattr(cls, attribute, None), tuple | dict):
+                        yield frozenset(fields)
 
 
 COLLECTORS: dict[str, Callable[[], Iterable[Name]]] = {
