@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from connserver.levels import Level
-from connserver.parts import ranking_boards
+from connserver.parts.ranking import boards as ranking_boards
 from tests import boards
 from tests.boards import DAY_S, all_rows, call, game, kinds_that_mention, load, save
 from tests.compatibility.releases import Release, output_of, run_python

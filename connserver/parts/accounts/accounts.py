@@ -8,11 +8,11 @@ from typing import Any
 from connserver import Context, Object, Plugin, Refused, Reply, Result
 from connserver.levels import Level
 from connserver.parts import part
-from connserver.parts.accounts.devices import credential_revoked
 from connserver.parts.accounts.expiry import GuestExpiry
 from connserver.parts.accounts.identities import Identities, provider_of
 from connserver.parts.accounts.kinds import AccountRecord, has_device, identity_id
 from connserver.parts.accounts.password_sign_in import PasswordSignIn
+from connserver.parts.accounts.records import credential_revoked
 from connserver.parts.identity_providers import IdentityProvider
 
 

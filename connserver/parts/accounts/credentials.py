@@ -11,8 +11,8 @@ from connserver.levels import Level
 from connserver.names import RESET_PASSWORD, TAKE_ACCOUNT_NAME
 from connserver.parts import part
 from connserver.parts.accounts import throttle
-from connserver.parts.accounts.devices import Devices
 from connserver.parts.accounts.kinds import AccountName, Decoy, with_device
+from connserver.parts.accounts.records import Devices
 from connserver.parts.passwords import derived_scheme, hash_password, new_scheme
 
 RESET_VALID_S: Final = 7 * throttle.DAY_S

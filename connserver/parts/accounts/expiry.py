@@ -6,7 +6,7 @@ from typing import Final
 
 from connserver import Context, Object, Refused
 from connserver.parts import part
-from connserver.parts.accounts.devices import Devices
+from connserver.parts.accounts.records import Devices
 from connserver.parts.accounts.throttle import DAY_S
 
 HTTP_SLACK: Final = 0.01

@@ -6,8 +6,8 @@ from typing import Annotated, Any, Final
 
 from connserver import Bounds, Context, Object, Refused, Reply, Result
 from connserver.parts import part
-from connserver.parts.accounts.devices import Devices, credential_revoked
 from connserver.parts.accounts.kinds import LinkedIdentity, identity_id
+from connserver.parts.accounts.records import Devices, credential_revoked
 from connserver.parts.identity_providers import IdentityProvider, identity_names
 
 MAX_IDENTITIES: Final = 16

@@ -15,9 +15,9 @@ from connserver.levels import Level
 from connserver.names import folded
 from connserver.parts import part
 from connserver.parts.accounts.credentials import Credentials
-from connserver.parts.accounts.devices import credential_revoked
 from connserver.parts.accounts.identities import MAX_IDENTITIES, provider_of
 from connserver.parts.accounts.kinds import has_device, identity_id
+from connserver.parts.accounts.records import credential_revoked
 from connserver.parts.accounts.throttle import device_tag, network_tag
 from connserver.parts.passwords import (
     HASHING_QUEUE,

@@ -7,7 +7,8 @@ import random
 import pytest
 
 from connserver.limits import LARGEST_INTEGER
-from connserver.parts import leaderboard, ranking_order
+from connserver.parts import leaderboard
+from connserver.parts.ranking import order
 from partition.testing import TestWorld
 from tests.boards import DAY_S, WEDNESDAY, all_rows, call, game, kinds_that_mention
 
@@ -19,7 +20,7 @@ def handlers_since(world: TestWorld, step: int) -> list[str]:
 def test_deleted_players_leave_no_name_and_the_others_keep_their_order(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(ranking_order, "PAGE_ROWS", 4)
+    monkeypatch.setattr(order, "PAGE_ROWS", 4)
     world, chance = TestWorld([game()], partitions=3, now=WEDNESDAY), random.Random(1)
     names = [f"player-{number:02}" for number in range(20)]
     for _ in range(2):
@@ -62,7 +63,7 @@ def test_players_who_never_scored_cost_the_boards_nothing(monkeypatch: pytest.Mo
     start = len(world.steps)
     call(world, "guest", "profile.set", name="Somebody")
     assert not [name for name in handlers_since(world, start) if name.endswith("set-profile")]
-    monkeypatch.setattr(ranking_order.PagedOrder, "_page", None)  # no page may be read
+    monkeypatch.setattr(order.PagedOrder, "_page", None)  # no page may be read
     call(world, "guest", "game.delete")
     assert "game.best.remove" not in handlers_since(world, start) and not kinds_that_mention(world, "guest")
     world.check()
@@ -109,7 +110,7 @@ def test_scores_stop_at_the_largest_integer(sign: int) -> None:
 
 
 def test_long_profiles_do_not_overfill_a_page(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(ranking_order, "PAGE_BYTES", 5000)
+    monkeypatch.setattr(order, "PAGE_BYTES", 5000)
     world = TestWorld([game()], now=WEDNESDAY)
     for number in range(10):
         call(world, f"p{number}", "game.score", points=-number, profile={"name": "😀" * 256})

@@ -12,7 +12,7 @@ from connserver.cli.world import World
 from connserver.errors import ClientError, ClusterError
 from connserver.ids import even_groups
 from connserver.parts import Accounts, Chat, Moderation, Presence, Profiles
-from connserver.parts import reports as part
+from connserver.parts.moderation import reports as part
 from connserver.player_keys import player_of
 from partition.serving.operator_requests import operate
 from partition.testing import TestWorld

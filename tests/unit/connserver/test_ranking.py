@@ -10,7 +10,9 @@ from typing import Any
 import pytest
 
 from connserver import Context, Object, Plugin, Reply, Result
-from connserver.parts import Ranking, Schedule, ranking_boards, ranking_order
+from connserver.parts import Ranking, Schedule
+from connserver.parts.ranking import boards as ranking_boards
+from connserver.parts.ranking import order as ranking_order
 from partition.testing import Client, TestWorld
 
 MONDAY = datetime(2026, 3, 23, tzinfo=UTC).timestamp()

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from connserver.parts import activity, reports
+from connserver.parts.moderation import evidence, reports
 from partition.testing import Client, TestWorld
 from tests.unit.connserver.social_game import ask, cases, social_game
 
@@ -59,8 +59,8 @@ def test_a_full_queue_refuses_new_cases_and_keeps_the_old_ones(world, moderator,
 def test_repeats_take_no_room_and_a_player_has_a_daily_limit(world, moderator) -> None:
     report(world, "rude", "victim", "first")
     report(world, "victim", "rude")
-    codes = [report(world, "rude", "victim").get("code") for _ in range(activity.REPORTS_PER_DAY)]
-    assert codes == [None] * (activity.REPORTS_PER_DAY - 1) + ["too_many"]
+    codes = [report(world, "rude", "victim").get("code") for _ in range(evidence.REPORTS_PER_DAY)]
+    assert codes == [None] * (evidence.REPORTS_PER_DAY - 1) + ["too_many"]
     assert [(name, case["count"]) for name, case in cases(moderator).items()] == [("rude", 1), ("victim", 1)]
     assert cases(moderator)["victim"]["reports"][0]["because"] == "first"
     world.advance(DAY_S)
@@ -75,7 +75,7 @@ def test_a_flood_of_lines_does_not_flush_an_insult(world, moderator, rude) -> No
     report(world, "victim", "rude")
     assert INSULT in cases(moderator)["rude"]["said"]
 
-    world.advance(activity.PROTECTED_S)
+    world.advance(evidence.PROTECTED_S)
     assert ask(world, rude, "chat.say", room="chat", text="la" * 240)["status"] == 0
     report(world, "victim", "rude")
     assert INSULT in cases(moderator)["rude"]["said"], "a repeated report adds to the evidence"

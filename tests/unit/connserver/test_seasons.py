@@ -16,9 +16,10 @@ from connserver import Context, Object, Plugin, Refused
 from connserver.cli import boards
 from connserver.errors import PluginLoadError
 from connserver.levels import Level
-from connserver.parts import Leaderboard, Ranking, Schedule, ranking_boards
+from connserver.parts import Leaderboard, Ranking, Schedule
+from connserver.parts.ranking import boards as ranking_boards
+from connserver.parts.ranking.seasons import Seasons
 from connserver.parts.schedules import period_s
-from connserver.parts.seasons import Seasons
 from partition.testing import TestWorld
 from tests.accounts import operator
 

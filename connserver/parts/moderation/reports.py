@@ -17,9 +17,9 @@ from connserver import Context, Object, Ref, Refused, Reply, Result
 from connserver.levels import Level
 from connserver.names import DISMISS, LIST_REPORTS
 from connserver.parts import part
-from connserver.parts.activity import DAY_S, LAST_LINES, RecentActivity, SaidLine, size_of
 from connserver.parts.mentions import Holder, LoginName, is_pseudonym, pseudonym_of
-from connserver.parts.penalties import Penalties, clean_reason
+from connserver.parts.moderation.evidence import DAY_S, LAST_LINES, RecentActivity, SaidLine, size_of
+from connserver.parts.moderation.penalties import Penalties, clean_reason
 
 MAX_CASES: Final = 10_000
 OCCASIONAL_REPORTS: Final = 3

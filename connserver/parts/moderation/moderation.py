@@ -8,8 +8,8 @@ from __future__ import annotations
 from typing import Any, Final
 
 from connserver import Context, Plugin, Reply
-from connserver.parts.penalties import BY_GAME
-from connserver.parts.reports import Reports
+from connserver.parts.moderation.penalties import BY_GAME
+from connserver.parts.moderation.reports import Reports
 
 MAX_LINE_CHARS: Final = 2000
 

@@ -18,8 +18,8 @@ from connserver.levels import Level
 from connserver.parts import part
 from connserver.parts.board_rows import window_around
 from connserver.parts.part import Part
-from connserver.parts.ranking_order import Key, Page, PagedOrder, Root
-from connserver.parts.seasons import Seasons
+from connserver.parts.ranking.order import Key, Page, PagedOrder, Root
+from connserver.parts.ranking.seasons import Seasons
 
 GRACE_S: Final = 60.0
 """How long after the end of a season the scores that are still in flight count."""

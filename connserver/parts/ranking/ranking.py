@@ -18,10 +18,10 @@ from connserver.levels import Level
 from connserver.limits import LARGEST_INTEGER
 from connserver.parts import part
 from connserver.parts.board_rows import check_player, clamp_count, clamp_score, name_and_picture
-from connserver.parts.ranking_boards import SCAN_PAGES, UNKNOWN_EPOCH, RankingBoards
-from connserver.parts.ranking_order import Key, sort_key
+from connserver.parts.ranking.boards import SCAN_PAGES, UNKNOWN_EPOCH, RankingBoards
+from connserver.parts.ranking.order import Key, sort_key
+from connserver.parts.ranking.seasons import Seasons
 from connserver.parts.schedules import Schedule, period_s
-from connserver.parts.seasons import Seasons
 
 FIRST_RETRY_S: Final = 60.0
 LONGEST_RETRY_S: Final = 3600.0
