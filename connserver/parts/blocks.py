@@ -7,10 +7,11 @@ from __future__ import annotations
 
 from typing import Any, ClassVar, Final
 
-from connserver import Context, Object, Refused, Reply
+from connserver import Context, Object, Plugin, Refused, Reply
 from connserver.levels import Level
 from connserver.parts import part
 from connserver.parts.mentions import Holder, LoginName, Mentions, pseudonym_of
+from connserver.parts.part import Part
 
 MAX_BLOCKS: Final = 1000
 ON_BLOCK: Final = "on-block"
@@ -18,7 +19,7 @@ ON_BLOCK: Final = "on-block"
 user object of the player who blocks, with the other player's login name in `name`."""
 
 
-class Blocks(Mentions):
+class Blocks(Part):
     """Lets players block other players, as the rules of app stores require for games with a chat.
 
     Example:
@@ -87,6 +88,11 @@ class Blocks(Mentions):
         def announce(self, ctx: Context, player: str, *, blocked: bool) -> None:
             ctx.tell(ctx.objects.user(self.player), f"{self.PART.name}.changed", name=player, blocked=blocked)
 
+    def __init__(self, plugin: Plugin, name: str) -> None:
+        self._mentions = Mentions(plugin, name)
+        super().__init__(plugin, name)
+        self._mentions.track(self.BlockList)
+
     def _block_list(self, ctx: Context, player: str) -> BlockList | None:
         return next(iter(ctx.objects.where(self.BlockList, player=player)), None)
 
@@ -123,7 +129,7 @@ class Blocks(Mentions):
         for internal in self.plugin.internals:
             if internal.name.endswith(f".{ON_BLOCK}"):
                 ctx.call(me, internal.name, name=name)
-        return self._register(ctx, block_list, name)
+        return self._mentions.register(ctx, block_list, name)
 
     @part.method("remove")
     def _remove(self, ctx: Context, me: Object, name: LoginName) -> None:

@@ -39,6 +39,7 @@ class Channel(RoomObject, Holder):
     """The state that public and private channels have in common."""
 
     PART: ClassVar[Chat]
+    COPIES_PROFILES: ClassVar[bool] = True
 
     lines: dict[str, Line] = shared({})
     last: int = 0  # the number of the last line
@@ -52,7 +53,7 @@ class Channel(RoomObject, Holder):
             self.rename(member.name, *_appearance(member.name, member.profile))
 
     def on_end(self, ctx: Context) -> None:
-        self.PART._withdraw(ctx, self)
+        self.PART._mentions.withdraw(ctx, self)
 
     def trim(self) -> None:
         for key in sorted(self.lines, key=int)[: -self.PART._max_lines]:
@@ -130,6 +131,7 @@ class Chat(Moderation):
         self._max_lines = lines
         self._private_kept_s = private_kept_s
         super().__init__(plugin, name, role=role, newcomers_wait_s=newcomers_wait_s)
+        self._mentions.track(self.PublicChannel, self.PrivateChannel)
 
     @part.room("", kept_s=KEPT_S, undo="skip")
     class PublicChannel(Channel):
@@ -168,7 +170,7 @@ class Chat(Moderation):
         if member is None:
             raise Refused("not_here", f"join {me.named} first")
         if not me.lines_of(member.name):
-            self._register(ctx, me, member.name)
+            self._mentions.register(ctx, me, member.name)
         name, picture = _appearance(member.name, member.profile)
         me.last += 1
         me.lines[str(me.last)] = Line(user=member.name, name=name, picture=picture, text=text, at=ctx.now)
@@ -188,13 +190,13 @@ class Chat(Moderation):
     @part.hook("renamed", "on_profile")
     def _rename_everywhere(self, ctx: Context, me: Object, profile: dict[str, Any]) -> None:
         """Also reaches channels that the player has left, where the room's `on_profile` does not run."""
-        index, (name, picture) = self._mention_index(ctx, me.named), _appearance(me.named, profile)
+        index, (name, picture) = self._mentions.index_of(ctx, me.named), _appearance(me.named, profile)
         if index is None:
-            if self._recent_lines(ctx, me):
-                self._request_backfill(ctx)
+            if self._evidence.recent_lines(ctx, me):
+                self._mentions.request_backfill(ctx)
         elif profile and index.copied != [name, picture]:
             index.copied = [name, picture]
-            for channel in self._holders(ctx, me.named, self.PublicChannel, self.PrivateChannel):
+            for channel in self._mentions.holders_of(ctx, me.named, self.PublicChannel, self.PrivateChannel):
                 arguments = {"player": me.named, "name": name, "picture": picture, "channel": channel}
                 ctx.call(channel, self._rename, then=self._confirm_rename, **arguments)
 
@@ -205,21 +207,15 @@ class Chat(Moderation):
     @part.internal("confirm-rename")
     def _confirm_rename(self, ctx: Context, me: Object, result: Result, channel: str) -> None:
         if result.error == "not_found":
-            self._remove_from_index(ctx, me, channel)
+            self._mentions.remove_from_index(ctx, me, channel)
         elif not result.ok:
-            ctx.call(self._eraser(ctx), self._schedule_retry)
-
-    def _register_all(self, ctx: Context, me: Holder) -> None:
-        super()._register_all(ctx, me)
-        if isinstance(me, Channel):  # its lines may have missed a new name
-            for player in dict.fromkeys(me.mentioned_players()):
-                ctx.update_profile(ctx.objects.user(player))
+            self._mentions.report_failure(ctx)
 
     # --- export ---
 
     @part.hook("export-lines", "on_export")
     def _export_channels(self, ctx: Context, me: Object) -> dict[str, Reply]:
-        channels = self._holders(ctx, me.named, self.PublicChannel, self.PrivateChannel)
+        channels = self._mentions.holders_of(ctx, me.named, self.PublicChannel, self.PrivateChannel)
         return {
             f"channel-{number}": ctx.call(channel, self._export_lines, player=me.named)
             for number, channel in enumerate(channels, start=1)

@@ -16,9 +16,9 @@ It runs once, when the index is first needed, and again after any step of this m
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import Annotated, Final
+from typing import Annotated, ClassVar, Final
 
-from connserver import Bounds, ClientError, Context, Object, Ref, Reply, Result
+from connserver import Bounds, ClientError, Context, Object, Plugin, Ref, Reply, Result
 from connserver.backoff import Backoff
 from connserver.ids import format_oid, named_id
 from connserver.levels import Level
@@ -53,6 +53,9 @@ class Holder(Object):
     Mention indexes store the names of its subclasses, so do not rename them.
     """
 
+    COPIES_PROFILES: ClassVar[bool] = False
+    """Whether the object stores copies of its players' profiles, which a backfill then refreshes."""
+
     def mentioned_players(self) -> Iterable[str]:
         """Return the login names of the players that this object mentions."""
         raise NotImplementedError
@@ -74,7 +77,10 @@ class Holder(Object):
 
 
 class Mentions(Part):
-    """The base of parts with `Holder` kinds. They call `_register` whenever a holder gains a player."""
+    """The mention indexes of one part, which passes its `Holder` kinds to `track`.
+
+    The part calls `register` whenever a holder gains a player.
+    """
 
     @part.kind("mentions", index=["player"], undo="skip")
     class MentionIndex(Object):
@@ -104,23 +110,29 @@ class Mentions(Part):
         retries: int = 0
         is_retry_due: bool = False
 
-    def _holder_kinds(self) -> dict[str, type[Holder]]:
-        kinds = (value for value in vars(self).values() if isinstance(value, type))
-        return {kind.__name__: kind for kind in kinds if issubclass(kind, Holder)}
+    def __init__(self, plugin: Plugin, name: str) -> None:
+        self._holder_kinds: dict[str, type[Holder]] = {}
+        super().__init__(plugin, name)
 
-    def _mention_index(self, ctx: Context, player: str) -> MentionIndex | None:
+    def track(self, *kinds: type[Holder]) -> None:
+        """Include these kinds in backfills, and in erasures whose index is incomplete."""
+        self._holder_kinds |= {kind.__name__: kind for kind in kinds}
+
+    def index_of(self, ctx: Context, player: str) -> MentionIndex | None:
+        """Return the mention index of a player in this partition, if there is one."""
         return next(iter(ctx.objects.where(self.MentionIndex, player=player)), None)
 
     def _ensure_index(self, ctx: Context, player: str) -> MentionIndex:
-        return self._mention_index(ctx, player) or ctx.objects.create(self.MentionIndex, player=player)
+        return self.index_of(ctx, player) or ctx.objects.create(self.MentionIndex, player=player)
 
-    def _has_lasting_holders(self, ctx: Context, player: str) -> bool:
-        indexes = (self._mention_index(ctx, name) for name in (player, pseudonym_of(player)))
+    def has_lasting_holders(self, ctx: Context, player: str) -> bool:
+        """Whether any object may keep the player's pseudonym after an erasure."""
+        indexes = (self.index_of(ctx, name) for name in (player, pseudonym_of(player)))
         return any(index and (index.lasting or index.incomplete) for index in indexes)
 
-    def _holders(self, ctx: Context, player: str, *kinds: type[Holder]) -> list[str]:
+    def holders_of(self, ctx: Context, player: str, *kinds: type[Holder]) -> list[str]:
         """The IDs of the objects of these kinds that may mention a player of this partition."""
-        index, names = self._mention_index(ctx, player), {kind.__name__ for kind in kinds}
+        index, names = self.index_of(ctx, player), {kind.__name__ for kind in kinds}
         return [holder for holder, kind in index.holders.items() if kind in names] if index else []
 
     def _eraser(self, ctx: Context) -> Ref[Eraser]:
@@ -128,7 +140,7 @@ class Mentions(Part):
 
     # --- registration ---
 
-    def _register(self, ctx: Context, holder: Holder, player: str) -> Reply | None:
+    def register(self, ctx: Context, holder: Holder, player: str) -> Reply | None:
         """Record that a holder in this partition mentions a player. The reply is `not_found` if there is no
         such player."""
         if ctx.level < Level.PRIVACY:
@@ -145,10 +157,10 @@ class Mentions(Part):
 
     @part.internal("add-mention")
     def _add_to_index(self, ctx: Context, me: Object, holder: str, kind: str, is_lasting: bool) -> None:
-        index = self._mention_index(ctx, me.named)
+        index = self.index_of(ctx, me.named)
         if index is None:
             index = ctx.objects.create(self.MentionIndex, near=me, player=me.named)
-            self._request_backfill(ctx)
+            self.request_backfill(ctx)
         index.holders[holder] = kind
         index.copied = []
         if is_lasting and holder not in index.lasting:
@@ -166,21 +178,22 @@ class Mentions(Part):
             if (current := ctx.objects.get(holder, Holder)) is not None:
                 current.forget_player(ctx, player)
         elif not result.ok:
-            ctx.call(self._eraser(ctx), self._schedule_retry)
+            self.report_failure(ctx)
             return Result()
         return result
 
-    def _withdraw(self, ctx: Context, holder: Holder) -> None:
+    def withdraw(self, ctx: Context, holder: Holder) -> None:
         """Remove a holder that is being deleted from its players' indexes, so that they stay short."""
         if ctx.level >= Level.PRIVACY:
             for player in dict.fromkeys(holder.mentioned_players()):
                 ctx.call(
-                    ctx.objects.user(player), self._remove_from_index, then=self._ignore, holder=holder.ref
+                    ctx.objects.user(player), self.remove_from_index, then=self._ignore, holder=holder.ref
                 )
 
     @part.internal("remove-mention")
-    def _remove_from_index(self, ctx: Context, me: Object, holder: str) -> None:
-        if (index := self._mention_index(ctx, me.named)) is not None:
+    def remove_from_index(self, ctx: Context, me: Object, holder: str) -> None:
+        """Remove a holder from the index of the player `me`."""
+        if (index := self.index_of(ctx, me.named)) is not None:
             index.remove(holder)
 
     @part.internal("ignore-result")
@@ -191,7 +204,7 @@ class Mentions(Part):
 
     @part.hook("erase-mentions", "on_delete")
     def _begin_erasure(self, ctx: Context, user: str, temporary: bool) -> None:
-        index = self._mention_index(ctx, user)
+        index = self.index_of(ctx, user)
         if not temporary and ctx.level >= Level.PRIVACY:
             holders, incomplete = (list(index.holders), index.incomplete) if index else ([], [])
             ctx.call(self._eraser(ctx), self._erase, player=user, holders=holders, incomplete=incomplete)
@@ -209,7 +222,7 @@ class Mentions(Part):
         if not me.has_backfilled:
             self._backfill(ctx, me)
             # A client that logs in again recreates the user, and the backfill would then keep the old data.
-            incomplete = list(self._holder_kinds())
+            incomplete = list(self._holder_kinds)
         self._call_holders(ctx, self._forget, player, holders, incomplete)
 
     def _call_holders(
@@ -222,7 +235,7 @@ class Mentions(Part):
     ) -> None:
         for holder in holders:
             ctx.call(holder, callback, then=self._check_call, player=player)
-        for name, kind in self._holder_kinds().items():
+        for name, kind in self._holder_kinds.items():
             if name in incomplete:
                 ctx.each(kind, callback, then=self._check_sweep, player=player)
 
@@ -249,7 +262,7 @@ class Mentions(Part):
 
     @part.hook("restore-mentions", "on_join", "on_http")
     def _begin_restoring(self, ctx: Context, me: Object) -> None:
-        remnant = self._mention_index(ctx, pseudonym_of(me.named))
+        remnant = self.index_of(ctx, pseudonym_of(me.named))
         if remnant is None:
             return
         # If the holders registered again instead, a second erasure could come first, and they would forget.
@@ -272,9 +285,18 @@ class Mentions(Part):
 
     # --- backfill ---
 
-    def _request_backfill(self, ctx: Context) -> None:
+    def request_backfill(self, ctx: Context) -> None:
+        """Start the backfill, unless it has already run."""
         if ctx.level >= Level.PRIVACY:
             ctx.call(self._eraser(ctx), self._backfill_once)
+
+    def report_failure(self, ctx: Context) -> None:
+        """Schedule another backfill, because a call to an index or a holder has failed."""
+        ctx.call(self._eraser(ctx), self._schedule_retry)
+
+    def require_backfill(self, ctx: Context) -> Reply:
+        """Return a reply that fails with `overloaded` if this handler has read an incomplete index."""
+        return ctx.call(self._eraser(ctx), self._require_backfill, since=ctx.now)
 
     @part.internal("backfill-once", create=True)
     def _backfill_once(self, ctx: Context, me: Eraser) -> None:
@@ -284,7 +306,7 @@ class Mentions(Part):
     @part.internal("backfill")
     def _backfill(self, ctx: Context, me: Eraser) -> None:
         me.has_backfilled, me.is_retry_due = True, False
-        for kind in self._holder_kinds().values():
+        for kind in self._holder_kinds.values():
             me.backfill_sweeps += 1
             ctx.each(kind, self._register_all, then=self._end_backfill_sweep)
 
@@ -303,8 +325,12 @@ class Mentions(Part):
 
     @part.internal("register-mentions")
     def _register_all(self, ctx: Context, me: Holder) -> None:
-        for player in dict.fromkeys(me.mentioned_players()):
-            self._register(ctx, me, player)
+        players = dict.fromkeys(me.mentioned_players())
+        for player in players:
+            self.register(ctx, me, player)
+        if me.COPIES_PROFILES:  # while the holder was not registered, it may have missed a new name
+            for player in players:
+                ctx.update_profile(ctx.objects.user(player))
 
     @part.internal("check-call")
     def _check_call(self, ctx: Context, me: Eraser, result: Result) -> None:

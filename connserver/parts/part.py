@@ -10,7 +10,7 @@ import inspect
 import typing
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
-from typing import Any, Final, Literal, TypeVar
+from typing import Any, ClassVar, Final, Literal, TypeVar
 
 from connserver import Object, Plugin, RoomObject
 
@@ -75,6 +75,8 @@ class Part:
 
     A subclass that overrides a handler inherits its declaration.
     """
+
+    type_name: ClassVar[str] = ""  # what error messages call the part, if not the name of its class
 
     def __init__(self, plugin: Plugin, name: str) -> None:
         self.plugin = plugin

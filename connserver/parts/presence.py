@@ -9,11 +9,12 @@ from __future__ import annotations
 
 from typing import ClassVar, Final, TypedDict
 
-from connserver import Context, Object, Refused, Reply, Result
+from connserver import Context, Object, Plugin, Refused, Reply, Result
 from connserver.levels import Level
 from connserver.parts import part
 from connserver.parts.blocks import ON_BLOCK
 from connserver.parts.mentions import Holder, LoginName, Mentions
+from connserver.parts.part import Part
 
 MAX_FRIENDS: Final = 2000
 MAX_NAMES_BYTES: Final = 512 << 10
@@ -27,7 +28,7 @@ class Friend(TypedDict):
     online: bool | None
 
 
-class Presence(Mentions):
+class Presence(Part):
     """Friend lists with online status.
 
     Example:
@@ -58,6 +59,11 @@ class Presence(Mentions):
                 self.friends = [friend for friend in self.friends if friend["name"] != player]
                 event = f"{self.PART.name}.changed"
                 ctx.tell(ctx.objects.user(self.owner), event, name=player, online=None, removed=True)
+
+    def __init__(self, plugin: Plugin, name: str) -> None:
+        self._mentions = Mentions(plugin, name)
+        super().__init__(plugin, name)
+        self._mentions.track(self.FriendList)
 
     def _friend_list(self, ctx: Context, owner: str) -> FriendList | None:
         return next(iter(ctx.objects.where(self.FriendList, owner=owner)), None)
@@ -117,7 +123,7 @@ class Presence(Mentions):
             self._drop(ctx, me, name)
         elif (friend_list := self._friend_list(ctx, me.named)) is not None:
             self._set_status(ctx, me, name, result["online"])
-            self._register(ctx, friend_list, name)
+            self._mentions.register(ctx, friend_list, name)
         return result
 
     @part.method("remove")

@@ -64,9 +64,10 @@ def _objection(kind: Kind, option: str, old_text: str, now: float) -> str:
     change = f"`{option}` cannot change from {old!r} to {value!r}"
     part = getattr(kind.cls, "PART", None)
     if part is not None:
+        type_name = part.type_name or type(part).__name__
         return (
             f"{part.name}: {change}, because its stored objects ({kind.name}) depend on it; keep {part.name} "
-            f"as it was, and add a {type(part).__name__} with another name and {option}={value!r}"
+            f"as it was, and add a {type_name} with another name and {option}={value!r}"
         )
     schema = kind.schema + 1
     return (

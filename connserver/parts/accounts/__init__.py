@@ -5,9 +5,9 @@ guest needs nothing stored but the user object. A player who registers gets a *r
 the devices that can log in. Account names and identities are objects of their own, in any partition, so that
 each belongs to one player in the whole cluster.
 
-`accounts` assembles the part from `devices` (records and logins), `password_sign_in`, `identities` and
-`expiry`. `kinds` has what is stored, `credentials` the handlers that run on an account name, and `throttle`
-the limits on guessing.
+`accounts` is the public class. It is composed of `records` (devices, identities and logins), `credentials`
+(password hashes), `password_sign_in`, `identities` (sign-in with a provider) and `expiry`. `kinds` defines
+what is stored, and `throttle` limits password guessing.
 
 Invariants:
 

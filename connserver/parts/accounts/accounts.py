@@ -8,15 +8,17 @@ from typing import Any
 from connserver import Context, Object, Plugin, Refused, Reply, Result
 from connserver.levels import Level
 from connserver.parts import part
+from connserver.parts.accounts.credentials import Credentials
 from connserver.parts.accounts.expiry import GuestExpiry
 from connserver.parts.accounts.identities import Identities, provider_of
 from connserver.parts.accounts.kinds import AccountRecord, has_device, identity_id
-from connserver.parts.accounts.password_sign_in import PasswordSignIn
-from connserver.parts.accounts.records import credential_revoked
+from connserver.parts.accounts.password_sign_in import PasswordSignIn, verified_player
+from connserver.parts.accounts.records import Records, credential_revoked, has_password
 from connserver.parts.identity_providers import IdentityProvider
+from connserver.parts.part import Part
 
 
-class Accounts(PasswordSignIn, Identities, GuestExpiry):
+class Accounts(Part):
     """Persistent guest accounts that can be upgraded with a password, with no separate auth service.
 
     Example:
@@ -59,14 +61,17 @@ class Accounts(PasswordSignIn, Identities, GuestExpiry):
     ) -> None:
         if guest_days <= 0:
             raise ValueError(f"accounts {name}: `guest_days` must be above 0, not {guest_days}")
-        self.providers = tuple(providers)
-        self.guest_days = guest_days
+        self._records = Records(plugin, name)
+        self._credentials = Credentials(plugin, name, self._records)
+        self._passwords = PasswordSignIn(plugin, name, self._records, self._credentials)
+        self._identities = Identities(plugin, name, self._records, providers)
+        self._expiry = GuestExpiry(plugin, name, self._records, guest_days)
         super().__init__(plugin, name)
 
     @part.method("show")
     def _show(self, ctx: Context, me: Object) -> dict[str, Any]:
         """Return the account's name and linked identities."""
-        record = self._record(ctx, me.named)
+        record = self._records.find(ctx, me.named)
         identities = _describe_identities(record, ctx.claims.get("browser")) if record is not None else []
         return {
             "name": record.name if record is not None else "",
@@ -82,7 +87,7 @@ class Accounts(PasswordSignIn, Identities, GuestExpiry):
 
     @part.hook("data", "on_export")
     def _export_record(self, ctx: Context, me: Object) -> dict[str, Any]:
-        record = self._record(ctx, me.named)
+        record = self._records.find(ctx, me.named)
         if record is None:
             return {}
         identities = [
@@ -107,36 +112,36 @@ class Accounts(PasswordSignIn, Identities, GuestExpiry):
             raise Refused(
                 "not_confirmed", "deletion cannot be undone: ask the player, then send `confirm: true`"
             )
-        record = self._record(ctx, me.named)
+        record = self._records.find(ctx, me.named)
         if record is None or not record.name or ctx.level < Level.PRIVACY:
             ctx.erase_user(me)  # refused until the cluster's upgrade is finished
             return None
         if not password:
             raise Refused("password", "this account has a password: send it as `password`")
-        return self._check(ctx, record.name, [password], self._submit_deletion)
+        return self._passwords.hash_passwords(ctx, record.name, [password], self._submit_deletion)
 
     @part.internal("confirm-deletion")
     def _submit_deletion(
         self, ctx: Context, me: Object, result: Result, name: str, schemes: list[str]
     ) -> Reply:
-        return self._submit(ctx, result, name, schemes, self._finish_deletion, name=name)
+        return self._passwords.submit_hashes(ctx, result, name, schemes, self._finish_deletion, name=name)
 
     @part.internal("deletion-confirmed")
     def _finish_deletion(self, ctx: Context, me: Object, result: Result, name: str) -> None:
-        player, generation = self._verified(result)
-        record = self._record(ctx, me.named)
-        if record is None or player != me.named or not self._has_password(record, name, generation):
+        player, generation = verified_player(result)
+        record = self._records.find(ctx, me.named)
+        if record is None or player != me.named or not has_password(record, name, generation):
             raise credential_revoked()
         ctx.erase_user(me)
 
     @part.hook("clean", "on_delete")
     def _delete_record(self, ctx: Context, user: str) -> None:
-        record = self._record(ctx, user)
+        record = self._records.find(ctx, user)
         if record is None:
             return
         if record.name:
-            ctx.call(ctx.objects.named(self._Name, record.name), self._release, player=user)
-        self._unlink(ctx, record, keep=())
+            ctx.call(self._credentials.account(ctx, record.name), self._records.release, player=user)
+        self._records.unlink(ctx, record, keep=())
         # The first device can come back as a new guest with this login name. Remaining sessions of other
         # devices would then act as that guest.
         ctx.kick(ctx.objects.user(user))

@@ -3,49 +3,68 @@
 from __future__ import annotations
 
 import secrets
+from hashlib import blake2b
 from hmac import compare_digest
 from typing import Any, Final
 
-from connserver import Context, Object, Refused, Result
+from connserver import Context, Object, Plugin, Ref, Refused, Result
 from connserver.levels import Level
 from connserver.names import RESET_PASSWORD, TAKE_ACCOUNT_NAME
 from connserver.parts import part
 from connserver.parts.accounts import throttle
 from connserver.parts.accounts.kinds import AccountName, Decoy, with_device
-from connserver.parts.accounts.records import Devices
+from connserver.parts.accounts.records import Records
+from connserver.parts.part import Part
 from connserver.parts.passwords import derived_scheme, hash_password, new_scheme
 
 RESET_VALID_S: Final = 7 * throttle.DAY_S
 SIGN_OUT_RETRY_S: Final = 10.0
 
 
-class Credentials(Devices):
-    """In these handlers, `device` and `network` are tags from `throttle`."""
+class Credentials(Part):
+    """Keeps account names and their password hashes. `device` and `network` are tags from `throttle`."""
 
+    _Name = AccountName
     _Decoy = Decoy
 
-    def _new_scheme(self, ctx: Context) -> str:
+    def __init__(self, plugin: Plugin, name: str, records: Records) -> None:
+        self._records = records
+        super().__init__(plugin, name)
+
+    def account(self, ctx: Context, name: str) -> Ref[AccountName]:
+        """Return a reference to an account name, which need not be registered."""
+        return ctx.objects.named(self._Name, name)
+
+    def decoy(self, ctx: Context, name: str) -> Ref[Decoy]:
+        """Return a reference to the decoy that stands in for an unregistered name."""
+        # Names share 65,536 decoys, which bounds the memory that guessers can occupy.
+        return ctx.objects.named(self._Decoy, blake2b(name.encode(), digest_size=2).hexdigest())
+
+    def scheme_for_new_hash(self, ctx: Context) -> str:
         """Return the scheme for a new hash: empty while the previous release must be able to check it."""
         return new_scheme() if ctx.level >= Level.PRIVACY else ""
 
-    def _hash_for(self, name: str, password: str, scheme: str) -> bytes:
+    def hash(self, name: str, password: str, scheme: str) -> bytes:
+        """Hash an account's password. This is slow by design, so call it in the background."""
         return hash_password(password, scheme or derived_scheme(f"{self.plugin.name} {name}"))
 
     @part.internal(TAKE_ACCOUNT_NAME, create=True)
-    def _take_name(
+    def take_name(
         self, ctx: Context, me: AccountName, player: str, proof: bytes, scheme: str = "", device: str = ""
     ) -> None:
+        """Register this name for the player, or raise `Refused` if it is taken."""
         if me.player:
             raise Refused("taken", f"the name {me.named} is taken")
         me.player, me.proof, me.scheme = player, proof, scheme
         me.known_devices = [device] if device else []
 
     @part.internal("get-scheme")
-    def _get_scheme(self, ctx: Context, me: AccountName) -> str:
+    def get_scheme(self, ctx: Context, me: AccountName) -> str:
+        """Return the parameters and the salt with which to hash a password for `verify`."""
         return me.scheme
 
     @part.internal("prove")
-    def _verify(
+    def verify(
         self,
         ctx: Context,
         me: AccountName,
@@ -88,14 +107,16 @@ class Credentials(Devices):
         me.device_failures, me.network_failures, me.wrong, me.wait_until = {}, {}, 0, 0.0
 
     @part.internal("upgrade-hash")
-    def _upgrade_hash(
+    def upgrade_hash(
         self, ctx: Context, me: AccountName, player: str, generation: int, proof: bytes, scheme: str
     ) -> None:
+        """Replace the hash with one of the same password that has the current parameters."""
         if (me.player, me.generation) == (player, generation):  # else the password has changed meanwhile
             me.proof, me.scheme = proof, scheme
 
     @part.internal("prove-unknown", create=True)
-    def _verify_unknown(self, ctx: Context, me: Decoy, network: str) -> dict[str, Any]:
+    def verify_unknown(self, ctx: Context, me: Decoy, network: str) -> dict[str, Any]:
+        """Answer a guess for an unregistered name as `verify` answers a wrong password."""
         if wait_s := throttle.wait_s(me.network_failures, network, ctx.now):
             return {"wait_s": wait_s}
         throttle.count_failure(me.network_failures, network, ctx.now)
@@ -116,8 +137,8 @@ class Credentials(Devices):
         This rare handler hashes inline: background work is lost in a crash, and a retry would have to store
         the password.
         """
-        password, scheme = secrets.token_urlsafe(12), self._new_scheme(ctx)
-        self._replace_password(ctx, me, self._hash_for(me.named, password, scheme), scheme)
+        password, scheme = secrets.token_urlsafe(12), self.scheme_for_new_hash(ctx)
+        self._replace_password(ctx, me, self.hash(me.named, password, scheme), scheme)
         can_sign_out = ctx.level >= Level.PRIVACY
         if can_sign_out:
             me.expires_at = ctx.now + RESET_VALID_S
@@ -148,7 +169,9 @@ class Credentials(Devices):
     def _sign_out_after_reset(
         self, ctx: Context, me: Object, name: str, generation: int, keep_identities: bool
     ) -> None:
-        record = self._record(ctx, me.named)
+        record = self._records.find(ctx, me.named)
         if record is not None and record.name == name and record.generation < generation:
             record.generation, record.password_was_reset = generation, True
-            self._sign_out(ctx, me, except_device="", keep=record.identities if keep_identities else ())
+            self._records.sign_out(
+                ctx, me, except_device="", keep=record.identities if keep_identities else ()
+            )

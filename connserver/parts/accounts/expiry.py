@@ -4,27 +4,31 @@ from __future__ import annotations
 
 from typing import Final
 
-from connserver import Context, Object, Refused
+from connserver import Context, Object, Plugin, Refused
 from connserver.parts import part
-from connserver.parts.accounts.records import Devices
+from connserver.parts.accounts.records import Records
 from connserver.parts.accounts.throttle import DAY_S
+from connserver.parts.part import Part
 
 HTTP_SLACK: Final = 0.01
 """HTTP activity is recorded once per this share of `guest_days`, so that reads do not become writes."""
 
 
-class GuestExpiry(Devices):
+class GuestExpiry(Part):
     """Each offline guest has a timer. Exemptions are checked when it fires, so they cover older timers."""
 
-    guest_days: float
+    def __init__(self, plugin: Plugin, name: str, records: Records, guest_days: float) -> None:
+        self._records = records
+        self._guest_days = guest_days
+        super().__init__(plugin, name)
 
     def _is_permanent(self, ctx: Context, me: Object) -> bool:
-        record = self._record(ctx, me.named)
+        record = self._records.find(ctx, me.named)
         return record is not None and bool(record.name or record.identities or record.has_paid)
 
     def _schedule_expiry(self, ctx: Context, active_at: float) -> None:
         ctx.timer(f"{self.name}.unused").set(
-            self._expire, at=active_at + self.guest_days * DAY_S, active_at=active_at
+            self._expire, at=active_at + self._guest_days * DAY_S, active_at=active_at
         )
 
     @part.hook("gone", "on_lost", "on_leave", "on_expire")
@@ -40,22 +44,22 @@ class GuestExpiry(Devices):
     def _postpone_expiry(self, ctx: Context, me: Object) -> None:
         if self._is_permanent(ctx, me):
             return
-        record = self._ensure_record(ctx, me)
+        record = self._records.ensure(ctx, me)
         if ctx.now >= record.http_active_until:
-            record.http_active_until = ctx.now + HTTP_SLACK * self.guest_days * DAY_S
+            record.http_active_until = ctx.now + HTTP_SLACK * self._guest_days * DAY_S
             self._schedule_expiry(ctx, record.http_active_until)
 
     @part.hook("paid", "on_payment")
     def _keep_payer(self, ctx: Context, me: Object) -> None:
-        self._ensure_record(ctx, me).has_paid = True
+        self._records.ensure(ctx, me).has_paid = True
 
     @part.internal("unused")
     def _expire(self, ctx: Context, me: Object, active_at: float = 0.0, is_final: bool = False) -> None:
         if ctx.online(me) or self._is_permanent(ctx, me):
             return
-        record = self._record(ctx, me.named)
+        record = self._records.find(ctx, me.named)
         active_at = max(active_at, record.http_active_until if record is not None else 0.0)
-        if active_at + self.guest_days * DAY_S > ctx.now:  # for example, `guest_days` was raised
+        if active_at + self._guest_days * DAY_S > ctx.now:  # for example, `guest_days` was raised
             self._schedule_expiry(ctx, active_at)
         elif not is_final:
             # Guards run in a second transaction, so that the next timer is set even if one of them fails.

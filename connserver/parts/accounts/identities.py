@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Annotated, Any, Final
 
-from connserver import Bounds, Context, Object, Refused, Reply, Result
+from connserver import Bounds, Context, Object, Plugin, Refused, Reply, Result
 from connserver.parts import part
-from connserver.parts.accounts.kinds import LinkedIdentity, identity_id
-from connserver.parts.accounts.records import Devices, credential_revoked
+from connserver.parts.accounts.kinds import identity_id
+from connserver.parts.accounts.records import Records, calling_device, credential_revoked
 from connserver.parts.identity_providers import IdentityProvider, identity_names
+from connserver.parts.part import Part
 
 MAX_IDENTITIES: Final = 16
 TOKEN_CHARS: Final = 16_384
@@ -19,51 +21,51 @@ def provider_of(identity: str) -> str:
     return identity.partition(" ")[0]
 
 
-class Identities(Devices):
+class Identities(Part):
     """An identity belongs to the first player who connects it, until that player unlinks it."""
 
-    providers: tuple[IdentityProvider, ...]
+    def __init__(
+        self, plugin: Plugin, name: str, records: Records, providers: Iterable[IdentityProvider]
+    ) -> None:
+        self._records = records
+        self._providers = tuple(providers)
+        super().__init__(plugin, name)
 
     @part.method("connect", rate_hz=0.5)
     def _connect(self, ctx: Context, me: Object, token: str) -> Reply:
         """Sign in with a provider's ID token, or link a new identity. Reconnect as the returned `user`."""
-        self._device(ctx)
+        calling_device(ctx)
         if len(token) > TOKEN_CHARS:
             raise Refused("bad_token", f"a token has at most {TOKEN_CHARS} characters")
         return ctx.background(self._identify, then=self._start_claim, token=token)
 
     @part.background("identify", queue="identities", threads=4)
     def _identify(self, token: str) -> list[str]:
-        return identity_names(token, self.providers)
+        return identity_names(token, self._providers)
 
     @part.internal("identified")
     def _start_claim(self, ctx: Context, me: Object, result: Result) -> Reply | Result:
         if not result.ok:
             return result
         names: Any = result.value
-        # `_device` refuses a session that has ended meanwhile, with a sign-out or deletion
-        return self._claim(ctx, me, names, self._device(ctx))
+        # `calling_device` refuses a session that has ended meanwhile, with a sign-out or deletion
+        return self._claim(ctx, me, names, calling_device(ctx))
 
     def _claim(self, ctx: Context, me: Object, names: list[str], device: str) -> Reply:
         """Look for the identity under its first name. If that is the only one left, create it if need be."""
         identity, *remaining = names
-        named = ctx.objects.named(self._Identity, identity)
+        named = self._records.identity(ctx, identity)
         if not remaining:
-            self._ensure_record(ctx, me).linking.append(identity)
+            self._records.ensure(ctx, me).linking.append(identity)
         return ctx.call(
             named.oid if remaining else named,  # a call to a bare ID creates nothing
-            self._take_identity,
+            self._records.take_identity,
             then=self._finish_claim,
             player=me.named,
             identity=identity,
             remaining=remaining,
             device=device,
         )
-
-    @part.internal("take-identity", create=True)
-    def _take_identity(self, ctx: Context, me: LinkedIdentity, player: str) -> str:
-        me.player = me.player or player
-        return me.player
 
     @part.internal("connected")
     def _finish_claim(
@@ -77,37 +79,37 @@ class Identities(Devices):
     ) -> Reply | Result | dict[str, str]:
         """Errors are returned, because raising them would roll back the end of the claim."""
         if remaining and result.error == "not_found":
-            return self._claim(ctx, me, remaining, self._device(ctx))
-        device, record = device or self._device(ctx), self._ensure_record(ctx, me)
+            return self._claim(ctx, me, remaining, calling_device(ctx))
+        device, record = device or calling_device(ctx), self._records.ensure(ctx, me)
         is_claimed = remaining is None  # by the previous release, which does not record claims
         if not remaining and identity in record.linking:
             record.linking.remove(identity)
             is_claimed = True
         if not result.ok or result["result"] != me.named:
-            self._drop_if_empty(ctx, record)
+            self._records.drop_if_empty(ctx, record)
             if not result.ok:
                 return result
             return ctx.call(
-                ctx.objects.user(result["result"]), self._admit, browser=device, identity=identity
+                ctx.objects.user(result["result"]), self._records.admit, browser=device, identity=identity
             )
         if identity not in record.identities:
             if not is_claimed:  # a sign-out or deletion has released it meanwhile
                 raise credential_revoked()
             if len(record.identities) >= MAX_IDENTITIES:
-                ctx.call(ctx.objects.named(self._Identity, identity), self._release, player=me.named)
+                ctx.call(self._records.identity(ctx, identity), self._records.release, player=me.named)
                 record.linking = [other for other in record.linking if other != identity]
                 reason = f"an account can have {MAX_IDENTITIES} identities: unlink one first"
                 return Result.of(None, Refused("too_many", reason))
             record.identities.append(identity)
-            self._note_link(ctx, record, identity, device, at=ctx.now)
+            self._records.record_link(ctx, record, identity, device, at=ctx.now)
         else:
-            self._note_link(ctx, record, identity, device)
+            self._records.record_link(ctx, record, identity, device)
         return {"user": me.named}
 
     @part.method("disconnect", rate_hz=0.5)
     def _disconnect(self, ctx: Context, me: Object, identity: Annotated[str, Bounds(max_length=64)]) -> None:
         """Unlink the identity with this `id` from `show`, and sign out all other devices."""
-        device, record = self._device(ctx), self._record(ctx, me.named)
+        device, record = calling_device(ctx), self._records.find(ctx, me.named)
         linked = record.identities if record is not None else []
         kept = [other for other in linked if identity_id(other) != identity]
         if record is None or len(kept) == len(linked):
@@ -118,4 +120,4 @@ class Identities(Devices):
             raise Refused(
                 "last_credential", "this identity is the only way to sign in: register a password first"
             )
-        self._sign_out(ctx, me, except_device=device, keep=kept)
+        self._records.sign_out(ctx, me, except_device=device, keep=kept)

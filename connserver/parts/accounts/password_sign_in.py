@@ -7,18 +7,18 @@ send the hash to the account name. An unregistered name takes the same steps, wi
 from __future__ import annotations
 
 from collections.abc import Callable
-from hashlib import blake2b
 from typing import Annotated, Any, Final
 
-from connserver import Bounds, ClientError, Context, Object, Refused, Reply, Result, sensitive
+from connserver import Bounds, ClientError, Context, Object, Plugin, Refused, Reply, Result, sensitive
 from connserver.levels import Level
 from connserver.names import folded
 from connserver.parts import part
 from connserver.parts.accounts.credentials import Credentials
 from connserver.parts.accounts.identities import MAX_IDENTITIES, provider_of
 from connserver.parts.accounts.kinds import has_device, identity_id
-from connserver.parts.accounts.records import credential_revoked
+from connserver.parts.accounts.records import Records, calling_device, credential_revoked, has_password
 from connserver.parts.accounts.throttle import device_tag, network_tag
+from connserver.parts.part import Part
 from connserver.parts.passwords import (
     HASHING_QUEUE,
     NAME_CHARS,
@@ -36,41 +36,46 @@ WRONG: Final = "the name or the password is wrong"
 IdentityIds = Annotated[list[Annotated[str, Bounds(max_length=64)]], Bounds(max_length=MAX_IDENTITIES)]
 
 
-class PasswordSignIn(Credentials):
+class PasswordSignIn(Part):
     """Handlers receive lists of `passwords` and their `schemes`: the one to check, then any new one."""
+
+    def __init__(self, plugin: Plugin, name: str, records: Records, credentials: Credentials) -> None:
+        self._records = records
+        self._credentials = credentials
+        super().__init__(plugin, name)
 
     @part.background("hash", queue=HASHING_QUEUE)
     def _hash(self, name: str, passwords: list[str], schemes: list[str], **for_then: Any) -> list[bytes]:
-        return [self._hash_for(name, *pair) for pair in zip(passwords, schemes, strict=True)]
+        return [self._credentials.hash(name, *pair) for pair in zip(passwords, schemes, strict=True)]
 
     # --- registering ---
 
     @part.method("register", rate_hz=0.5)
     def _register(self, ctx: Context, me: Object, name: str, password: str) -> Reply:
         """Add an account name and a password, with which the player can sign in on other devices."""
-        self._device(ctx)
+        calling_device(ctx)
         self._require_unregistered(ctx, me)
         name = checked_name(name)
         check_password(password, name)
-        schemes = [self._new_scheme(ctx)]
+        schemes = [self._credentials.scheme_for_new_hash(ctx)]
         return ctx.background(
             self._hash, then=self._claim_name, name=name, passwords=[password], schemes=schemes
         )
 
     def _require_unregistered(self, ctx: Context, me: Object) -> None:
-        record = self._record(ctx, me.named)
+        record = self._records.find(ctx, me.named)
         if record is not None and record.name:
             raise Refused("registered", f"this player is registered as {record.name}")
 
     @part.internal("choose")
     def _claim_name(self, ctx: Context, me: Object, result: Result, name: str, schemes: list[str]) -> Reply:
         (proof,) = _value(result)
-        device = self._device(ctx)  # the session can have ended during hashing, with a sign-out or deletion
+        device = calling_device(ctx)  # the session can have ended during hashing, with a sign-out or deletion
         self._require_unregistered(ctx, me)  # another tab can have been faster
-        self._ensure_record(ctx, me).name = name
+        self._records.ensure(ctx, me).name = name
         return ctx.call(
-            ctx.objects.named(self._Name, name),
-            self._take_name,
+            self._credentials.account(ctx, name),
+            self._credentials.take_name,
             then=self._finish_registration,
             player=me.named,
             proof=sensitive(proof),
@@ -81,18 +86,18 @@ class PasswordSignIn(Credentials):
 
     @part.internal("chosen")
     def _finish_registration(self, ctx: Context, me: Object, result: Result, name: str = "") -> Result:
-        record = self._record(ctx, me.named)
+        record = self._records.find(ctx, me.named)
         if not result.ok and record is not None and name in ("", record.name):
             record.name = ""
-            self._drop_if_empty(ctx, record)
+            self._records.drop_if_empty(ctx, record)
         return result
 
     # --- checking a password ---
 
-    def _check(
+    def hash_passwords(
         self, ctx: Context, name: str, passwords: list[str], then: Callable[..., Any], **arguments: Any
     ) -> Reply:
-        """Hash passwords for an account. `then` receives the hashes, and passes them to `_submit`."""
+        """Hash passwords for an account. `then` receives the hashes, and passes them to `submit_hashes`."""
         if len(passwords[0]) not in PASSWORD_CHARS:
             raise Refused("wrong", WRONG)
         if ctx.level < Level.PRIVACY:
@@ -101,8 +106,8 @@ class PasswordSignIn(Credentials):
                 self._hash, then=then, name=name, passwords=passwords, schemes=schemes, **arguments
             )
         return ctx.call(
-            ctx.objects.named(self._Name, name),
-            self._get_scheme,
+            self._credentials.account(ctx, name),
+            self._credentials.get_scheme,
             then=self._hash_with_scheme,
             name=sensitive(name),  # players sometimes type their password into this field
             passwords=sensitive(passwords),
@@ -135,7 +140,7 @@ class PasswordSignIn(Credentials):
             **arguments,
         )
 
-    def _submit(
+    def submit_hashes(
         self,
         ctx: Context,
         hashes: Result,
@@ -145,13 +150,13 @@ class PasswordSignIn(Credentials):
         /,
         **arguments: Any,
     ) -> Reply:
-        """Send hashes to the account name. `then` passes its result to `_verified`."""
+        """Send hashes to the account name. `then` passes its result to `verified_player`."""
         proof, *new = _value(hashes)
         if new:
             arguments |= {"new": sensitive(new[0]), "new_scheme": sensitive(schemes[1])}
         return ctx.call(
-            ctx.objects.named(self._Name, account),
-            self._verify,
+            self._credentials.account(ctx, account),
+            self._credentials.verify,
             then=then,
             proof=sensitive(proof),
             scheme=sensitive(schemes[0]),
@@ -160,25 +165,15 @@ class PasswordSignIn(Credentials):
             **arguments,
         )
 
-    def _verified(self, result: Result) -> tuple[str, int | None]:
-        """Return the player whose password was right, and the password's generation; or raise the refusal."""
-        answer = {} if result.error == "not_found" else _value(result)
-        if answer.get("is_stale"):
-            raise ClientError(
-                "unavailable", "the password was updated during this request: try again", retry_after_ms=1000
-            )
-        refuse_wrong(answer, "player", WRONG)
-        return answer["player"], answer.get("generation")
-
     # --- signing in ---
 
     @part.method("enter", rate_hz=0.5)
     def _enter(self, ctx: Context, me: Object, name: str, password: str) -> Reply:
         """Sign this device in to an account. Reconnect as the returned `user`."""
-        self._device(ctx)
+        calling_device(ctx)
         if len(name) > TYPED_NAME_CHARS or len(name := folded(name)) not in NAME_CHARS:
             raise Refused("wrong", WRONG)
-        return self._check(ctx, name, [password], self._submit_sign_in)
+        return self.hash_passwords(ctx, name, [password], self._submit_sign_in)
 
     @part.internal("knock")
     def _submit_sign_in(
@@ -193,15 +188,17 @@ class PasswordSignIn(Credentials):
     ) -> Reply:
         if is_unknown:
             _value(result)
-            # Names share 65,536 decoys, which bounds the memory that guessers can occupy.
-            decoy = ctx.objects.named(self._Decoy, blake2b(name.encode(), digest_size=2).hexdigest())
-            network = network_tag(ctx.address)
+            decoy, network = self._credentials.decoy(ctx, name), network_tag(ctx.address)
             return ctx.call(
-                decoy, self._verify_unknown, then=self._finish_sign_in, network=network, name=sensitive(name)
+                decoy,
+                self._credentials.verify_unknown,
+                then=self._finish_sign_in,
+                network=network,
+                name=sensitive(name),
             )
         # Hashing again only after a success keeps an outdated hash from making wrong guesses slower.
         to_rehash = passwords[0] if ctx.level >= Level.PRIVACY and not is_current(schemes[0]) else ""
-        return self._submit(
+        return self.submit_hashes(
             ctx,
             result,
             name,
@@ -215,7 +212,7 @@ class PasswordSignIn(Credentials):
     def _finish_sign_in(
         self, ctx: Context, me: Object, result: Result, name: str = "", to_rehash: str = ""
     ) -> Reply:
-        player, generation = self._verified(result)
+        player, generation = verified_player(result)
         if not to_rehash:
             return self._request_admission(ctx, player, name, generation)
         return ctx.background(
@@ -242,8 +239,8 @@ class PasswordSignIn(Credentials):
         if not result.ok:  # the queue is full; the next sign-in upgrades the hash
             return self._request_admission(ctx, player, name, generation)
         return ctx.call(
-            ctx.objects.named(self._Name, name),
-            self._upgrade_hash,
+            self._credentials.account(ctx, name),
+            self._credentials.upgrade_hash,
             then=self._finish_upgrade,
             name=name,
             player=player,
@@ -260,27 +257,29 @@ class PasswordSignIn(Credentials):
 
     def _request_admission(self, ctx: Context, player: str, name: str, generation: int | None) -> Reply:
         target = ctx.objects.user(player)
-        return ctx.call(target, self._admit, browser=self._device(ctx), name=name, generation=generation)
+        return ctx.call(
+            target, self._records.admit, browser=calling_device(ctx), name=name, generation=generation
+        )
 
     # --- changing the password ---
 
     @part.method("change", rate_hz=0.5)
     def _change(self, ctx: Context, me: Object, old: str, new: str, keep: IdentityIds | None = None) -> Reply:
         """Change the password, sign out other devices, and unlink identities not used on this one."""
-        self._device(ctx)
-        record = self._record(ctx, me.named)
+        calling_device(ctx)
+        record = self._records.find(ctx, me.named)
         if record is None or not record.name:
             raise Refused("not_registered", "this player has no password yet")
         check_password(new, record.name)
-        return self._check(ctx, record.name, [old, new], self._submit_change, keep=keep or [])
+        return self.hash_passwords(ctx, record.name, [old, new], self._submit_change, keep=keep or [])
 
     @part.internal("replace")
     def _submit_change(
         self, ctx: Context, me: Object, result: Result, name: str, schemes: list[str], keep: list[str]
     ) -> Reply:
         # The device is passed on, because the others must be signed out even if this session ends meanwhile.
-        device = self._device(ctx)
-        return self._submit(
+        device = calling_device(ctx)
+        return self.submit_hashes(
             ctx, result, name, schemes, self._finish_change, name=name, browser=device, keep=keep
         )
 
@@ -294,13 +293,9 @@ class PasswordSignIn(Credentials):
         browser: str = "",
         keep: list[str] | None = None,
     ) -> dict[str, list[str]]:
-        player, generation = self._verified(result)
-        record, device = self._record(ctx, me.named), browser or self._device(ctx)
-        if (
-            record is None
-            or player != me.named
-            or not self._has_password(record, name or record.name, generation)
-        ):
+        player, generation = verified_player(result)
+        record, device = self._records.find(ctx, me.named), browser or calling_device(ctx)
+        if record is None or player != me.named or not has_password(record, name or record.name, generation):
             raise credential_revoked()
         record.generation, record.password_was_reset = generation or record.generation, False
         trusted = {
@@ -308,8 +303,19 @@ class PasswordSignIn(Credentials):
             *(key for key, link in record.links.items() if has_device(link["devices"], device)),
         }
         kept = [identity for identity in record.identities if identity_id(identity) in trusted]
-        unlinked = self._sign_out(ctx, me, except_device=device, keep=kept)
+        unlinked = self._records.sign_out(ctx, me, except_device=device, keep=kept)
         return {"unlinked": [provider_of(identity) for identity in unlinked]}
+
+
+def verified_player(result: Result) -> tuple[str, int | None]:
+    """Return the player whose password was right, and the password's generation; or raise the refusal."""
+    answer = {} if result.error == "not_found" else _value(result)
+    if answer.get("is_stale"):
+        raise ClientError(
+            "unavailable", "the password was updated during this request: try again", retry_after_ms=1000
+        )
+    refuse_wrong(answer, "player", WRONG)
+    return answer["player"], answer.get("generation")
 
 
 def _value(result: Result) -> Any:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
-from connserver import Context, Login, Object, Refused
+from connserver import Context, Login, Object, Ref, Refused
 from connserver.levels import Level
 from connserver.parts import part
 from connserver.parts.accounts.kinds import (
@@ -16,52 +16,47 @@ from connserver.parts.accounts.kinds import (
     identity_id,
     with_device,
 )
+from connserver.parts.part import Part
 from connserver.player_keys import is_player_name, player_of
 
 
-class Devices(part.Part):
-    """The base of the other classes that make up `Accounts`."""
+class Records(Part):
+    """Keeps each player's record and the identities that it lists, and authenticates logins against it."""
 
     _Record = AccountRecord
-    _Name = AccountName
     _Identity = LinkedIdentity
 
-    def _record(self, ctx: Context, player: str) -> AccountRecord | None:
+    def identity(self, ctx: Context, identity: str) -> Ref[LinkedIdentity]:
+        """Return a reference to the object that names an identity's owner."""
+        return ctx.objects.named(self._Identity, identity)
+
+    def find(self, ctx: Context, player: str) -> AccountRecord | None:
+        """Return the record of a player in this partition, if there is one."""
         records = ctx.objects.where(self._Record, player=player)
         return records[0] if records else None
 
-    def _ensure_record(self, ctx: Context, me: Object) -> AccountRecord:
+    def ensure(self, ctx: Context, me: Object) -> AccountRecord:
         """Return the player's record. In a new one, the only device is the one that created the guest."""
-        return self._record(ctx, me.named) or ctx.objects.create(
+        return self.find(ctx, me.named) or ctx.objects.create(
             self._Record, near=me, player=me.named, browsers=[me.named]
         )
 
-    def _drop_if_empty(self, ctx: Context, record: AccountRecord) -> None:
+    def drop_if_empty(self, ctx: Context, record: AccountRecord) -> None:
+        """Delete a record that says nothing more than a guest's default."""
         has_credentials = record.name or record.identities or record.linking
-        if not (has_credentials or record.has_paid or record.http_active_until) and record.browsers == [
-            record.player
-        ]:
+        affects_expiry = record.has_paid or record.http_active_until
+        if not (has_credentials or affects_expiry) and record.browsers == [record.player]:
             ctx.objects.delete(record)
-
-    def _device(self, ctx: Context) -> str:
-        """Return the calling device. Raises `Refused` if there is none, or if its session has ended."""
-        device = ctx.claims.get("browser")
-        if not ctx.session:
-            raise Refused("no_key", "this method needs a session: call it from a client, not over HTTP")
-        if not isinstance(device, str):
-            reason = 'accounts need provider = "plugin" under [auth], and clients that open with `keep`'
-            raise Refused("no_key", reason)
-        return device
 
     @part.hook("login", "login")
     def _login(self, ctx: Context, user: str, token: str = "") -> Login:
-        device, record = player_of(token), self._record(ctx, user)
+        device, record = player_of(token), self.find(ctx, user)
         if not device or not has_device(record.browsers if record else [user], device):
             raise Refused("signed_out", f"this browser is not logged in as {user}")
         return Login(claims={"browser": device})
 
     @part.internal("admit")
-    def _admit(
+    def admit(
         self,
         ctx: Context,
         me: Object,
@@ -71,15 +66,15 @@ class Devices(part.Part):
         identity: str = "",
     ) -> dict[str, str]:
         """Let a device log in that has proved the password of `name`, or an `identity`."""
-        record = self._record(ctx, me.named)
+        record = self.find(ctx, me.named)
         # The credential was checked in another partition, and can have been revoked since. Or the account
         # was deleted, and its first device has come back as a new guest with the same login name.
-        if record is None or (name and not self._has_password(record, name, generation)):
+        if record is None or (name and not has_password(record, name, generation)):
             raise credential_revoked()
         if identity:
             if identity not in (*record.identities, *record.linking):
                 raise credential_revoked()
-            self._note_link(ctx, record, identity, browser)
+            self.record_link(ctx, record, identity, browser)
         record.browsers = with_device(record.browsers, browser)
         self._hash_devices(ctx, record)
         return {"user": me.named}
@@ -95,16 +90,13 @@ class Devices(part.Part):
 
     @part.hook("hash-devices", "on_join")
     def _hash_old_devices(self, ctx: Context, me: Object) -> None:
-        if (record := self._record(ctx, me.named)) is not None:
+        if (record := self.find(ctx, me.named)) is not None:
             self._hash_devices(ctx, record)
 
-    def _has_password(self, record: AccountRecord, name: str, generation: int | None) -> bool:
-        """Whether a password that was verified in this generation is still the account's."""
-        return record.name == name and (generation is None or generation >= record.generation)
-
-    def _note_link(
+    def record_link(
         self, ctx: Context, record: AccountRecord, identity: str, device: str, at: float = 0.0
     ) -> None:
+        """Remember that a device has presented a token of an identity, which was linked at the time `at`."""
         link = record.links.get(identity_id(identity), {"at": 0.0, "devices": []})
         record.links[identity_id(identity)] = {
             "at": link["at"] or at,
@@ -112,32 +104,55 @@ class Devices(part.Part):
         }
         self._hash_devices(ctx, record)
 
-    def _sign_out(self, ctx: Context, me: Object, *, except_device: str, keep: Collection[str]) -> list[str]:
+    def sign_out(self, ctx: Context, me: Object, *, except_device: str, keep: Collection[str]) -> list[str]:
         """Sign out all devices but one, or all, and unlink the identities that are not in `keep`.
 
         Returns the unlinked identities.
         """
-        record = self._ensure_record(ctx, me)
+        record = self.ensure(ctx, me)
         record.browsers = [except_device] if except_device else []
         self._hash_devices(ctx, record)
         ctx.kick(me, others=bool(except_device))
-        return self._unlink(ctx, record, keep)
+        return self.unlink(ctx, record, keep)
 
-    def _unlink(self, ctx: Context, record: AccountRecord, keep: Collection[str]) -> list[str]:
+    def unlink(self, ctx: Context, record: AccountRecord, keep: Collection[str]) -> list[str]:
+        """Release pending claims and the identities that are not in `keep`, and return the latter."""
         kept = [identity for identity in record.identities if identity in keep]
         unlinked = [identity for identity in record.identities if identity not in keep]
         for identity in sorted({*unlinked, *record.linking} - {*kept}):
-            ctx.call(ctx.objects.named(self._Identity, identity), self._release, player=record.player)
+            ctx.call(self.identity(ctx, identity), self.release, player=record.player)
         kept_ids = {identity_id(identity) for identity in kept}
         record.identities, record.linking = kept, []
         record.links = {key: link for key, link in record.links.items() if key in kept_ids}
         return unlinked
 
+    @part.internal("take-identity", create=True)
+    def take_identity(self, ctx: Context, me: LinkedIdentity, player: str) -> str:
+        """Link an identity to the player unless it has an owner, and return its owner."""
+        me.player = me.player or player
+        return me.player
+
     @part.internal("release")
-    def _release(self, ctx: Context, me: Object, player: str = "") -> None:
+    def release(self, ctx: Context, me: Object, player: str = "") -> None:
         """Delete a name or an identity, unless the player's claim to it has failed."""
         if isinstance(me, (AccountName, LinkedIdentity)) and player in ("", me.player):
             ctx.objects.delete(me)
+
+
+def calling_device(ctx: Context) -> str:
+    """Return the calling device. Raises `Refused` if there is none, or if its session has ended."""
+    device = ctx.claims.get("browser")
+    if not ctx.session:
+        raise Refused("no_key", "this method needs a session: call it from a client, not over HTTP")
+    if not isinstance(device, str):
+        reason = 'accounts need provider = "plugin" under [auth], and clients that open with `keep`'
+        raise Refused("no_key", reason)
+    return device
+
+
+def has_password(record: AccountRecord, name: str, generation: int | None) -> bool:
+    """Whether a password that was verified in this generation is still the account's."""
+    return record.name == name and (generation is None or generation >= record.generation)
 
 
 def credential_revoked() -> Refused:

@@ -10,7 +10,11 @@ from collections.abc import Iterable
 from math import ceil
 from typing import Final, TypedDict
 
-from connserver import Object, Refused
+from connserver import Context, Object, Plugin, Refused
+from connserver.levels import Level
+from connserver.parts import part
+from connserver.parts.moderation.penalties import Penalties
+from connserver.parts.part import Part
 
 LAST_LINES: Final = 5
 """The lines that are kept however old they are, and that each report quotes."""
@@ -29,8 +33,9 @@ class SaidLine(TypedDict):
     at: float
 
 
-class RecentActivity(Object):
-    """The fields and rules of the kind `NAME-activity`."""
+@part.kind("activity", index=["player"], undo="skip")
+class Activity(Object):
+    """A player's recent lines and the times of their recent reports, in the player's partition."""
 
     player: str
     said: list[SaidLine] = []  # noqa: RUF012  # copied for each object
@@ -57,6 +62,58 @@ class RecentActivity(Object):
             reason = f"you can send {REPORTS_PER_DAY} reports a day; try again later"
             raise Refused("too_many", reason, retry_after_ms=ceil(1000 * (times[0] + DAY_S - now)))
         self.reported_at = [*times, now]
+
+
+class Evidence(Part):
+    """Keeps each player's `Activity`. Below `Level.PRIVACY`, the lines are stored in the conduct instead."""
+
+    _Activity = Activity
+
+    def __init__(self, plugin: Plugin, name: str, penalties: Penalties) -> None:
+        self._penalties = penalties
+        super().__init__(plugin, name)
+
+    def activity(self, ctx: Context, player: str) -> Activity | None:
+        """Return the activity of a player in this partition, if there is one."""
+        return next(iter(ctx.objects.where(self._Activity, player=player)), None)
+
+    def ensure_activity(self, ctx: Context, me: Object) -> Activity:
+        """Return the activity of the player `me`, which is created if necessary."""
+        return self.activity(ctx, me.named) or ctx.objects.create(self._Activity, near=me, player=me.named)
+
+    def has_spoken(self, ctx: Context, player: str) -> bool:
+        """Whether the player's activity contains a line."""
+        activity = self.activity(ctx, player)
+        return activity is not None and bool(activity.said)
+
+    def predates_index(self, ctx: Context, me: Object) -> bool:
+        """Whether the player last spoke below `Level.PRIVACY`, when holders did not register."""
+        conduct = self._penalties.conduct(ctx, me.named)
+        return conduct is not None and bool(conduct.said)
+
+    def record_speech(self, ctx: Context, me: Object, text: str) -> None:
+        """Keep a line of the player `me` as evidence, or raise `Refused` if the player writes too much."""
+        if ctx.level < Level.PRIVACY:  # workers of the previous release look for evidence in the conduct
+            conduct = self._penalties.ensure_conduct(ctx, me)
+            conduct.said = [*conduct.said, text][-LAST_LINES:]
+            return
+        activity, old_conduct = self.ensure_activity(ctx, me), self._penalties.conduct(ctx, me.named)
+        if old_conduct is not None and old_conduct.said:
+            activity.said += [SaidLine(text=line, at=0.0) for line in old_conduct.said]
+            old_conduct.said = []
+        activity.record_line(text, ctx.now)
+
+    @part.internal("recent-lines")
+    def recent_lines(self, ctx: Context, me: Object) -> list[str]:
+        """Return the recorded lines of the player `me`, oldest first."""
+        conduct, activity = self._penalties.conduct(ctx, me.named), self.activity(ctx, me.named)
+        recorded = [line["text"] for line in activity.said] if activity else []
+        return [*conduct.said, *recorded] if conduct else recorded
+
+    @part.hook("delete-activity", "on_delete")
+    def _delete_activity(self, ctx: Context, user: str) -> None:
+        if (activity := self.activity(ctx, user)) is not None:
+            ctx.objects.delete(activity)
 
 
 def size_of(texts: Iterable[str]) -> int:

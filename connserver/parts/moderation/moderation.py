@@ -1,20 +1,22 @@
-"""`Moderation`: mutes, bans and reports, for games with any chat.
-
-This module is the public interface. `penalties` and `reports` implement it.
-"""
+"""The `Moderation` part, and the waiting time for new players."""
 
 from __future__ import annotations
 
+from math import ceil, inf
 from typing import Any, Final
 
-from connserver import Context, Plugin, Reply
-from connserver.parts.moderation.penalties import BY_GAME
+from connserver import Context, Object, Plugin, Refused, Reply
+from connserver.parts import part
+from connserver.parts.mentions import Mentions, is_pseudonym
+from connserver.parts.moderation.evidence import Evidence
+from connserver.parts.moderation.penalties import BY_GAME, Penalties
 from connserver.parts.moderation.reports import Reports
+from connserver.parts.part import Part
 
 MAX_LINE_CHARS: Final = 2000
 
 
-class Moderation(Reports):
+class Moderation(Part):
     """Temporary or permanent mutes and bans, and player reports.
 
     Example:
@@ -58,7 +60,13 @@ class Moderation(Reports):
     def __init__(
         self, plugin: Plugin, name: str, *, role: str = "moderator", newcomers_wait_s: float = 0.0
     ) -> None:
-        super().__init__(plugin, name, role=role, newcomers_wait_s=newcomers_wait_s)
+        self._role = role
+        self._newcomers_wait_s = newcomers_wait_s
+        self._mentions = Mentions(plugin, name)
+        self._penalties = Penalties(plugin, name, self._mentions, role=role, close_case=self._close_case)
+        self._evidence = Evidence(plugin, name, self._penalties)
+        self._reports = Reports(plugin, name, self._mentions, self._evidence, role=role)
+        super().__init__(plugin, name)
 
     def mute(self, ctx: Context, player: Any, *, for_s: float | None = None, because: str = "") -> Reply:
         """Mute a player for `for_s` seconds. None is permanent, and 0 lifts the mute.
@@ -66,14 +74,18 @@ class Moderation(Reports):
         `player` is a user object or a reference to one, such as `ctx.objects.user(name)`. Imposing a penalty
         this way neither shortens one from a moderator or an operator, nor dismisses reports.
         """
-        return ctx.call(player, self._judge, penalty="mute", for_s=for_s, because=because, by=BY_GAME)
+        return ctx.call(
+            player, self._penalties.judge, penalty="mute", for_s=for_s, because=because, by=BY_GAME
+        )
 
     def ban(self, ctx: Context, player: Any, *, for_s: float | None = None, because: str = "") -> Reply:
         """End a player's sessions and reject logins for `for_s` seconds.
 
         None is permanent, and 0 lifts the ban.
         """
-        return ctx.call(player, self._judge, penalty="ban", for_s=for_s, because=because, by=BY_GAME)
+        return ctx.call(
+            player, self._penalties.judge, penalty="ban", for_s=for_s, because=because, by=BY_GAME
+        )
 
     def check_speech(self, ctx: Context, me: Any, text: str) -> None:
         """Raise `Refused` with the code `muted`, `new` or `too_fast` if the player `me` may not post now.
@@ -82,4 +94,36 @@ class Moderation(Reports):
         """
         ctx.check("speech", me)
         self._reject_newcomer(ctx, me)
-        self._record_speech(ctx, me, text[:MAX_LINE_CHARS])
+        self._evidence.record_speech(ctx, me, text[:MAX_LINE_CHARS])
+
+    def _close_case(self, ctx: Context, player: str) -> None:
+        self._reports.close_case(ctx, player)
+
+    # --- the waiting time for new players ---
+
+    @part.hook("begin", "on_join", "on_http")
+    def _start_waiting_time(self, ctx: Context, me: Object) -> None:
+        conduct = self._penalties.conduct(ctx, me.named)
+        has_returned = conduct is not None and is_pseudonym(conduct.player)
+        # A player who has spoken but has no conduct joined before `newcomers_wait_s` was set.
+        if has_returned or (
+            self._newcomers_wait_s and not (conduct or self._evidence.has_spoken(ctx, me.named))
+        ):
+            conduct = self._penalties.ensure_conduct(ctx, me)
+            conduct.waits_since, conduct.speaks_at = ctx.now, ctx.now + self._newcomers_wait_s
+
+    def _reject_newcomer(self, ctx: Context, me: Object) -> None:
+        if not self._newcomers_wait_s:
+            return
+        conduct = self._penalties.conduct(ctx, me.named)
+        if conduct is not None and not is_pseudonym(conduct.player):
+            # A reload may have shortened the waiting time.
+            shortened = conduct.waits_since + self._newcomers_wait_s if conduct.waits_since else inf
+            remaining_s = min(conduct.speaks_at, shortened) - ctx.now
+        elif ctx.session or self._evidence.has_spoken(ctx, me.named):  # the session is older than the option
+            return
+        else:  # the player's first contact is this HTTP request
+            remaining_s = self._newcomers_wait_s
+        if remaining_s > 0:
+            reason = f"new players can speak in {ceil(remaining_s / 60)} min"
+            raise Refused("new", reason, retry_after_ms=ceil(1000 * remaining_s))

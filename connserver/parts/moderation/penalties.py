@@ -1,4 +1,4 @@
-"""Mutes and bans, the base of `Moderation`.
+"""The mutes and bans of `Moderation`.
 
 A player's penalties are in a *conduct* object in the partition of the user object, so logins and messages are
 checked without a call to another partition. It changes only with penalties, so `undo` can protect it without
@@ -10,6 +10,7 @@ It becomes the player's conduct again if the login name returns.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from math import ceil, inf
 from typing import Annotated, Any, Final, Literal, TypedDict
 
@@ -25,6 +26,7 @@ from connserver.parts.mentions import (
     is_pseudonym,
     pseudonym_of,
 )
+from connserver.parts.part import Part
 from connserver.parts.visible_text import visible_text
 
 Minutes = Annotated[float | None, Bounds(min=-1e15, max=1e15)]
@@ -47,13 +49,26 @@ class Penalty(TypedDict):
     by: str
 
 
-class Penalties(Mentions):
-    """Imposes and enforces mutes, bans and the waiting time for new players."""
+class Penalties(Part):
+    """Imposes and enforces mutes and bans.
 
-    def __init__(self, plugin: Plugin, name: str, *, role: str, newcomers_wait_s: float) -> None:
+    `close_case(ctx, player)` is called when a penalty settles the reports about a player.
+    """
+
+    def __init__(
+        self,
+        plugin: Plugin,
+        name: str,
+        mentions: Mentions,
+        *,
+        role: str,
+        close_case: Callable[[Context, str], None],
+    ) -> None:
+        self._mentions = mentions
         self._role = role
-        self._newcomers_wait_s = newcomers_wait_s
+        self._close_case = close_case
         super().__init__(plugin, name)
+        mentions.track(self.Conduct)
 
     @part.kind(CONDUCT, index=["player"], undo="protect")
     class Conduct(Holder):
@@ -79,12 +94,14 @@ class Penalties(Mentions):
 
         remnant: str = ""
 
-    def _conduct(self, ctx: Context, player: str) -> Conduct | None:
+    def conduct(self, ctx: Context, player: str) -> Conduct | None:
+        """Return the conduct of a player in this partition, or else its remnant, or None."""
         conducts = ctx.objects.where(self.Conduct, player=player)
         return next(iter(conducts or ctx.objects.where(self.Conduct, player=pseudonym_of(player))), None)
 
-    def _ensure_conduct(self, ctx: Context, me: Object) -> Conduct:
-        conduct = self._conduct(ctx, me.named) or ctx.objects.create(self.Conduct, near=me, player=me.named)
+    def ensure_conduct(self, ctx: Context, me: Object) -> Conduct:
+        """Return the conduct of the player `me`, which is restored from a remnant or created if necessary."""
+        conduct = self.conduct(ctx, me.named) or ctx.objects.create(self.Conduct, near=me, player=me.named)
         if is_pseudonym(conduct.player):
             ctx.timer("expiry", on=conduct).cancel()
             ctx.call(self._tombstone(ctx, conduct.player), self._set_tombstone, remnant="")
@@ -95,7 +112,7 @@ class Penalties(Mentions):
 
     def _enforce(self, ctx: Context, player: str, penalty: PenaltyName, code: str) -> None:
         """Raise `Refused` if the player currently has this penalty."""
-        current: Penalty | None = getattr(self._conduct(ctx, player), penalty, None)
+        current: Penalty | None = getattr(self.conduct(ctx, player), penalty, None)
         if current is not None and _is_active(current, ctx.now):
             until = current["until"]
             remaining_ms = None if until is None else ceil(1000 * (until - ctx.now))
@@ -113,34 +130,6 @@ class Penalties(Mentions):
     @part.guard("reject-muted", "speech")
     def _reject_muted(self, ctx: Context, me: Object) -> None:
         self._enforce(ctx, me.named, "mute", "muted")
-
-    @part.hook("begin", "on_join", "on_http")
-    def _start_waiting_time(self, ctx: Context, me: Object) -> None:
-        conduct = self._conduct(ctx, me.named)
-        has_returned = conduct is not None and is_pseudonym(conduct.player)
-        if has_returned or (self._newcomers_wait_s and not (conduct or self._is_known(ctx, me.named))):
-            conduct = self._ensure_conduct(ctx, me)
-            conduct.waits_since, conduct.speaks_at = ctx.now, ctx.now + self._newcomers_wait_s
-
-    def _is_known(self, ctx: Context, player: str) -> bool:
-        """Whether a player without a conduct took part before `newcomers_wait_s` was set."""
-        return False
-
-    def _reject_newcomer(self, ctx: Context, me: Object) -> None:
-        if not self._newcomers_wait_s:
-            return
-        conduct = self._conduct(ctx, me.named)
-        if conduct is not None and not is_pseudonym(conduct.player):
-            # A reload may have shortened the waiting time.
-            shortened = conduct.waits_since + self._newcomers_wait_s if conduct.waits_since else inf
-            remaining_s = min(conduct.speaks_at, shortened) - ctx.now
-        elif ctx.session or self._is_known(ctx, me.named):  # the session is older than the option
-            return
-        else:  # the player's first contact is this HTTP request
-            remaining_s = self._newcomers_wait_s
-        if remaining_s > 0:
-            reason = f"new players can speak in {ceil(remaining_s / 60)} min"
-            raise Refused("new", reason, retry_after_ms=ceil(1000 * remaining_s))
 
     # --- imposing and lifting ---
 
@@ -162,12 +151,12 @@ class Penalties(Mentions):
         user, for_s = ctx.objects.user(name), None if minutes is None else 60 * minutes
         order: dict[str, Any] = {"penalty": penalty, "for_s": for_s, "because": because, "by": me.named}
         if ctx.level < Level.PRIVACY:
-            return ctx.call(user, self._judge, spare=self._role, **order)
+            return ctx.call(user, self.judge, spare=self._role, **order)
         order["spare"] = self._role
-        return ctx.call(user, self._judge, then=self._try_tombstone, name=name, order=order, **order)
+        return ctx.call(user, self.judge, then=self._try_tombstone, name=name, order=order, **order)
 
     @part.internal(JUDGE)
-    def _judge(
+    def judge(
         self,
         ctx: Context,
         me: Object,
@@ -183,7 +172,7 @@ class Penalties(Mentions):
         """
         if spare and spare in ctx.roles_of(me):
             raise Refused("is_moderator", f"{me.named} is a {spare}, too: ask an operator")
-        return self._impose(ctx, self._ensure_conduct(ctx, me), me.named, penalty, for_s, because, by, spare)
+        return self._impose(ctx, self.ensure_conduct(ctx, me), me.named, penalty, for_s, because, by, spare)
 
     def _impose(
         self,
@@ -212,22 +201,19 @@ class Penalties(Mentions):
         )
         if not is_lifted:
             if spare:
-                self._register(ctx, conduct, by)
+                self._mentions.register(ctx, conduct, by)
             if not is_automatic:
                 self._close_case(ctx, player)
             if penalty == "ban":
                 ctx.kick(user)
         return {"user": player, "penalty": penalty, **imposed, "had": had_penalty}
 
-    def _close_case(self, ctx: Context, player: str) -> None:
-        """Called when a penalty settles the reports about a player."""
-
     # --- erased players ---
 
     @part.hook("clean", "on_delete")
     def _delete_conduct(self, ctx: Context, user: str, temporary: bool) -> None:
         """Penalties outlast every kind of deletion, because players can bring about most of them."""
-        conduct = self._conduct(ctx, user)
+        conduct = self.conduct(ctx, user)
         if conduct is not None and is_pseudonym(conduct.player):
             return  # the user was created without a login, such as for an HTTP request that failed
         penalties: dict[str, Any] = {}
@@ -236,7 +222,7 @@ class Penalties(Mentions):
                 if penalty and _is_active(penalty, ctx.now):
                     penalties[name] = Penalty(until=penalty["until"], because="", by=BY_ERASED)
             ctx.objects.delete(conduct)
-        has_case = not temporary and self._has_lasting_holders(ctx, user)
+        has_case = not temporary and self._mentions.has_lasting_holders(ctx, user)
         if (penalties or has_case) and ctx.level >= Level.PRIVACY:
             remnant = ctx.objects.create(self.Conduct, player=pseudonym_of(user), **penalties)
             self._keep_remnant(ctx, remnant, inf if has_case else max(map(_end_of, penalties.values())))
@@ -284,7 +270,7 @@ class Penalties(Mentions):
 
     @part.internal(JUDGE_REMNANT)
     def _judge_remnant(self, ctx: Context, me: Conduct, name: str, order: dict[str, Any]) -> dict[str, Any]:
-        """Set a penalty of an erased player. `order`: the arguments of `_judge`."""
+        """Set a penalty of an erased player. `order`: the arguments of `judge`."""
         if not is_pseudonym(me.player):  # the player has logged in while this call was in flight
             raise Refused("returned", f"{name} has just logged in again; repeat the request")
         verdict = self._impose(ctx, me, name, **{**order, "because": ""})  # a reason could name the player
@@ -296,7 +282,7 @@ class Penalties(Mentions):
 
     @part.hook("export-penalties", "on_export")
     def _export_penalties(self, ctx: Context, me: Object) -> dict[str, Any]:
-        conduct = self._conduct(ctx, me.named)
+        conduct = self.conduct(ctx, me.named)
         penalties = {"mute": conduct.mute, "ban": conduct.ban} if conduct else {}
         return {
             name: {"until": penalty["until"], "because": penalty["because"]}

@@ -1,4 +1,4 @@
-"""The queue of player reports, a base of `Moderation`.
+"""The queue of player reports that the moderators of `Moderation` review.
 
 All reports are in the partition of one *desk* object, with a *case* for each reported player. Cases are
 numbered in the order of their latest reporters, and indexed by pages of consecutive numbers.
@@ -13,13 +13,14 @@ from collections import Counter
 from collections.abc import Iterator
 from typing import Any, ClassVar, Final, TypedDict
 
-from connserver import Context, Object, Ref, Refused, Reply, Result
+from connserver import Context, Object, Plugin, Ref, Refused, Reply, Result
 from connserver.levels import Level
 from connserver.names import DISMISS, LIST_REPORTS
 from connserver.parts import part
-from connserver.parts.mentions import Holder, LoginName, is_pseudonym, pseudonym_of
-from connserver.parts.moderation.evidence import DAY_S, LAST_LINES, RecentActivity, SaidLine, size_of
-from connserver.parts.moderation.penalties import Penalties, clean_reason
+from connserver.parts.mentions import Holder, LoginName, Mentions, is_pseudonym, pseudonym_of
+from connserver.parts.moderation.evidence import DAY_S, LAST_LINES, Evidence, size_of
+from connserver.parts.moderation.penalties import clean_reason
+from connserver.parts.part import Part
 
 MAX_CASES: Final = 10_000
 OCCASIONAL_REPORTS: Final = 3
@@ -44,12 +45,8 @@ class Report(TypedDict):
     said: list[str]
 
 
-class Reports(Penalties):
+class Reports(Part):
     """Collects reports with their evidence, and lists them for moderators."""
-
-    @part.kind("activity", index=["player"], undo="skip")
-    class Activity(RecentActivity):
-        pass
 
     @part.kind("desk", undo="skip")
     class Desk(Object):
@@ -114,39 +111,14 @@ class Reports(Penalties):
                 self.player = player
                 self.PART._move_to_top(ctx, self)
 
-    # --- evidence ---
-
-    def _activity(self, ctx: Context, player: str) -> Activity | None:
-        return next(iter(ctx.objects.where(self.Activity, player=player)), None)
-
-    def _ensure_activity(self, ctx: Context, me: Object) -> Activity:
-        return self._activity(ctx, me.named) or ctx.objects.create(self.Activity, near=me, player=me.named)
-
-    def _is_known(self, ctx: Context, player: str) -> bool:
-        activity = self._activity(ctx, player)
-        return activity is not None and bool(activity.said)
-
-    def _record_speech(self, ctx: Context, me: Object, text: str) -> None:
-        if ctx.level < Level.PRIVACY:  # workers of the previous release look for evidence in the conduct
-            conduct = self._ensure_conduct(ctx, me)
-            conduct.said = [*conduct.said, text][-LAST_LINES:]
-            return
-        activity, old_conduct = self._ensure_activity(ctx, me), self._conduct(ctx, me.named)
-        if old_conduct is not None and old_conduct.said:
-            activity.said += [SaidLine(text=line, at=0.0) for line in old_conduct.said]
-            old_conduct.said = []
-        activity.record_line(text, ctx.now)
-
-    @part.internal("recent-lines")
-    def _recent_lines(self, ctx: Context, me: Object) -> list[str]:
-        conduct, activity = self._conduct(ctx, me.named), self._activity(ctx, me.named)
-        recorded = [line["text"] for line in activity.said] if activity else []
-        return [*conduct.said, *recorded] if conduct else recorded
-
-    @part.hook("delete-activity", "on_delete")
-    def _delete_activity(self, ctx: Context, user: str) -> None:
-        if (activity := self._activity(ctx, user)) is not None:
-            ctx.objects.delete(activity)
+    def __init__(
+        self, plugin: Plugin, name: str, mentions: Mentions, evidence: Evidence, *, role: str
+    ) -> None:
+        self._mentions = mentions
+        self._evidence = evidence
+        self._role = role
+        super().__init__(plugin, name)
+        mentions.track(self.Case)
 
     # --- filing ---
 
@@ -158,21 +130,23 @@ class Reports(Penalties):
         reported, because = ctx.objects.user(name), clean_reason(because)
         if ctx.level < Level.PRIVACY:
             return ctx.call(reported, self._accuse, by=me.named, because=because)
-        self._ensure_activity(ctx, me).record_report(ctx.now)
-        return ctx.call(reported, self._recent_lines, then=self._submit, player=name, because=because)
+        self._evidence.ensure_activity(ctx, me).record_report(ctx.now)
+        return ctx.call(
+            reported, self._evidence.recent_lines, then=self._submit, player=name, because=because
+        )
 
     @part.internal("submit-report")
     def _submit(self, ctx: Context, me: Object, result: Result, player: str, because: str) -> Reply | Result:
         if not result.ok:
             return result
         report = Report(by=me.named, because=because, at=ctx.now, said=result["result"])
-        is_frequent = len(self._ensure_activity(ctx, me).reported_at) > OCCASIONAL_REPORTS
+        is_frequent = len(self._evidence.ensure_activity(ctx, me).reported_at) > OCCASIONAL_REPORTS
         return ctx.call(self._desk(ctx), self._file, player=player, report=report, is_frequent=is_frequent)
 
     @part.internal("accuse")
     def _accuse(self, ctx: Context, me: Object, by: str, because: str) -> None:
         """How a report reaches the desk below `Level.PRIVACY`. The reporter does not learn of a refusal."""
-        report = Report(by=by, because=because, at=ctx.now, said=self._recent_lines(ctx, me))
+        report = Report(by=by, because=because, at=ctx.now, said=self._evidence.recent_lines(ctx, me))
         ctx.call(self._desk(ctx), self._file, player=me.named, report=report)
 
     @part.internal("file", create=True)
@@ -182,7 +156,7 @@ class Reports(Penalties):
         if case is None:
             self._make_room(ctx, me, MAX_CASES // 2 if is_frequent else MAX_CASES)
             case = ctx.objects.create(self.Case, near=me, player=player)
-            self._register(ctx, case, player)
+            self._mentions.register(ctx, case, player)
         case.add_evidence(report["said"])
         report["said"] = report["said"][-LAST_LINES:]
         for earlier in case.reports:
@@ -193,7 +167,7 @@ class Reports(Penalties):
         case.count += 1
         if len(case.reports) < MAX_REPORTS:
             case.reports.append(report)
-            self._register(ctx, case, report["by"])
+            self._mentions.register(ctx, case, report["by"])
         self._move_to_top(ctx, case)
 
     def _open_desk(self, ctx: Context) -> Desk:
@@ -220,7 +194,7 @@ class Reports(Penalties):
         oldest_page = min(map(int, desk.pages))
         for case in ctx.objects.where(self.Case, page=oldest_page):
             if all(report["at"] < ctx.now - STALE_S for report in case.reports):
-                self._withdraw(ctx, case)
+                self._mentions.withdraw(ctx, case)
                 ctx.objects.delete(case)
         before = desk.pages[str(oldest_page)]
         if self._count_page(ctx, desk, oldest_page) >= before:
@@ -251,7 +225,8 @@ class Reports(Penalties):
             raise Refused("own_case", "another moderator or an operator must review the reports about you")
         return ctx.call(self._desk(ctx), self._dismiss, player=name)
 
-    def _close_case(self, ctx: Context, player: str) -> None:
+    def close_case(self, ctx: Context, player: str) -> None:
+        """Remove a player's case from the queue, if there is one."""
         ctx.call(self._desk(ctx), self._dismiss, player=player)
 
     @part.internal(DISMISS, create=True)
@@ -264,7 +239,7 @@ class Reports(Penalties):
         return bool(cases)
 
     def _delete_case(self, ctx: Context, case: Case) -> None:
-        self._withdraw(ctx, case)
+        self._mentions.withdraw(ctx, case)
         ctx.objects.delete(case)
         if (desk := ctx.objects.get(self._desk(ctx), self.Desk)) is not None:
             self._count_page(ctx, desk, case.page)
@@ -301,14 +276,17 @@ class Reports(Penalties):
 
     @part.hook("export-reports", "on_export")
     def _export_reports(self, ctx: Context, me: Object) -> dict[str, Any]:
-        activity, cases = self._activity(ctx, me.named), self._holders(ctx, me.named, self.Case)
+        activity, cases = (
+            self._evidence.activity(ctx, me.named),
+            self._mentions.holders_of(ctx, me.named, self.Case),
+        )
         export: dict[str, Any] = {}
-        self._request_backfill(ctx)
-        if (conduct := self._conduct(ctx, me.named)) is not None and conduct.said:  # spoke before the upgrade
-            export["indexed"] = ctx.call(self._eraser(ctx), self._require_backfill, since=ctx.now)
+        self._mentions.request_backfill(ctx)
+        if self._evidence.predates_index(ctx, me):
+            export["indexed"] = self._mentions.require_backfill(ctx)
         return {
             **export,
-            "recent_lines": self._recent_lines(ctx, me),
+            "recent_lines": self._evidence.recent_lines(ctx, me),
             "reported_at": activity.reported_at if activity else [],
             # Always one call, so that not even the export's structure reveals a case about the player.
             "reports": ctx.call(self._desk(ctx), self._list_own_reports, player=me.named, cases=cases),

@@ -9,9 +9,8 @@ that is not `tracked`), a row whose key is unknown is found by scanning the page
 
 from __future__ import annotations
 
-from abc import ABC, abstractmethod
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Any, Final, Protocol
 
 from connserver import Context, Plugin, Ref, Refused
 from connserver.levels import Level
@@ -35,15 +34,23 @@ REVIEW_POLL_S: Final = 3600.0
 """How often a board under review checks whether a reload has shortened the review."""
 
 
-class RankingBoards(Part, ABC):
-    """The half of `Ranking` whose handlers run on a board."""
+class Award(Protocol):
+    """Sends a winner their prize, from a handler on the board."""
+
+    def __call__(self, ctx: Context, season: float, player: str, place: int, score: int) -> None: ...
+
+
+class Boards(Part):
+    """The handlers that run on a board: they change and read its rows, and end its season."""
+
+    type_name = "Ranking"
 
     @part.kind("page", undo="skip")
     class _Page(Page):
         pass
 
     @part.kind("ranking", undo="skip", fixed=lambda self: {"lowest": self._lowest, "season": self._seasons})
-    class _Board(Root):
+    class Board(Root):
         season: float = 0.0  # when it began; 0 without seasons
         epoch: int = 0
         paid: int = -1  # the number of rows whose prizes were sent; -1 until the first is
@@ -60,36 +67,35 @@ class RankingBoards(Part, ABC):
         seasons: Seasons | None,
         winners: int,
         review_s: float,
+        award: Award,
     ) -> None:
         self._lowest = lowest
         self._seasons = seasons
         self._winners = winners
         self._review_s = review_s
+        self._award = award
         super().__init__(plugin, name)
 
-    @abstractmethod
-    def _award(self, ctx: Context, season: float, player: str, place: int, score: int) -> None:
-        """Send a winner their prize, from a handler on the board."""
-
-    def _season(self, ctx: Context, *, previous: bool = False) -> float:
+    def season(self, ctx: Context, *, previous: bool = False) -> float:
         """Return when the current or the previous season began, or 0 without seasons."""
         if self._seasons is None:
             return 0.0
         return self._seasons.previous_start(ctx.now) if previous else self._seasons.start(ctx.now)
 
-    def _board(self, ctx: Context, season: float) -> Ref[_Board]:
-        return ctx.objects.named(self._Board, f"{self.name} {season:.0f}" if season else self.name)
+    def board(self, ctx: Context, season: float) -> Ref[Board]:
+        """Return a reference to the board of the season that began at the time `season`."""
+        return ctx.objects.named(self.Board, f"{self.name} {season:.0f}" if season else self.name)
 
-    def _order(self, ctx: Context, board: _Board) -> PagedOrder:
+    def _order(self, ctx: Context, board: Board) -> PagedOrder:
         return PagedOrder(ctx, board, self._Page, lowest=self._lowest)
 
     # --- rows ---
 
     @part.internal("move", create=True)
-    def _move(
+    def move(
         self,
         ctx: Context,
-        me: _Board,
+        me: Board,
         season: float,
         epoch: int,
         former: Key | None,
@@ -113,9 +119,9 @@ class RankingBoards(Part, ABC):
         return epoch
 
     @part.internal("drop", create=True)
-    def _drop(self, ctx: Context, me: _Board, epoch: int, place: Key, scan: int = 0) -> None:
+    def drop(self, ctx: Context, me: Board, epoch: int, place: Key, scan: int = 0) -> None:
         """Remove a player's row. For the arguments, see `_resolve_key`."""
-        order, key = self._order(ctx, me), self._resolve_key(ctx, me, self._drop, epoch, place, scan)
+        order, key = self._order(ctx, me), self._resolve_key(ctx, me, self.drop, epoch, place, scan)
         if key is not None and (index := order.index(key)) is not None:
             order.remove(key)
             if index < me.paid < me.prizes:  # the unpaid rows move up between two batches of prizes
@@ -125,10 +131,11 @@ class RankingBoards(Part, ABC):
         self._delete_if_blank(ctx, me)
 
     @part.internal("set-profile", create=True)
-    def _set_profile(
-        self, ctx: Context, me: _Board, epoch: int, place: Key, scan: int, shown: str, picture: str
+    def set_profile(
+        self, ctx: Context, me: Board, epoch: int, place: Key, scan: int, shown: str, picture: str
     ) -> None:
-        key = self._resolve_key(ctx, me, self._set_profile, epoch, place, scan, shown=shown, picture=picture)
+        """Replace the profile in a player's row. For the other arguments, see `_resolve_key`."""
+        key = self._resolve_key(ctx, me, self.set_profile, epoch, place, scan, shown=shown, picture=picture)
         if key is not None:
             self._order(ctx, me).set_profile(key, shown, picture)
         self._delete_if_blank(ctx, me)
@@ -136,7 +143,7 @@ class RankingBoards(Part, ABC):
     def _resolve_key(
         self,
         ctx: Context,
-        board: _Board,
+        board: Board,
         handler: Callable[..., None],
         epoch: int,
         place: Key,
@@ -163,8 +170,8 @@ class RankingBoards(Part, ABC):
         return key
 
     @part.internal("read", create=True)
-    def _read(
-        self, ctx: Context, me: _Board, after: int, count: int, place: Key | None = None
+    def read(
+        self, ctx: Context, me: Board, after: int, count: int, place: Key | None = None
     ) -> dict[str, Any]:
         """Return `count` rows after the first `after`, or on each side of the row with the key `place`."""
         order = self._order(ctx, me)
@@ -181,13 +188,13 @@ class RankingBoards(Part, ABC):
         return reply
 
     @part.internal("find-season", create=True)
-    def _find_season(self, ctx: Context, me: _Board, previous: bool) -> dict[str, Any]:
+    def _find_season(self, ctx: Context, me: Board, previous: bool) -> dict[str, Any]:
         """Tell the command line which board to read. It calls this on the board without a season."""
-        self._check_season(ctx, previous=previous)
+        self.check_season(ctx, previous=previous)
         self._delete_if_blank(ctx, me)
-        return {"board": self._board(ctx, self._season(ctx, previous=previous)).named}
+        return {"board": self.board(ctx, self.season(ctx, previous=previous)).named}
 
-    def _check_season(self, ctx: Context, *, previous: bool) -> None:
+    def check_season(self, ctx: Context, *, previous: bool) -> None:
         """Raise `Refused` unless players can be removed from this season."""
         if previous and self._seasons is None:
             raise Refused("no_seasons", f"the ranking {self.name} has no seasons")
@@ -196,10 +203,10 @@ class RankingBoards(Part, ABC):
             raise Refused("upgrading", reason)
 
     @staticmethod
-    def _is_blank(board: _Board) -> bool:
+    def _is_blank(board: Board) -> bool:
         return not (board.season or board.epoch or board.pages or board.unused)
 
-    def _delete_if_blank(self, ctx: Context, board: _Board) -> None:
+    def _delete_if_blank(self, ctx: Context, board: Board) -> None:
         """Delete a board that holds nothing, such as one that exists only because it was called."""
         if self._is_blank(board):
             ctx.objects.delete(board)
@@ -207,7 +214,7 @@ class RankingBoards(Part, ABC):
     # --- the end of a season ---
 
     @part.internal("end")
-    def _end_season(self, ctx: Context, me: _Board) -> None:
+    def _end_season(self, ctx: Context, me: Board) -> None:
         """Wait for the review, pay the prizes in batches, keep the board for a season, and delete it."""
         timer, order, expires = ctx.timer("end"), self._order(ctx, me), self._expiry_time(me)
         if me.paid < 0 and ctx.now < (due := self._prize_time(me)):
@@ -227,26 +234,27 @@ class RankingBoards(Part, ABC):
         else:
             self._discard_rows(ctx, me)
 
-    def _prize_time(self, board: _Board) -> float:
+    def _prize_time(self, board: Board) -> float:
         assert self._seasons is not None
         return min(self._seasons.end(board.season) + max(GRACE_S, self._review_s), self._expiry_time(board))
 
-    def _expiry_time(self, board: _Board) -> float:
+    def _expiry_time(self, board: Board) -> float:
         assert self._seasons is not None
         return self._seasons.end(self._seasons.end(board.season))
 
     @part.internal("clear", create=True)
-    def _clear(self, ctx: Context, me: _Board) -> None:
+    def clear(self, ctx: Context, me: Board) -> None:
+        """Remove all rows, and start a new epoch."""
         me.epoch += 1
         self._discard_rows(ctx, me)
 
-    def _discard_rows(self, ctx: Context, board: _Board) -> None:
+    def _discard_rows(self, ctx: Context, board: Board) -> None:
         board.unused = [*board.unused, *board.pages]
         board.pages, board.counts, board.firsts = [], [], []
         self._sweep(ctx, board)
 
     @part.internal("sweep")
-    def _sweep(self, ctx: Context, me: _Board) -> None:
+    def _sweep(self, ctx: Context, me: Board) -> None:
         """Delete unused pages in batches, and finally the board itself if its season is over."""
         for page in me.unused[:BATCH]:
             ctx.objects.delete(page)

@@ -1,7 +1,7 @@
-"""`Ranking`: a leaderboard on which every player has a place, with seasons and prizes.
+"""The `Ranking` part, and the handlers that keep each player's scores and prizes.
 
 Each player has a *standing*, an object in any partition that holds their scores of two seasons. The standing
-knows the keys of the player's rows, so a board (`ranking_boards`) needs no index of names, and only a score
+knows the keys of the player's rows, so a board (see `boards`) needs no index of names, and only a score
 that changes the standing reaches it. Everything else that concerns one player also passes through the
 standing, and so reaches the board in order.
 
@@ -18,7 +18,8 @@ from connserver.levels import Level
 from connserver.limits import LARGEST_INTEGER
 from connserver.parts import part
 from connserver.parts.board_rows import check_player, clamp_count, clamp_score, name_and_picture
-from connserver.parts.ranking.boards import SCAN_PAGES, UNKNOWN_EPOCH, RankingBoards
+from connserver.parts.part import Part
+from connserver.parts.ranking.boards import SCAN_PAGES, UNKNOWN_EPOCH, Boards
 from connserver.parts.ranking.order import Key, sort_key
 from connserver.parts.ranking.seasons import Seasons
 from connserver.parts.schedules import Schedule, period_s
@@ -45,7 +46,7 @@ class Prize(TypedDict):
     in_flight: bool
 
 
-class Ranking(RankingBoards):
+class Ranking(Part):
     """A leaderboard that ranks every player, with optional seasons and prizes.
 
     Example:
@@ -119,10 +120,20 @@ class Ranking(RankingBoards):
                 f"({period_s(season):.0f} s), not {review_s}"
             )
         self._keep = keep
+        self._lowest = lowest
         self._prize = prize
         seasons = None if season is None else Seasons(name, season, former_season, switch_on)
         winners = 0 if prize is None else max(0, winners)
-        super().__init__(plugin, name, lowest=lowest, seasons=seasons, winners=winners, review_s=review_s)
+        self._boards = Boards(
+            plugin,
+            name,
+            lowest=lowest,
+            seasons=seasons,
+            winners=winners,
+            review_s=review_s,
+            award=self._award,
+        )
+        super().__init__(plugin, name)
 
     # --- for the game ---
 
@@ -152,8 +163,8 @@ class Ranking(RankingBoards):
 
         The internal method `then` receives, as `result`, the data that clients get from `week.top`.
         """
-        board = self._board(ctx, self._season(ctx, previous=previous))
-        return ctx.call(board, self._read, then=then, after=after, count=count)
+        board = self._boards.board(ctx, self._boards.season(ctx, previous=previous))
+        return ctx.call(board, self._boards.read, then=then, after=after, count=count)
 
     def remove(self, ctx: Context, player: str, *, previous: bool = False) -> None:
         """Remove a player from the current season, for example for cheating.
@@ -161,12 +172,12 @@ class Ranking(RankingBoards):
         With `previous=True`, remove them from the previous season instead. If its prizes are not paid yet
         (see `review_s`), the players below move up and receive them.
         """
-        self._check_season(ctx, previous=previous)
+        self._boards.check_season(ctx, previous=previous)
         ctx.call(self._standing(ctx, player), self._leave, previous=previous)
 
     def clear(self, ctx: Context) -> None:
         """Remove all players from the current season."""
-        ctx.call(self._board(ctx, self._season(ctx)), self._clear)
+        ctx.call(self._boards.board(ctx, self._boards.season(ctx)), self._boards.clear)
 
     # --- on the user object ---
 
@@ -178,7 +189,7 @@ class Ranking(RankingBoards):
 
     @part.method("around")
     def _around(self, ctx: Context, me: Object, count: int = 3) -> Reply:
-        standing, season = self._standing(ctx, ctx.user_name), self._season(ctx)
+        standing, season = self._standing(ctx, ctx.user_name), self._boards.season(ctx)
         return ctx.call(standing, self._locate, season=season, then=self._located, count=clamp_count(count))
 
     @part.internal("located")
@@ -187,7 +198,9 @@ class Ranking(RankingBoards):
     ) -> Reply | dict[str, Any]:
         if result.value is None:
             return {"rows": []}
-        return ctx.call(self._board(ctx, season), self._read, after=0, count=count, place=result["result"])
+        return ctx.call(
+            self._boards.board(ctx, season), self._boards.read, after=0, count=count, place=result["result"]
+        )
 
     @part.hook("erase", "on_delete")
     def _erase(self, ctx: Context, user: str, temporary: bool) -> None:
@@ -209,17 +222,17 @@ class Ranking(RankingBoards):
 
     @part.internal("reach", create=True)
     def _add_score(self, ctx: Context, me: _Standing, score: int, shown: str, picture: str) -> None:
-        season = self._season(ctx)
+        season = self._boards.season(ctx)
         if me.season != season:
-            me.previous = self._entry(me, self._season(ctx, previous=True))
+            me.previous = self._entry(me, self._boards.season(ctx, previous=True))
             me.season, me.epoch, me.score = season, 0, None
         former, total = self._key(me, season), self._combine(me.score, score)
         if total == me.score:
             return
         me.score, me.time = total, ctx.now
         ctx.call(
-            self._board(ctx, season),
-            self._move,
+            self._boards.board(ctx, season),
+            self._boards.move,
             then=self._moved,
             season=season,
             epoch=me.epoch,
@@ -280,19 +293,25 @@ class Ranking(RankingBoards):
         for season in self._kept_seasons(ctx):
             if self._entry(me, season) is not None or me.season > season:
                 row = self._row_address(ctx, me, season)
-                ctx.call(self._board(ctx, season), self._set_profile, shown=shown, picture=picture, **row)
+                ctx.call(
+                    self._boards.board(ctx, season),
+                    self._boards.set_profile,
+                    shown=shown,
+                    picture=picture,
+                    **row,
+                )
         self._delete_if_unused(ctx, me)
 
     @part.internal("leave", create=True)
     def _leave(self, ctx: Context, me: _Standing, previous: bool = False, erase: bool = False) -> None:
         """Remove the player from one season or, with `erase`, delete everything about them."""
-        for season in self._kept_seasons(ctx) if erase else [self._season(ctx, previous=previous)]:
+        for season in self._kept_seasons(ctx) if erase else [self._boards.season(ctx, previous=previous)]:
             row = self._row_address(ctx, me, season)
             if erase and not me.season:
                 # Most deleted users are guests who never scored, so the scan must be short. It is for those
                 # whose standing an earlier release deleted when they were removed from the next season.
                 row["scan"] = min(row["scan"], SCAN_PAGES)
-            ctx.call(self._board(ctx, season), self._drop, **row)
+            ctx.call(self._boards.board(ctx, season), self._boards.drop, **row)
             if me.season == season:
                 me.score = None
             elif me.previous is not None and me.previous["season"] == season:
@@ -305,11 +324,11 @@ class Ranking(RankingBoards):
             self._delete_if_unused(ctx, me)
 
     def _row_address(self, ctx: Context, standing: _Standing, season: float) -> dict[str, Any]:
-        """Return the arguments with which a season's board finds the player's row (see `_resolve_key`)."""
+        """Return the arguments with which a season's board finds the player's row (see `Boards.drop`)."""
         entry = self._entry(standing, season)
         if entry is not None:
             return {"epoch": entry["epoch"], "place": self._key(standing, season), "scan": 0}
-        may_have_forgotten = season < self._season(ctx) and not 0 < standing.season <= season
+        may_have_forgotten = season < self._boards.season(ctx) and not 0 < standing.season <= season
         scan = LARGEST_INTEGER if may_have_forgotten else 0
         return {"epoch": UNKNOWN_EPOCH, "place": [0, 0.0, standing.named], "scan": scan}
 
@@ -334,7 +353,7 @@ class Ranking(RankingBoards):
 
     @part.internal("award-again")
     def _award_again(self, ctx: Context, me: Object, player: str, place: int, score: int) -> None:
-        assert isinstance(me, self._Board)
+        assert isinstance(me, self._boards.Board)
         self._award(ctx, me.season, player, place, score)
 
     @part.internal("owe-prize", create=True)
@@ -406,7 +425,7 @@ class Ranking(RankingBoards):
     # --- standings ---
 
     def _kept_seasons(self, ctx: Context) -> list[float]:
-        return sorted({self._season(ctx), self._season(ctx, previous=True)})
+        return sorted({self._boards.season(ctx), self._boards.season(ctx, previous=True)})
 
     @staticmethod
     def _entries(standing: _Standing) -> list[Entry]:

@@ -151,7 +151,7 @@ def test_an_erasure_is_completed_after_a_failure(monkeypatch: pytest.MonkeyPatch
 
 def test_a_failed_registration_is_repeated(monkeypatch: pytest.MonkeyPatch) -> None:
     world, ann, bob = town()
-    fail_once(monkeypatch, Mentions, "_mention_index")
+    fail_once(monkeypatch, Mentions, "index_of")
     assert bob.call("blocks.add", name=ANN)["status"] == 0 and len(world.incidents) == 1
     world.advance(mentions.RETRY_S.first + 1)
     ann.call("game.erase")

@@ -12,7 +12,7 @@ from connserver.cli.world import find_object
 from connserver.errors import ClusterError
 from connserver.ids import named_id
 from connserver.levels import Level
-from connserver.parts.accounts.credentials import Credentials
+from connserver.parts.accounts.records import Records
 from connserver.player_keys import player_of
 from partition.testing import TestWorld
 from tests.accounts import (
@@ -108,7 +108,7 @@ def test_a_sign_in_in_flight_does_not_outlast_a_reset(world: TestWorld) -> None:
 def test_a_sign_out_that_fails_once_is_repeated() -> None:
     world = TestWorld([new_game()])
     ann = register(world, "ann")
-    with patch.object(Credentials, "_sign_out", side_effect=RuntimeError):
+    with patch.object(Records, "sign_out", side_effect=RuntimeError):
         reset_password(operator(world), "ann")
     world.advance(11)
     assert ann.closed and not can_open(world, "ann", ann.user)

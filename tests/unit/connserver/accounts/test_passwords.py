@@ -10,8 +10,8 @@ import pytest
 from connserver.errors import ClientError
 from connserver.levels import Level
 from connserver.parts import passwords
-from connserver.parts.accounts import credentials
 from connserver.parts.accounts.kinds import device_hash
+from connserver.parts.accounts.records import Records
 from connserver.player_keys import player_of
 from partition.testing import TestWorld
 from tests.accounts import (
@@ -235,7 +235,7 @@ def test_a_failed_continuation_parks_no_hash_and_can_be_retried() -> None:
     ann = register(world, "ann")
     enter(world, "thief", "ann")
     old_hash = stored_name(world)["proof"]
-    with patch.object(credentials.Credentials, "_sign_out", side_effect=RuntimeError):
+    with patch.object(Records, "sign_out", side_effect=RuntimeError):
         assert outcome(ask(world, ann, "change", old=PASSWORD, new=NEW)) == "plugin_error"
     assert old_hash not in stored_bytes(world) and stored_bytes(world).count(stored_name(world)["proof"]) == 1
     group = world._cluster.groups[ann.group]
