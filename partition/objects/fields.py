@@ -9,7 +9,7 @@ refuse a valid value, but never accepts an invalid one. If it refuses, the ordin
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from functools import lru_cache
 from math import isfinite
@@ -33,7 +33,7 @@ from connserver.annotations import (
 )
 from connserver.errors import ClientError
 from connserver.limits import KEY_CHARS, LARGEST_INTEGER, OBJECT_BYTES
-from connserver.model import MAX_LEVELS, bad_key, is_key, is_name, measure, shown
+from connserver.model import MAX_LEVELS, bad_key, bad_text, is_key, is_name, measure, shown, type_word
 from connserver.plugin.objects import copied
 from connserver.plugin.references import Ref
 from connserver.typed_dicts import NO_DEFAULT
@@ -151,7 +151,7 @@ def _text(value: Any) -> None:
     if type(value) is not str and type(value) is not Ref:
         raise _mismatch("text", value)
     if not value.isprintable():
-        _in_model([str(value)])
+        _anything(str(value))
 
 
 def _integer(value: Any) -> None:
@@ -193,14 +193,40 @@ def _reference(value: Any) -> None:
 
 
 def _anything(value: Any) -> None:
-    _in_model([str(value) if type(value) is Ref else value])
-
-
-def _in_model(container: list[Any]) -> None:
+    if type(value) is Ref:
+        value = str(value)
     try:
-        measure(container, MAX_LEVELS, OBJECT_BYTES)
+        measure([value], MAX_LEVELS, OBJECT_BYTES)
     except ClientError as error:
+        if error.error != "too_large":  # such a value may contain itself
+            _explain(value)
         raise ValueError(error.reason) from None
+
+
+def _explain(value: Any) -> None:
+    """Raise a ValueError that says where the first invalid part of a value is, and what is wrong with it."""
+    kind = type(value)
+    if kind is dict or kind is list:
+        for key, item in value.items() if kind is dict else enumerate(value):
+            if kind is dict and not is_key(key):
+                raise ValueError(bad_key(key))
+            try:
+                if type(item) is Ref:  # allowed only as the whole value, where `_anything` accepts it
+                    _explain(item)
+                _anything(item)
+            except ValueError as error:
+                raise ValueError(f"{repr(key) if kind is dict else f'item {key}'}: {error}") from None
+    elif kind is str:
+        raise ValueError(f"the text {bad_text(value)}")
+    elif kind is int or kind is float:
+        _number(value)
+    else:
+        plain = next((name for base, name in _PLAIN_FORMS if isinstance(value, base)), "")
+        remedy = f"convert it with {plain}(…)" if plain else "use numbers, text, bytes, lists and dicts"
+        raise ValueError(f"{getattr(kind, 'DESCRIPTION', type_word(value))} cannot be stored; {remedy}")
+
+
+_PLAIN_FORMS: Final = ((str, "str"), (bytearray, "bytes"), (Mapping, "dict"), (Iterable, "list"))
 
 
 _PLAIN_TEXT = r"\A[^\x00-\x08\x0b-\x1f\ufffe\uffff]*\Z"

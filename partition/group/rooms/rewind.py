@@ -62,6 +62,9 @@ class Rewound(dict[Any, Any]):
 
     __slots__ = ("field", "room")
 
+    DESCRIPTION = "the result of ctx.rewind"
+    """What the error calls it if a handler puts it into a field."""
+
     room: Object
     field: str
 
