@@ -160,11 +160,16 @@ class PluginCommands:
                 None,
                 "the group's plugins were changed meanwhile; look at `cs-cluster plugin list` and try again",
             )
+        # Waiting inputs run with the old code, and may create objects that the new code cannot read.
+        group.run_inputs()
         try:
-            active.use(new)
+            new.table.refuse_unreadable(group.store)
         except PluginLoadError as error:
             return None, str(error)
+        # The plugin set is written first: converting objects can take several log entries, and after a crash
+        # between them, the old plugins could not read the converted objects.
         result = self._versions.switch(plan, new, group.store, group.system_objects)
+        active.use(new)
         self._log_choice("plugins.switched")
         self._loop.call_soon(self._changed)
         return result, ""

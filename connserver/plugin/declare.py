@@ -443,7 +443,9 @@ class Plugin:
 
         Objects are migrated lazily, when they are read. The function receives a dict of all stored fields,
         including any that the kind no longer declares, and everything it returns is kept. With `down=True` it
-        converts from `to + 1` back to `to`, which is needed to roll the plugin back.
+        converts from `to + 1` back to `to`, which is needed to roll the plugin back. Transient and fast
+        fields are in the dict by name (`fields["pucks"]`), but not in loops over it, and keep their values
+        unless the function changes or pops them.
 
         Renaming and dropping fields needs no function and works in both directions. Call `migrate` as a
         statement: `plugin.migrate(Player, to=2, renamed={"ships": "fleet"}, dropped=["nick"])`. Use a path

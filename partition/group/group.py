@@ -281,6 +281,7 @@ class Group:
         former = self.dispatcher.plugins
         self.run_inputs()  # their arguments were bound to the former code
         self.dispatcher.use(plugins)
+        self.transients.convert()
         self.send_interval_s = 1 / plugins.max_send_hz
         self.inputs.refresh()
         self.shared.plugins_changed(former)

@@ -31,13 +31,14 @@ _pack_each = reusable_item_packer()
 
 
 class StoredPart(StoredRecord):
-    """One part of the snapshot of the object `of`."""
+    """One part of the snapshot of the object `of`, whose kind had this `schema`."""
 
     KIND: ClassVar[str] = TRANSIENT_PART
 
     of: int
     field: str
     page: int
+    schema: int
     value: Any
 
 
@@ -99,15 +100,16 @@ class PagedSnapshot:
         self._oid = oid
         self._maps: dict[str, MapPages] = {}
         self._live: object = None
+        self._schema = 0
 
     def changes(
-        self, live: object, values: Mapping[str, Any], entries: Entries
+        self, live: object, values: Mapping[str, Any], entries: Entries, schema: int
     ) -> dict[PartKey, bytes | None]:
         """The parts that may have changed with these entries, packed; None for those to delete."""
         parts: dict[PartKey, bytes | None] = {}
         if live is not self._live:
             # After a failover or a plugin reload, fields may have been adapted, reset or removed.
-            self._live, self._maps = live, {}
+            self._live, self._maps, self._schema = live, {}, schema
             parts, entries = dict.fromkeys(self.ids), dict.fromkeys(values)
         for name, keys in entries.items():
             value, pages = values[name], self._maps.get(name)
@@ -125,7 +127,7 @@ class PagedSnapshot:
         return parts
 
     def _pack(self, name: str, page: int, value: Any) -> bytes:
-        return pack_record(StoredPart(self._oid, name, page, value))
+        return pack_record(StoredPart(self._oid, name, page, self._schema, value))
 
     def _pack_page(self, name: str, page: int, entries: dict[Any, bytes]) -> bytes:
         head = self._pack(name, page, None)[:-1]  # the value comes last, and None is one byte

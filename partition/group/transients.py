@@ -11,29 +11,35 @@ transactions. The only exception is an object that exceeds a size limit, which i
 from __future__ import annotations
 
 from collections import defaultdict
+from itertools import groupby
 from typing import Any, ClassVar, Final
 
 from connserver.ids import format_oid, partition_of
 from connserver.levels import Level
 from connserver.limits import SNAPSHOT_BYTES, SNAPSHOT_ENTRY_BYTES
 from connserver.messages import Image
+from connserver.plugin.objects import Object
 from connserver.records import pack_record
 from partition.callbacks.dispatch import Dispatcher
+from partition.callbacks.effects import SYSTEM_CALLER
 from partition.group.system_objects import StoredRecord, SystemObjects
 from partition.group.transient_pages import PagedSnapshot, PartKey, StoredPart, join_parts
+from partition.objects.conversion import TransientValues
 from partition.objects.kinds import TRANSIENT, TRANSIENT_PART
+from partition.objects.store import describe_reset
 
 WHOLE_BYTES: Final = 4_096
 """A larger snapshot is split into parts. It becomes one object again at half of this size."""
 
 
 class StoredSnapshot(StoredRecord):
-    """All transient fields of the object `of`."""
+    """All transient fields of the object `of`. `schema`: see `TransientValues`."""
 
     KIND: ClassVar[str] = TRANSIENT
 
     of: int
     fields: dict[str, Any]
+    schema: int = 0
 
 
 class Transients:
@@ -59,16 +65,60 @@ class Transients:
         self._store.reset_transients()
         for snapshot, whole in self._objects.all(StoredSnapshot):
             self._whole[whole.of] = snapshot
-            self._store.restore_later(whole.of, whole.fields)
+            self._store.restore_later(whole.of, TransientValues(whole.fields, whole.schema))
         parts: defaultdict[int, dict[PartKey, Any]] = defaultdict(dict)
+        schemas: dict[int, int] = {}
         for part, stored in self._objects.all(StoredPart):
             oid, key = stored.of, (stored.field, stored.page)
             paged = self._paged.get(oid) or self._start_paging(oid)
             paged.ids[key] = part
             paged.size += self._store.size_of(part)
             parts[oid][key] = stored.value
+            schemas[oid] = stored.schema
         for oid, values in parts.items():
-            self._store.restore_later(oid, join_parts(values))
+            self._store.restore_later(oid, TransientValues(join_parts(values), schemas[oid]))
+        self.convert()
+
+    def convert(self) -> None:
+        """Migrate the values that another version of a plugin has left, and move them to their new fields.
+
+        Snapshots record their schema, so after a crash the next primary converts those that were not saved.
+        """
+        turn = self._objects.turn
+        problems: dict[tuple[str, str], str] = {}
+        for partition, oids in groupby(self._store.outdated_transients(), partition_of):
+            turn.end_if_large()
+            writes = turn.writes
+            for oid in oids:
+                self._objects.on_progress()
+                problems.update(self._convert_object(oid))
+            if turn.writes == writes:
+                continue  # only snapshots are affected, and `DelayedWrites` spreads them over log entries
+            # A value that has moved between an image and a snapshot must not be lost between two log entries.
+            self.save(partition, retry=True)
+            if self._store.formers and self._dispatcher.causes is not None:
+                # Otherwise the history would attribute the new images to the next player who calls a method.
+                self._dispatcher.causes.add(SYSTEM_CALLER, "plugin reload")
+        for problem in problems.values():
+            self._dispatcher.report(problem)
+
+    def _convert_object(self, oid: int) -> dict[tuple[str, str], str]:
+        """Convert one object. Return a message for each (kind, field) that is reset or fails to migrate."""
+        store = self._store
+        conversion, image = store.take_converted(oid), store.image(oid)
+        if conversion is None or image is None:
+            return {}
+        if conversion.image is not None:
+            self._objects.place(conversion.image)
+        store.restore_transients(oid, conversion.values)
+        if store.transients_of(oid) is None:
+            self.forget(oid)
+        else:
+            store.transients_changed(oid, {})
+        problems = {(image.kind, ""): conversion.failure} if conversion.failure else {}
+        for name, reason in conversion.misfits.items():
+            problems[image.kind, name] = describe_reset(image.kind, name, reason)
+        return problems
 
     def forget(self, oid: int) -> None:
         """Delete the snapshot of a deleted object: a later object with the same name must not get it."""
@@ -93,7 +143,7 @@ class Transients:
                 self._save_object(oid, *state)
         return len(oids)
 
-    def _save_object(self, oid: int, live: object, values: dict[str, Any]) -> None:
+    def _save_object(self, oid: int, live: Object, values: dict[str, Any]) -> None:
         paged = self._paged.get(oid)
         if paged is not None:
             self._save_parts(oid, paged, live, values)
@@ -104,7 +154,7 @@ class Transients:
         if snapshot is None and self._store.has_default_transients(oid):
             self._too_large.discard(oid)
             return
-        data = pack_record(StoredSnapshot(oid, values))
+        data = pack_record(StoredSnapshot(oid, values, self._store.schema_of(live)))
         if WHOLE_BYTES < len(data) <= SNAPSHOT_BYTES and self._dispatcher.level >= Level.INPUTS:
             self._delete_whole(oid)
             self._save_parts(oid, self._start_paging(oid), live, values)
@@ -118,10 +168,10 @@ class Transients:
         paged = self._paged[oid] = PagedSnapshot(oid)
         return paged
 
-    def _save_parts(self, oid: int, paged: PagedSnapshot, live: object, values: dict[str, Any]) -> None:
+    def _save_parts(self, oid: int, paged: PagedSnapshot, live: Object, values: dict[str, Any]) -> None:
         entries, self._store.unsaved_entries[oid] = self._store.unsaved_entries[oid], {}
         changed, written, replaced = {}, 0, 0
-        for key, data in paged.changes(live, values, entries).items():
+        for key, data in paged.changes(live, values, entries, self._store.schema_of(live)).items():
             stored = self._stored_data(paged.ids.get(key))
             if data != stored:
                 changed[key] = data

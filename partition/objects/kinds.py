@@ -8,6 +8,7 @@ read, which needs a migration of the plugin for each step, up or down.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
 from typing import Any
 
 import msgpack
@@ -23,6 +24,7 @@ from connserver.plugin.objects import UNCHANGEABLE, Object, copied
 from connserver.plugin.rooms import Shared
 from partition.objects.fields import FieldType
 from partition.objects.invisible import Invisible, Part, Parts, Reading, parts_of, stored_value
+from partition.objects.migration_fields import MigrationFields
 from partition.objects.stored_form import read_fields
 
 USER = "user"
@@ -48,6 +50,9 @@ DETAILS = "cs.details"
 
 REQUIRED: Any = object()
 """Marks a field without a default."""
+
+MISFIT_ERRORS = (ValueError, TypeError, AttributeError)
+"""What `Field.from_stored` and `Field.adapted` raise for a value that does not fit the field."""
 
 Migration = Callable[[dict[str, Any]], dict[str, Any]]
 
@@ -213,7 +218,12 @@ class Kind(Struct, eq=False):
         """The stored fields, migrated to this schema and not converted; PluginLoadError if that fails."""
         if image.kind != self.name or image.schema == self.schema:
             return read_fields(image, self.stored)
-        return self._migrated(read_fields(image), image)
+        fields = self.migrate(read_fields(image), image.oid, self.migrations(image.schema), {})
+        # The migrations saw the defaults of the transient fields. Those that they return are not stored data.
+        for name in self.transients:
+            if name in fields and fields[name] == self.fields[name].default:
+                del fields[name]
+        return fields
 
     def load(self, image: Image) -> Object:
         """The object of an image; PluginLoadError if its fields do not fit the kind."""
@@ -236,7 +246,10 @@ class Kind(Struct, eq=False):
         return made  # type: ignore[no-any-return]
 
     def _keep_invisible(self, made: Object, fields: dict[str, Any], image: Image) -> None:
-        """Keep the fields that the kind does not declare."""
+        """Keep the fields that the kind does not store.
+
+        A field that has become transient starts with its stored value, which stays until a snapshot has it.
+        """
         found = {name: value for name, value in fields.items() if name not in self.stored and name != NAME}
         if image.schema != self.schema:
             try:
@@ -245,6 +258,9 @@ class Kind(Struct, eq=False):
                 raise self._unreadable(
                     image, f"got fields from a migration that cannot be stored: {', '.join(found)} ({error})"
                 ) from None
+        for name in found.keys() & self.transients:
+            with suppress(*MISFIT_ERRORS):
+                made.__dict__[name] = self.fields[name].adapted(copied(found[name]))[0]
         made._invisible = made._invisible or Invisible()
         made._invisible.fields = found
 
@@ -256,11 +272,11 @@ class Kind(Struct, eq=False):
             found = one.from_stored(value)
             self.differs = _pack(found) != stored
             return found
-        except (ValueError, TypeError, AttributeError):
+        except MISFIT_ERRORS:
             pass
         try:
             found, parts = one.adapted(value)
-        except (ValueError, TypeError, AttributeError) as error:
+        except MISFIT_ERRORS as error:
             raise self._unreadable(image, f"has a wrong value in {one.name!r}: {error}") from None
         if parts:
             made._invisible = made._invisible or Invisible()
@@ -277,11 +293,15 @@ class Kind(Struct, eq=False):
 
     # --- schemas ---
 
-    def migrations(self, stored: int) -> list[tuple[int, Migration]]:
-        """The migrations from a stored schema to this one; PluginLoadError if one is missing."""
+    def migrations(self, stored: int, target: int = 0) -> list[tuple[int, Migration]]:
+        """Return the migrations from a stored schema to `target`, by default the kind's schema.
+
+        Raises PluginLoadError if one is missing.
+        """
         steps = []
-        upward = stored < self.schema
-        for to in range(stored + 1, self.schema + 1) if upward else range(stored - 1, self.schema - 1, -1):
+        target = target or self.schema
+        upward = stored < target
+        for to in range(stored + 1, target + 1) if upward else range(stored - 1, target - 1, -1):
             step = (self.up if upward else self.down).get(to)
             if step is None:
                 how = "" if upward else ", down=True"
@@ -292,18 +312,24 @@ class Kind(Struct, eq=False):
             steps.append((to, step))
         return steps
 
-    def _migrated(self, fields: dict[str, Any], image: Image) -> dict[str, Any]:
+    def migrate(
+        self, fields: dict[str, Any], oid: int, steps: list[tuple[int, Migration]], transients: dict[str, Any]
+    ) -> dict[str, Any]:
+        """Return the fields after these migrations, which change `transients` in place; PluginLoadError."""
         named = fields.pop(NAME, "")
-        for to, step in self.migrations(image.schema):
+        defaults = {name: self.fields[name].make_default for name in self.transients}
+        for to, step in steps:
             where = f"plugin {self.plugin}: migrate({self.name!r}, to={to})"
             try:
-                fields = step(fields)
+                fields = step(MigrationFields(fields, transients, defaults))
             except Exception as error:
                 raise PluginLoadError(
-                    f"{where} failed on {format_oid(image.oid)}: {type(error).__name__}: {error}"
+                    f"{where} failed on {format_oid(oid)}: {type(error).__name__}: {error}"
                 ) from error
             if not isinstance(fields, dict):
                 raise PluginLoadError(f"{where} returned a {type(fields).__name__}, not the map of fields")
+            fields = dict(fields)
+            transients.update({name: fields.pop(name) for name in fields.keys() & transients.keys()})
         return {**fields, NAME: named} if named else fields
 
 

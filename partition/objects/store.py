@@ -18,12 +18,14 @@ from typing import Any
 import msgpack
 from msgspec import Struct
 
+from connserver.errors import PluginLoadError
 from connserver.ids import FIRST_NAMED_LOCAL, local_of, object_id, partition_of
 from connserver.limits import ID_RANGE
 from connserver.messages import Image
 from connserver.plugin.objects import Object, copied
+from partition.objects.conversion import Conversion, TransientValues, convert
 from partition.objects.indexes import KindIndex
-from partition.objects.kinds import SYSTEM, TIMER, USER, Kind, Kinds
+from partition.objects.kinds import MISFIT_ERRORS, SYSTEM, TIMER, USER, Kind, Kinds
 from partition.objects.shared_change import SharedChange
 from partition.objects.stored_form import DamagedObject, is_whole, read_fields
 
@@ -64,8 +66,8 @@ class Store:
         self._counters: dict[int, Counter] = {}
         self._indexes: dict[type[Object], KindIndex] = {}
         self._kinds = Kinds()
-        self._unread_transients: dict[int, Mapping[str, Any]] = {}
-        """Transient fields from snapshots, for objects that were not read since."""
+        self._unread_transients: dict[int, TransientValues] = {}
+        """Transient fields from snapshots or from former plugins, for objects that were not read since."""
         self.unsaved_transients: defaultdict[int, set[int]] = defaultdict(set)
         """Objects whose transient fields may have changed since their snapshot, by partition."""
         self.unsaved_entries: dict[int, Entries] = {}
@@ -289,24 +291,68 @@ class Store:
         """Use these kinds from now on: objects are read again and keep only their transient fields.
 
         Returns a sentence for each transient field that some objects could not keep. Indexes of classes that
-        were used before are kept.
+        were used before are kept. Values that need a conversion wait for `outdated_transients`.
         """
         if kinds is self._kinds:
             return []
-        kept = list(self.transients())
+        kept = dict(self._transients_to_keep(kinds))
+        was_live = sorted(kept.keys() & self._live.keys())
         self._kinds = kinds
         self._not_whole = dict.fromkeys(self._not_whole)
         self._live.clear()
         self.drop_unused_indexes()
+        self._unread_transients = kept
         reset: dict[tuple[str, str], str] = {}
-        for oid, values in kept:
-            for name, reason in self.restore_transients(oid, values).items():
-                reset[self._images[oid].kind, name] = reason
-        return [
-            f"{kind}: the field {name!r} was reset to its default, because its values do not fit any more: "
-            f"{reason}"
-            for (kind, name), reason in reset.items()
-        ]
+        for oid in was_live:
+            kind = kinds.of_image(self._images[oid])
+            if kind is not None and not kept[oid].need_conversion(kind):
+                for name, reason in self.restore_transients(oid, kept.pop(oid).values).items():
+                    reset[kind.name, name] = reason
+        return [describe_reset(kind, name, reason) for (kind, name), reason in reset.items()]
+
+    def _transients_to_keep(self, kinds: Kinds) -> Iterator[tuple[int, TransientValues]]:
+        yield from self.all_transients()
+        for oid, live in self._live.items():
+            former = self._kinds.by_class.get(type(live))
+            if former is not None and not former.transients:
+                kind = kinds.by_name.get(former.name)
+                if kind is not None and kind.transients:  # stored fields may have become transient
+                    yield oid, TransientValues({}, former.schema, former)
+
+    def all_transients(self) -> Iterator[tuple[int, TransientValues]]:
+        """The transient fields of live objects, which are not copied, and then those that wait to be read."""
+        for oid, live in self._live.items():
+            kind = self._kinds.by_class.get(type(live))
+            if kind is not None and kind.transients:
+                values = {name: live.__dict__[name] for name in kind.transients}
+                yield oid, TransientValues(values, kind.schema, kind)
+        for oid, unread in self._unread_transients.items():
+            kind = self._kinds.of_image(self._images[oid])
+            if kind is None or unread.schema not in (0, kind.schema):
+                yield oid, unread
+            else:
+                values = {name: unread.values[name] for name in kind.transients if name in unread.values}
+                yield oid, TransientValues(values, kind.schema, kind)
+
+    def outdated_transients(self) -> list[int]:
+        """The objects whose transient fields wait for `take_converted`, in order."""
+        return sorted(
+            oid
+            for oid, unread in self._unread_transients.items()
+            if (kind := self._kinds.of_image(self._images[oid])) is not None and unread.need_conversion(kind)
+        )
+
+    def take_converted(self, oid: int) -> Conversion | None:
+        """Convert an object's waiting values, for the caller to apply; None if the object cannot be read."""
+        image = self._images[oid]
+        kind = self._kinds.of_image(image)
+        assert kind is not None
+        try:
+            conversion = convert(kind, image, self._unread_transients[oid])
+        except (PluginLoadError, DamagedObject):
+            return None  # the next callback that gets the object fails with the reason
+        del self._unread_transients[oid]
+        return conversion
 
     def drop_live(self) -> None:
         """Free the memory of live objects: they are read again when they are needed.
@@ -337,10 +383,16 @@ class Store:
         return live, {name: attributes[name] for name in kind.transients}
 
     def has_default_transients(self, oid: int) -> bool:
-        """Whether all transient fields of a live object have their defaults."""
+        """Whether all transient fields of a live object have their defaults, so that it needs no snapshot."""
         live = self._live[oid]
         kind = self._kinds.by_class[type(live)]
+        if live._invisible is not None and not live._invisible.fields.keys().isdisjoint(kind.transients):
+            return False  # without a snapshot, the value from when the field was stored would return
         return all(live.__dict__[name] == kind.fields[name].default for name in kind.transients)
+
+    def schema_of(self, live: Object) -> int:
+        """The schema of a live object, which may be newer than that of its image."""
+        return self._kinds.by_class[type(live)].schema
 
     def reset_transients(self) -> None:
         """Give all transient fields their defaults. Not during a callback."""
@@ -350,12 +402,11 @@ class Store:
         self.unsaved_transients.clear()
         self.unsaved_entries.clear()
 
-    def restore_later(self, oid: int, values: Mapping[str, Any]) -> None:
-        """Set an object's transient fields now if it is live, else when it is first read."""
-        if oid in self._live:
-            self.restore_transients(oid, values)
-        elif oid in self._images:
-            self._unread_transients[oid] = values
+    def restore_later(self, oid: int, transients: TransientValues) -> None:
+        """Set an object's transient fields when it is next read. Not during a callback."""
+        if oid in self._images:
+            self._live.pop(oid, None)
+            self._unread_transients[oid] = transients
 
     def restore_transients(self, oid: int, values: Mapping[str, Any]) -> dict[str, str]:
         """Set an object's transient fields. Returns those that no longer fit its kind, with the reason."""
@@ -370,9 +421,9 @@ class Store:
         for name in kind.transients:
             if name in values:
                 try:
-                    one.__dict__[name] = kind.fields[name].adapted(values[name])[0]
+                    one.__dict__[name] = kind.fields[name].adapted(copied(values[name]))[0]
                     one._baselines.pop(name, None)
-                except (ValueError, TypeError, AttributeError) as error:
+                except MISFIT_ERRORS as error:
                     misfits[name] = str(error)
         return misfits
 
@@ -390,8 +441,8 @@ class Store:
         kind = self._kinds.of_image(image) or _unknown_kind(image)
         found = kind.load(image)
         self._live[oid] = found
-        if self._unread_transients and oid in self._unread_transients:
-            self.restore_transients(oid, self._unread_transients.pop(oid))
+        if self._unread_transients and oid in self._unread_transients and kind.plugin:
+            self.restore_transients(oid, self._unread_transients.pop(oid).values)
         return found
 
     # --- finding ---
@@ -556,6 +607,14 @@ class Store:
             )
         kept, found = (each._invisible.values() if each._invisible else None for each in (one, fresh))
         assert kept == found, f"{kind.name} {one.oid:016x}: invisible is {kept!r}, stored is {found!r}"
+
+
+def describe_reset(kind: str, field: str, reason: str) -> str:
+    """The sentence for a transient field that has lost its values."""
+    return (
+        f"{kind}: the field {field!r} was reset to its default, because its values do not fit any more: "
+        f"{reason}"
+    )
 
 
 def _unknown_kind(image: Image) -> Kind:

@@ -27,7 +27,7 @@ def test_parts_follow_random_changes(seed: int) -> None:
             live = object()
         values = {"units": units, "step": step}
         entries = {"units": keys if random.random() < 0.8 else None, "step": None}
-        for part, data in snapshot.changes(live, values, entries).items():
+        for part, data in snapshot.changes(live, values, entries, 1).items():
             if data is None:
                 stored.pop(part, None)
             else:
