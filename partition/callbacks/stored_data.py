@@ -13,8 +13,10 @@ from msgspec import Struct
 
 from connserver.invisible_fields import InvisibleField
 from connserver.messages import Image
+from connserver.plugin.reset_fields import ResetField, distinct
 from partition.callbacks.fixed_options import FixedOptions, refuse_changed_options, remember_options
 from partition.callbacks.key_scopes import key_scopes_in_use, refuse_moved_routes
+from partition.callbacks.live_data import LiveSample, live_samples, resets_of_image, resets_of_sample
 from partition.callbacks.plugin_table import PluginTable
 from partition.objects.fields import ANY_MEMBER
 from partition.objects.kinds import USER, Kind
@@ -38,7 +40,7 @@ class StoredData(Struct, frozen=True):
 
     `declared`: the kinds of the plugins that have written them last. `fixed`: the options with which they
     were written. `now`: the time of the change, in Unix seconds. `key_scopes`: those under which responses
-    to idempotency keys may be stored.
+    to idempotency keys may be stored. `live`: objects with their transient fields.
     """
 
     images: Sequence[Image]
@@ -47,6 +49,7 @@ class StoredData(Struct, frozen=True):
     fixed: FixedOptions
     now: float
     key_scopes: Sequence[str]
+    live: Sequence[LiveSample] = ()
 
 
 def stored_data(
@@ -74,7 +77,8 @@ def stored_data(
         if kind.plugin
     ]
     fixed = remember_options(remembered, plugins)
-    return StoredData(images, store.counts(), declared, fixed, now, key_scopes_in_use(store, plugins))
+    live = live_samples(store, most, most_bytes)
+    return StoredData(images, store.counts(), declared, fixed, now, key_scopes_in_use(store, plugins), live)
 
 
 def examine(new: PluginTable, stored: StoredData) -> list[InvisibleField]:
@@ -110,6 +114,22 @@ def examine(new: PluginTable, stored: StoredData) -> list[InvisibleField]:
     return rows
 
 
+def find_resets(new: PluginTable, stored: StoredData) -> list[ResetField]:
+    """Return the transient and fast fields that these plugins would reset.
+
+    Raises PluginLoadError if a migration fails on their values.
+    """
+    paths = {declared.kind: declared.paths for declared in stored.declared}
+    resets: list[ResetField] = []
+    for image in stored.images:
+        if (kind := new.kinds.of_image(image)) is not None:
+            resets += resets_of_image(kind, image, paths.get(kind.name, ()))
+    for sample in stored.live:
+        if (kind := new.kinds.of_image(sample.image)) is not None:
+            resets += resets_of_sample(kind, sample)
+    return distinct(resets)
+
+
 def _fields(
     kind: Kind, old: Declared | None, found: Counter[str], *, all_seen: bool
 ) -> Iterable[InvisibleField]:
@@ -123,6 +143,8 @@ def _fields(
             gone |= {path for path in old.paths if not _has(new, path) and _has(new, _parent(path))}
         successors = {path: of for path, of in new.items() if not _has(old.paths, path)}
     for path in sorted(gone):
+        if path.partition(".")[0] in kind.transients:
+            continue  # it keeps its value, or `find_resets` reports it
         same = [
             successor.rpartition(".")[2]
             for successor, of in successors.items()

@@ -2,8 +2,8 @@
 
 Loading a plugin runs its code, which may crash, hang or use too much memory; so a worker does not load a
 change of plugins before it was loaded here. The process reads one MessagePack map from standard input, and
-the last line of its standard output is {"error": the reason, or "", "invisible": […], "kept_s": {…}} in
-JSON.
+the last line of its standard output is {"error": the reason, or "", "invisible": […], "resets": […],
+"kept_s": {…}} in JSON.
 """
 
 from __future__ import annotations
@@ -27,10 +27,12 @@ from connserver.errors import PluginLoadError
 from connserver.invisible_fields import InvisibleField
 from connserver.limits import PLUGIN_CHECK_MEMORY_BYTES, PLUGIN_CHECK_S
 from connserver.messages import Image
+from connserver.plugin.reset_fields import ResetField
 from connserver.process import describe_exit
 from partition.callbacks.assembly import assemble
+from partition.callbacks.live_data import LiveSample
 from partition.callbacks.loader import load_plugin
-from partition.callbacks.stored_data import Declared, StoredData, examine
+from partition.callbacks.stored_data import Declared, StoredData, examine, find_resets
 from partition.versions.staging import StagedPlugin, with_source_paths
 
 STDERR_CHARS = 600
@@ -39,10 +41,11 @@ STDERR_CHARS = 600
 
 class Trial(Struct, frozen=True):
     """`invisible`: the stored fields that the plugins do not show. `kept_s`: how long they keep the empty
-    rooms of each kind."""
+    rooms of each kind. `resets`: the fields that would lose their values."""
 
     invisible: tuple[InvisibleField, ...]
     kept_s: dict[str, float]
+    resets: tuple[ResetField, ...]
 
 
 def dry_load(
@@ -59,7 +62,8 @@ def dry_load(
     request = {
         "plugins": [str(copy.manifest.folder) for copy, _ in copies],
         "newer": [str(newer.manifest.folder) for _, newer in copies if newer is not None],
-        "images": [[image.oid, image.kind, image.schema, image.data] for image in stored.images],
+        "images": [_row(image) for image in stored.images],
+        "live": [[_row(sample.image), sample.schema, sample.values] for sample in stored.live],
         "counts": {kind: dict(counts) for kind, counts in stored.counts.items()},
         "declared": [asdict(kind) for kind in stored.declared],
         "fixed": stored.fixed,
@@ -88,7 +92,15 @@ def dry_load(
     result = _read_result(done)
     if result["error"]:
         raise PluginLoadError(with_source_paths(result["error"], copies))
-    return Trial(tuple(map(InvisibleField.of, result.get("invisible", []))), result.get("kept_s", {}))
+    return Trial(
+        tuple(map(InvisibleField.of, result.get("invisible", []))),
+        result.get("kept_s", {}),
+        tuple(ResetField(**row) for row in result.get("resets", [])),
+    )
+
+
+def _row(image: Image) -> list[Any]:
+    return [image.oid, image.kind, image.schema, image.data]
 
 
 def _read_result(done: subprocess.CompletedProcess[bytes]) -> dict[str, Any]:
@@ -123,12 +135,14 @@ def check(request: dict[str, Any]) -> dict[str, Any]:
             fixed=request["fixed"],
             now=request["now"],
             key_scopes=request["key_scopes"],
+            live=[LiveSample(Image(*row), schema, values) for row, schema, values in request["live"]],
         )
         found = examine(table, stored)
+        resets = [asdict(reset) for reset in find_resets(table, stored)]
     except PluginLoadError as error:
         return {"error": str(error)}
     kept_s = {name: kind.declared.kept_s for name, kind in table.rooms.items()}
-    return {"error": "", "invisible": [one.row() for one in found], "kept_s": kept_s}
+    return {"error": "", "invisible": [one.row() for one in found], "kept_s": kept_s, "resets": resets}
 
 
 def main() -> None:

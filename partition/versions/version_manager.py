@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any
 
 from msgspec import Struct
-from msgspec.structs import replace
+from msgspec.structs import asdict, replace
 
 from connserver.config import ClusterConfig
 from connserver.errors import TRY_AGAIN, PluginLoadError
@@ -23,6 +23,7 @@ from connserver.invisible_fields import InvisibleField
 from connserver.limits import PLUGIN_PACKED_BYTES, PLUGIN_SAMPLE_BYTES, PLUGIN_SAMPLE_OBJECTS
 from connserver.messages import Image
 from connserver.plugin.package import pack
+from connserver.plugin.reset_fields import ResetField
 from partition.callbacks.fixed_options import refuse_changed_options, remember_options
 from partition.callbacks.manifest import check_needs
 from partition.callbacks.plugin_table import PluginTable
@@ -101,7 +102,7 @@ class PlannedChange(Struct, frozen=True):
     """A change that was tried successfully: the choices before and after it, and the code that it needs.
 
     `invisible`: the stored fields that the new plugins do not show any more. `shorter_kept_s`: each room kind
-    whose empty rooms they delete sooner, with the old and the new time.
+    whose empty rooms they delete sooner, with the old and the new time. `resets`: fields that lose values.
     """
 
     before: Choice
@@ -110,6 +111,7 @@ class PlannedChange(Struct, frozen=True):
     name: str
     invisible: tuple[InvisibleField, ...] = ()
     shorter_kept_s: tuple[tuple[str, float, float], ...] = ()
+    resets: tuple[ResetField, ...] = ()
 
     def describe(self) -> dict[str, Any]:
         """The result of the operator's command."""
@@ -122,6 +124,7 @@ class PlannedChange(Struct, frozen=True):
             "digest": after.chosen.digest if after else "",
             "invisible": [one.row() for one in self.invisible],
             "shorter_kept_s": [list(row) for row in self.shorter_kept_s],
+            "resets": [asdict(reset) for reset in self.resets],
         }
 
 
@@ -340,7 +343,7 @@ class VersionManager:
         shorter = [
             (kind, kept_s[kind], new) for kind, new in trial.kept_s.items() if new < kept_s.get(kind, 0)
         ]
-        return PlannedChange(before, after, code, name, trial.invisible, tuple(shorter))
+        return PlannedChange(before, after, code, name, trial.invisible, tuple(shorter), trial.resets)
 
     def _apply(self, change: PluginChange, before: Choice, code: dict[str, bytes]) -> tuple[str, Choice]:
         """The name of the changed plugin and the new choice; adds new code to `code`."""
@@ -367,7 +370,7 @@ class VersionManager:
     def switch(
         self, plan: PlannedChange, new: LoadedPlugins, store: Store, objects: SystemObjects
     ) -> dict[str, Any]:
-        """Store the new choice in this turn, after the dispatcher has begun to use the new plugins.
+        """Store the new choice in this turn, just before the dispatcher begins to use the new plugins.
 
         Returns the result of the operator's command.
         """

@@ -19,12 +19,15 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
+from msgspec.structs import asdict
+
 from connserver.cli.waiting import route_of, until
 from connserver.errors import OUTCOME_UNKNOWN, TRY_AGAIN, ClusterError, PluginLoadError
 from connserver.ids import Groups, object_id
 from connserver.invisible_fields import InvisibleField, merged
 from connserver.limits import ADMIN_PLUGIN_MS
 from connserver.plugin.package import Package, pack
+from connserver.plugin.reset_fields import ResetField, distinct
 
 if TYPE_CHECKING:
     from connserver.cli.find import Admin
@@ -69,7 +72,7 @@ class Change:
 class Done:
     """A completed change. `groups` were changed, `same` needed no change. `way_back`: why a rollback will be
     impossible, or "". `invisible`: stored fields that the plugins do not show any more. `paths`: those for
-    HTTP of a plugin that was attached only to some groups."""
+    HTTP of a plugin that was attached only to some groups. `resets`: fields that lose their values."""
 
     name: str
     was: Sequence[str]
@@ -80,6 +83,7 @@ class Done:
     took_ms: int
     invisible: Sequence[InvisibleField] = ()
     paths: Sequence[str] = ()
+    resets: Sequence[ResetField] = ()
 
     def document(self, action: str) -> dict[str, Any]:
         """The same for programs. `action`: what was done."""
@@ -93,7 +97,7 @@ class Done:
             "way_back": self.way_back,
             "took_ms": self.took_ms,
             "invisible": [one.row() for one in self.invisible],
-        }
+        } | ({"resets": [asdict(reset) for reset in self.resets]} if self.resets else {})
 
 
 @dataclass(frozen=True, slots=True)
@@ -187,13 +191,15 @@ def apply(
     *,
     only_check: bool = False,
     on_shorter_kept_s: Callable[[list[tuple[str, float, float]]], None] = lambda kinds: None,
+    on_resets: Callable[[list[ResetField]], None] = lambda fields: None,
 ) -> Done:
     """Make the change in these groups. After a ClusterError nothing was changed, unless its message says
     so.
 
     `only_check`: change nothing, and return what would happen, without `way_back`. `on_shorter_kept_s` is
     called before anything changes if room kinds will keep empty rooms for a shorter time. It gets each kind
-    with the old and the new time, and can raise to cancel the change.
+    with the old and the new time, and can raise to cancel the change. `on_resets` is called likewise if fast
+    or transient fields will lose their values.
     """
     begun, known = time.monotonic(), len(cluster.groups)
     open_groups, same = _without_same(cluster, change, groups)
@@ -201,6 +207,9 @@ def apply(
     plans = {group: _check(cluster, change, group, checked) for group in open_groups}
     if shorter := {tuple(row) for plan in plans.values() for row in plan.get("shorter_kept_s", ())}:
         on_shorter_kept_s(sorted(shorter))
+    resets = distinct(ResetField(**row) for plan in plans.values() for row in plan.get("resets", ()))
+    if resets:
+        on_resets(resets)
     done = [*plans.values()] if only_check else _switch_all(cluster, change, plans, known)
     last = done[-1] if done else {}
     return Done(
@@ -212,6 +221,7 @@ def apply(
         way_back=next((row["way_back"] for row in done if row.get("way_back")), ""),
         took_ms=round((time.monotonic() - begun) * 1000),
         invisible=_invisible(done),
+        resets=resets,
         paths=last.get("paths", ())
         if change.action == "attach" and len(groups) < len(cluster.groups)
         else (),
@@ -287,7 +297,7 @@ def follow_files(cluster: Admin, folders: Mapping[Path, int]) -> Followed:
     """Make every group run exactly the plugins in these folders, with their time limits; for `dev`.
 
     A plugin that was loaded from another folder is reloaded from its present one. ClusterError at the first
-    refusal.
+    refusal, and instead of a reload that would reset fast or transient fields.
     """
     groups = groups_of(cluster, "all")
     rows = running(cluster, groups)
@@ -307,10 +317,18 @@ def follow_files(cluster: Admin, folders: Mapping[Path, int]) -> Followed:
         if not found:
             invisible[name] = apply(cluster, replace(change, action="attach", name=""), groups).invisible
         elif old:
-            invisible[name] = apply(cluster, change, [row["group"] for row in old]).invisible
+            refuse = functools.partial(_refuse_resets, name)
+            outdated_groups = [row["group"] for row in old]
+            invisible[name] = apply(cluster, change, outdated_groups, on_resets=refuse).invisible
         if not found or any(row["digest"] != package.digest for row in old):
             changed.append(name)
     return Followed(changed, {name: fields for name, fields in invisible.items() if fields})
+
+
+def _refuse_resets(name: str, resets: list[ResetField]) -> None:
+    """Saving a file must not wreck a running match."""
+    problems = ". ".join(reset.text for reset in resets)
+    raise ClusterError(f"{problems}. To accept the loss, run `cs-cluster plugin reload {name} --yes`")
 
 
 def name_in(folder: Path) -> str:

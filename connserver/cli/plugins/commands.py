@@ -16,6 +16,7 @@ from connserver.cli.screen import as_typed
 if TYPE_CHECKING:
     from connserver.cli.find import Admin
     from connserver.cli.plugins.change import Change, Done
+    from connserver.plugin.reset_fields import ResetField
 
 SHOWN_DIGITS: Final = 8
 
@@ -119,7 +120,7 @@ def attach_command(
     change = Change(
         action="attach", package=package_of(folder), folder=str(folder.resolve()), timeout_ms=timeout_ms
     )
-    _change(context, change, groups, as_json)
+    _change(context, change, groups, as_json, yes=True)  # it has no --yes, so it only prints a reset
 
 
 @plugin_command.command("detach")
@@ -209,7 +210,7 @@ def check_command(context: click.Context, name: str, path: str | None, groups: s
         print_json(document | ({"deletes": deleted} if deleted else {}))
         return
     echo(f"{done.name}: {_versions(done)} is possible")
-    for line in (*map(str, done.invisible), *deleted):
+    for line in (*map(str, done.invisible), *(reset.text for reset in done.resets), *deleted):
         echo(line)
 
 
@@ -294,7 +295,10 @@ def _applied(context: click.Context, cluster: Admin, change: Change, groups: str
     def ask(kinds: list[tuple[str, float, float]]) -> None:
         announce(room_deletions(load(context), kinds), "Change the plugin and delete this data?", yes=yes)
 
-    return apply(cluster, change, groups_of(cluster, groups), on_shorter_kept_s=ask)
+    def ask_to_reset(resets: list[ResetField]) -> None:
+        announce([reset.text for reset in resets], "Change the plugin and lose these values?", yes=yes)
+
+    return apply(cluster, change, groups_of(cluster, groups), on_shorter_kept_s=ask, on_resets=ask_to_reset)
 
 
 def _show(done: Done, change: Change, as_json: bool) -> None:

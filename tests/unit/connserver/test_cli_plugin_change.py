@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
+import json
+from contextlib import nullcontext
 from pathlib import Path
 from typing import Any, cast
 
 import pytest
+from click.testing import CliRunner, Result
 
 from connserver.cli.find import Admin
+from connserver.cli.host import deletions
+from connserver.cli.plugins import commands
 from connserver.cli.plugins.change import Change, apply, follow_files, groups_of, package_of
 from connserver.cli.plugins.differing import differing
 from connserver.cli.plugins.folders import reload_of
@@ -35,6 +40,8 @@ class Cluster:
         self.groups = even_groups(2)
         self.invisible: list[InvisibleField] = []
         """What each group answers that a change makes invisible."""
+        self.resets: list[dict[str, str]] = []
+        """The fields that each group would reset. Workers of release 4ef248e do not send the key."""
         self.rows = [
             {"name": name, "digest": digest, "folder": f"/{name}", "group": group}
             for name, digest in attached.items()
@@ -73,6 +80,8 @@ class Cluster:
             assert arguments["revision"] == 4
         told: dict[str, Any] = {"name": "toys", "was": "1.0", "now": "2.0", "digest": "", "revision": 4}
         told["invisible"] = [one.row() for one in self.invisible]
+        if self.resets:
+            told["resets"] = self.resets
         return told | ({"way_back": "", "paths": ["POST /ring"]} if command == "worker.plugin.set" else {})
 
 
@@ -353,3 +362,65 @@ def test_reloading_a_directory_suggests_the_name(tmp_path: Path, monkeypatch: py
     cluster.rows[0]["folder"] = str((tmp_path / "plugin").resolve())
     with pytest.raises(ClusterError, match="`cs-cluster plugin reload toys`"):
         reload_of(cast("Admin", cluster), ClusterConfig(), "plugin", None, "all")
+
+
+RESET = {"kind": "toy", "field": "parts", "text": "kind toy: the current values of parts do not fit"}
+
+
+def has_switched(cluster: Cluster) -> bool:
+    return any(command == "worker.plugin.set" for command, _, _ in cluster.asked)
+
+
+def run_resetting_command(
+    monkeypatch: pytest.MonkeyPatch, folder: Path, line: str, answer: str | None
+) -> tuple[Result, bool]:
+    """Run a command that would reset a field, at a terminal unless `answer` is None.
+
+    Returns its result and whether it changed the plugins.
+    """
+    cluster = Cluster(toys="old")
+    cluster.resets = [RESET]
+    plugin_folder(folder, "toys", "")
+    monkeypatch.setattr(commands, "admin", lambda context: nullcontext(cluster))
+    monkeypatch.setattr(commands, "load", lambda context: None)
+    if answer is not None:
+        monkeypatch.setattr(deletions, "is_attended", lambda: True)
+    arguments = [str(folder) if word == "PATH" else word for word in line.split()]
+    result = CliRunner().invoke(commands.plugin_command, arguments, input=answer, catch_exceptions=False)
+    return result, has_switched(cluster)
+
+
+@pytest.mark.parametrize(
+    ("line", "answer", "asks", "exit_code"),
+    [
+        ("reload toys PATH", None, False, 0),
+        ("rollback toys", None, False, 0),
+        ("reload toys PATH --yes", "n", False, 0),
+        ("attach PATH", "n", False, 0),
+        ("reload toys PATH", "y", True, 0),
+        ("reload toys PATH", "n", True, 1),
+        ("rollback toys", "n", True, 1),
+    ],
+)
+def test_a_reset_is_printed_and_needs_confirmation_only_at_a_terminal(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, line: str, answer: str | None, asks: bool, exit_code: int
+) -> None:
+    result, switched = run_resetting_command(monkeypatch, tmp_path, line, answer)
+    assert result.stderr.count(RESET["text"]) == 1
+    assert ("lose these values?" in result.stderr) == asks
+    assert (result.exit_code, switched) == (exit_code, exit_code == 0)
+
+
+def test_check_reports_a_reset_without_failing(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    result, switched = run_resetting_command(monkeypatch, tmp_path, "check toys PATH", "n")
+    assert RESET["text"] in result.stdout and result.exit_code == 0 and not switched
+    result, _ = run_resetting_command(monkeypatch, tmp_path, "check toys PATH --json", None)
+    assert json.loads(result.stdout)["resets"] == [RESET]
+
+
+def test_dev_keeps_the_previous_version_instead_of_resetting_a_field(tmp_path: Path) -> None:
+    cluster = Cluster(toys="old")
+    cluster.resets = [RESET]
+    with pytest.raises(ClusterError, match=r"parts do not fit.*`cs-cluster plugin reload toys --yes`"):
+        follow_files(cast("Admin", cluster), {plugin_folder(tmp_path, "toys", ""): 250})
+    assert not has_switched(cluster)

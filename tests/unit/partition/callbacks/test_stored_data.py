@@ -74,7 +74,7 @@ def test_fields_and_members_are_named_by_their_paths() -> None:
     assert found(plugins(ships=list[LostShip], age=int), store) == [("ships.*.at.y", 3, "")]
     assert found(plugins(ships=list[NamelessShip]), store) == [("age", 3, ""), ("ships.*.name", 3, "")]
     assert found(plugins(ships=list, age=int), store) == []  # a list of anything shows everything
-    assert found(plugins(ships=list[Ship], age=(int, transient(0))), store) == [("age", 3, "")]
+    assert found(plugins(ships=list[Ship], age=(int, transient(0))), store) == []  # it keeps its value
 
 
 def test_what_samples_do_not_show_is_known_from_the_declarations() -> None:

@@ -1,0 +1,103 @@
+"""Predicts which transient and fast fields a plugin change would reset, from samples of their values."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Container, Iterator
+from contextlib import suppress
+
+import msgpack
+from msgspec import Struct
+
+from connserver.errors import PluginLoadError
+from connserver.messages import Image
+from connserver.packing import reusable_packer
+from connserver.plugin.reset_fields import ResetField
+from partition.objects.conversion import Conversion, TransientValues, convert, image_in_schema
+from partition.objects.kinds import MISFIT_ERRORS, Kind
+from partition.objects.store import Store
+
+_pack = reusable_packer()
+
+
+class LiveSample(Struct, frozen=True):
+    """An object's `image` and its packed transient `values`, which are in this `schema`."""
+
+    image: Image
+    schema: int
+    values: bytes
+
+
+def live_samples(store: Store, max_objects: int | None, max_bytes: int) -> list[LiveSample]:
+    """Sample the objects whose transient fields differ from their defaults.
+
+    The limits apply to each kind. If `max_objects` is None, all such objects are returned.
+    """
+    samples = []
+    counts: Counter[str] = Counter()
+    sizes: Counter[str] = Counter()
+    for oid, transients in store.all_transients():
+        image, kind = store.image(oid), transients.kind
+        if image is None or kind is None or store.is_damaged(oid):
+            continue
+        if max_objects is not None and (counts[kind.name] >= max_objects or sizes[kind.name] >= max_bytes):
+            continue
+        if all(value == kind.fields[name].default for name, value in transients.values.items()):
+            continue
+        with suppress(PluginLoadError):  # the running version cannot read it either
+            sample = LiveSample(image_in_schema(kind, image), kind.schema, _pack(transients.values))
+            samples.append(sample)
+            counts[kind.name] += 1
+            sizes[kind.name] += len(sample.values) + len(image.data or b"")
+    return samples
+
+
+def resets_of_image(kind: Kind, image: Image, stored_until_now: Container[str]) -> Iterator[ResetField]:
+    """Yield the stored fields that become transient, and whose values in this image do not fit."""
+    moved = [name for name in kind.transients if name in stored_until_now]
+    if moved:
+        for name, reason in convert(kind, image, TransientValues({})).misfits.items():
+            if name in moved:
+                yield _misfit(kind, name, image.schema, reason)
+
+
+def resets_of_sample(kind: Kind, sample: LiveSample) -> Iterator[ResetField]:
+    """Yield the fields that lose their values. Raises PluginLoadError if a migration fails on the sample."""
+    conversion = convert(kind, sample.image, TransientValues(msgpack.unpackb(sample.values), sample.schema))
+    if conversion.failure:
+        raise PluginLoadError(conversion.failure)
+    for name, reason in conversion.misfits.items():
+        yield _misfit(kind, name, sample.schema, reason)
+    for old_name, new_name in _probable_renames(kind, conversion):
+        yield _undeclared_rename(kind, old_name, new_name, sample.schema)
+
+
+def _probable_renames(kind: Kind, conversion: Conversion) -> Iterator[tuple[str, str]]:
+    """Yield pairs of a discarded field that is not empty, and a new field that its value would fit."""
+    new_names = [name for name in kind.transients if name not in conversion.values | conversion.misfits]
+    for old_name, value in conversion.undeclared.items():
+        for new_name in new_names if value else ():
+            with suppress(*MISFIT_ERRORS):
+                kind.fields[new_name].adapted(value)
+                yield old_name, new_name
+
+
+def _misfit(kind: Kind, name: str, old_schema: int, reason: str) -> ResetField:
+    schema = max(kind.schema, old_schema + 1)
+    text = (
+        f"kind {kind.name}: the current values of {name} do not fit the new version ({reason}), so a reload "
+        "resets the field to its default. To keep them, give a new key a default or make it NotRequired, or "
+        f'declare the kind with schema={schema} and convert them in @plugin.migrate("{kind.name}", '
+        f"to={schema})"
+    )
+    return ResetField(kind.name, name, text)
+
+
+def _undeclared_rename(kind: Kind, old_name: str, new_name: str, old_schema: int) -> ResetField:
+    schema = max(kind.schema, old_schema + 1)
+    text = (
+        f"kind {kind.name}: {old_name} is no longer declared, so a reload discards its current values, and "
+        f"{new_name} starts with its default. To rename it, declare the kind with schema={schema}, and add "
+        f'plugin.migrate("{kind.name}", to={schema}, renamed={{"{old_name}": "{new_name}"}})'
+    )
+    return ResetField(kind.name, old_name, text)

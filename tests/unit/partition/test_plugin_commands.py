@@ -1,0 +1,143 @@
+"""A primary's switch to other plugins: the order of its writes, and what a crash between them leaves."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+from unittest.mock import Mock
+
+from connserver.config import load_cluster
+from connserver.messages import AdminReply, AdminRequest, Image
+from connserver.plugin.package import pack
+from partition.objects.store import Store
+from partition.plugin_commands import PLUGIN_CHECK, PLUGIN_SET, PluginCommands
+from partition.testing import TestWorld
+from partition.versions.version_manager import VersionManager, new_version_manager
+from tests.unit.partition.plugin_folders import plugin_folder
+
+RINKS = ("rink:north", "rink:south", "rink:west")
+
+FIRST_VERSION = """
+    from connserver import Member, RoomObject, every, method, shared
+    @plugin.kind("trophy")
+    class Trophy(Object):
+        pass
+    @plugin.room("rink")
+    class Rink(RoomObject):
+        pucks: dict[str, int] = shared({}, fast=True)
+        @method("rink.drop")
+        def drop(self, ctx: Context, member: Member) -> None:
+            self.pucks["first"] = 7
+        @method("rink.win", fast=True)
+        def win(self, ctx: Context, member: Member) -> None:
+            ctx.objects.create(Trophy, near=self)
+        @every(hz=1)
+        def tick(self, ctx: Context) -> None:
+            pass
+"""
+
+STORED_AND_RENAMED = """
+    from connserver import RoomObject, shared
+    @plugin.room("rink", schema=2)
+    class Rink(RoomObject):
+        discs: dict[str, int] = shared({})
+    plugin.migrate(Rink, to=2, renamed={"pucks": "discs"})
+"""
+
+
+class Primary:
+    """One group with running matches, and the plugin commands of its worker."""
+
+    def __init__(self, folder: Path) -> None:
+        self.folder = folder
+        plugin_folder(folder / "hockey", "hockey", FIRST_VERSION)
+        (folder / "cluster.toml").write_text(
+            '[cluster]\nname = "test"\n[[nodes]]\nname = "n1"\n[[plugins]]\npath = "hockey"\n'
+        )
+        self.versions = self.start_versions(Store())
+        self.world = TestWorld([folder / "hockey"], partitions=1)
+        (self.group,) = self.world._cluster.groups
+        self.versions.store_choice(self.group.store, self.group.system_objects)
+        self.player = self.world.login("ann")
+        for rink in RINKS:
+            self.player.join(rink)
+            assert self.player.call("rink.drop", room=rink)["status"] == 0
+        self.world.advance(1)
+
+    def start_versions(self, store: Store) -> VersionManager:
+        versions = new_version_manager(load_cluster(self.folder / "cluster.toml"), self.folder / "n1", 0)
+        versions.load_configured()
+        versions.load_from(store)
+        return versions
+
+    def reload(self, code: str, command: str = PLUGIN_SET) -> AdminReply:
+        folder = plugin_folder(self.folder / "next", "hockey", code, version="2.0")
+        arguments = {"action": "reload", "name": "hockey", "code": pack(folder).data, "folder": str(folder)}
+        return asyncio.run(self._execute(AdminRequest(1, command, arguments)))
+
+    async def _execute(self, request: AdminRequest) -> AdminReply:
+        loop = asyncio.get_running_loop()
+        reply: asyncio.Future[AdminReply] = loop.create_future()
+
+        def run_command(number: int, operate: Callable[[], tuple[Any, str]]) -> None:
+            try:
+                reply.set_result(AdminReply(number, *operate()))
+            except Exception as error:
+                reply.set_exception(error)
+
+        active = Mock(
+            primary=Mock(group=self.group, run_command=run_command), use=lambda new: self.group.use(new.table)
+        )
+        commands = PluginCommands(
+            loop,
+            self.versions,
+            backup=lambda: Mock(store=self.group.store),
+            active=lambda: active,
+            reply=reply.set_result,
+            refused=Mock(),
+            changed=Mock(),
+        )
+        commands.execute(request)
+        return await reply
+
+    def recover(self, images: list[Image]) -> TestWorld:
+        """Start another primary on this log, with the plugins that the log names."""
+        store = Store()
+        store.load(images)
+        world = TestWorld([], partitions=1, now=self.world.now)
+        world._cluster.plugins = self.start_versions(store).current.table
+        world._cluster._replace(0, store.images())
+        return world
+
+
+def test_a_crash_after_any_log_entry_of_a_reload_loses_no_value(tmp_path: Path) -> None:
+    primary = Primary(tmp_path)
+    logs = [list(primary.group.store.images())]
+
+    def end_turn() -> None:
+        if entry := primary.group.end_turn().entry:
+            logs.append([*logs[-1], *entry.images])
+
+    primary.group.turn.end_if_large = end_turn  # as if each partition filled a log entry
+    assert primary.reload(STORED_AND_RENAMED).error == ""
+    end_turn()
+    assert len(logs) > len(RINKS)
+    for entries, images in enumerate(logs):
+        rinks = primary.recover(images).all("rink")
+        assert list(rinks.values()) == [{"discs" if entries else "pucks": {"first": 7}}] * len(RINKS)
+
+
+def test_a_reload_is_refused_whole_if_a_waiting_input_creates_an_unreadable_object(tmp_path: Path) -> None:
+    primary = Primary(tmp_path)
+    primary.player.input("rink.win", room=RINKS[0])
+    assert not primary.world.all("trophy")
+    reply = primary.reload(FIRST_VERSION.replace('"trophy"', '"trophy", schema=2'))
+    assert "@plugin.migrate('trophy', to=2) is missing; nothing was changed" in reply.error
+    assert primary.start_versions(primary.group.store).current.table.plugins == {"hockey": "1.0"}
+
+
+def test_the_dry_run_reports_a_field_whose_values_do_not_fit(tmp_path: Path) -> None:
+    reply = Primary(tmp_path).reload(FIRST_VERSION.replace("dict[str, int]", "dict[str, str]"), PLUGIN_CHECK)
+    assert [(reset["kind"], reset["field"]) for reset in reply.result["resets"]] == [("rink", "pucks")]
