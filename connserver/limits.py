@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from connserver.backoff import Backoff
+from connserver.util.backoff import Backoff
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

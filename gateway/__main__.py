@@ -1,7 +1,7 @@
 """Starts a gateway where the supervisor cannot fork: `python -P -m gateway`, with its options on standard
 input."""
 
-from connserver.process import run_spawned
+from connserver.runtime.process import run_spawned
 from gateway.server import main
 
 if __name__ == "__main__":

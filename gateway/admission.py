@@ -13,8 +13,8 @@ from typing import Final
 
 from msgspec import Struct
 
-from connserver.addresses import is_limited
 from connserver.limits import Limits
+from connserver.util.addresses import is_limited
 from gateway.connection.forwarded import TrustedProxies, address_of, is_same
 
 REFUSED_CONNECTIONS: Final = 256

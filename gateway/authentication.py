@@ -1,6 +1,6 @@
 """Login providers: they decide which user a `login` message is for.
 
-A gateway verifies tokens itself (`connserver.login_tokens`), so that clients can log in while a group has no
+A gateway verifies tokens itself (`connserver.auth`), so that clients can log in while a group has no
 worker.
 
 Invariant: a user name is accepted only from a verified token, with the provider `anonymous`, after a plugin
@@ -13,11 +13,11 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final, Protocol
 
+from connserver.auth.identity import UserIdentity, user_name
+from connserver.auth.player_keys import player_of
 from connserver.config import AuthConfig
 from connserver.limits import GUEST_ROLE
-from connserver.login_tokens.identity import UserIdentity, user_name
-from connserver.model import Message, Value
-from connserver.player_keys import player_of
+from connserver.protocol.model import Message, Value
 
 GUEST: Final = "guest-"
 """Prefix of the names that guests get."""
@@ -121,7 +121,7 @@ def authenticator(
         return Anonymous(nonce)
     if config.provider == "plugin":
         return ByPlugin()
-    from connserver.login_tokens.tokens import tokens
+    from connserver.auth.tokens import tokens
 
     return tokens(config, folder)
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 from math import inf
 from typing import TYPE_CHECKING, Final, TypeAlias
 
+from connserver.cluster.messages import RequestKind, Requests
 from connserver.limits import BATCH_ITEMS
-from connserver.messages import RequestKind, Requests
-from connserver.model import pack
+from connserver.protocol.model import pack
 
 if TYPE_CHECKING:
     from gateway.input_schedule import Cycle

@@ -16,7 +16,7 @@ from typing import NoReturn
 from connserver import system, telemetry
 from connserver.config import GatewayConfig
 from connserver.errors import ConfigError, Fault
-from connserver.text_file import decode_text, versions
+from connserver.util.text_file import decode_text, versions
 from gateway.certificate_expiry import expiry_problem, validity
 
 log = telemetry.get_logger(__name__)

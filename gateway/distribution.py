@@ -11,14 +11,14 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from connserver import telemetry
-from connserver.close_codes import CloseCode
+from connserver.cluster.messages import Bound, Closing, OutputKind, Outputs, RequestKind
+from connserver.cluster.messages.updates import read_update
 from connserver.errors import ClientError, WireError
 from connserver.limits import NEW_USER_LIMIT
-from connserver.messages import Bound, Closing, OutputKind, Outputs, RequestKind
-from connserver.messages.updates import read_update
-from connserver.model import Message, pack, unpack, unpack_checked
-from connserver.records import record_reader
-from connserver.telemetry.measuring import Histogram
+from connserver.protocol.close_codes import CloseCode
+from connserver.protocol.model import Message, pack, unpack, unpack_checked
+from connserver.protocol.records import record_reader
+from connserver.runtime.metrics import Histogram
 from gateway.binding import LOGINS, Binding, Pending
 from gateway.connection import replies
 from gateway.connection.before_login import Rules

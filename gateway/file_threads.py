@@ -1,4 +1,5 @@
-"""Runs the blocking work of `connserver.web_files` in threads, so that the event loop never waits for a disk.
+"""Runs the blocking work of `connserver.runtime.web_files` in threads, so that the event loop never waits for
+a disk.
 
 Downloads cannot crowd out game traffic: they take turns, and only MAX_READS chunks are in flight at a time,
 which bounds what one loop iteration encrypts and writes. Large files are hashed and compressed in a thread of
@@ -15,8 +16,8 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Final, TypeAlias, TypeVar
 
-from connserver.web_files.site import FileRequest, FileResponse
-from connserver.web_files.variants import SlowWork
+from connserver.runtime.web_files.site import FileRequest, FileResponse
+from connserver.runtime.web_files.variants import SlowWork
 
 T = TypeVar("T")
 

@@ -10,16 +10,17 @@ import asyncio
 from itertools import cycle
 from typing import Final, Protocol
 
-from connserver import sockets, telemetry
-from connserver.codec import decode, encode
-from connserver.driver import Port
+from connserver import telemetry
+from connserver.cluster.codec import decode, encode
+from connserver.cluster.feature_levels import KNOWN
+from connserver.cluster.messages import Configuration, GatewayAdvice, GatewayReport, GetConfiguration
+from connserver.cluster.release import release
 from connserver.errors import WireError
-from connserver.levels import KNOWN
-from connserver.messages import Configuration, GatewayAdvice, GatewayReport, GetConfiguration
-from connserver.process import ProcessOptions
-from connserver.release import release
-from connserver.sockets import Context
-from connserver.timers import until_next
+from connserver.runtime.process import ProcessOptions
+from connserver.runtime.timers import until_next
+from connserver.transport import sockets
+from connserver.transport.driver import Port
+from connserver.transport.sockets import Context
 
 FIRST_REPORT_S: Final = 0.1
 """From the start until the first report: time to connect. `cs-cluster up --detach` waits for it."""

@@ -1,7 +1,7 @@
 """Decides how HTTP requests are answered: with a file, by the worker of a plugin's object, or with an error.
 
 A gateway does not know which paths plugins answer. It asks a worker, which knows the plugins that run, or
-says which group has the object (`partition.group.http_requests`). Until the reply is there, the request is
+says which group has the object (`partition.group.http.requests`). Until the reply is there, the request is
 one of the connection's unanswered requests, so it is repeated to the next worker after a failover.
 """
 
@@ -18,19 +18,19 @@ from typing import TYPE_CHECKING, Final
 
 from websockets.datastructures import MultipleValuesError
 
-from connserver.encodings import Encoding, decode
+from connserver.auth.identity import Undecided
+from connserver.cluster.feature_levels import Level
+from connserver.cluster.messages import HttpCall
 from connserver.errors import ClientError
-from connserver.http_answers import TEXT, HttpAnswer, answer_of
-from connserver.ids import object_id
-from connserver.levels import Level
-from connserver.login_tokens.identity import Undecided
-from connserver.messages import HttpCall
-from connserver.model import Message
 from connserver.plugin.http import CALLS, path_of
-from connserver.records import pack_record, replace
-from connserver.web_files import GATEWAYS
-from connserver.web_files.problems import site_problem
-from connserver.web_files.site import FileRequest, FileResponse, Site
+from connserver.plugin.http_answers import TEXT, HttpAnswer, answer_of
+from connserver.protocol.encodings import Encoding, decode
+from connserver.protocol.ids import object_id
+from connserver.protocol.model import Message
+from connserver.protocol.records import pack_record, replace
+from connserver.runtime.web_files import GATEWAYS
+from connserver.runtime.web_files.problems import site_problem
+from connserver.runtime.web_files.site import FileRequest, FileResponse, Site
 from gateway.connection import forwarded, http, origins
 from gateway.connection.before_login import described
 from gateway.connection.connection_machine import UNDECIDED_S
@@ -61,7 +61,7 @@ NOT_YET: Final = ClientError(
 class HttpService:
     """Answers HTTP requests. `connections`: the numbers of those that send some, which are no players.
 
-    `level`: the one that the cluster uses (`connserver.levels`).
+    `level`: the one that the cluster uses (`connserver.cluster.feature_levels`).
     """
 
     def __init__(self, gateway: Gateway, config: ClusterConfig, node: str) -> None:

@@ -13,14 +13,14 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from connserver.encodings import Encoding
+from connserver.cluster.messages import RequestKind
+from connserver.cluster.messages.inputs import InputFrame, InputMethods
 from connserver.errors import ClientError
-from connserver.ids import named_id
 from connserver.limits import ROOM_NAME_CHARS
-from connserver.messages import RequestKind
-from connserver.messages.inputs import InputFrame, InputMethods
-from connserver.names import composed
-from connserver.packing import reusable_packer
+from connserver.protocol.encodings import Encoding
+from connserver.protocol.ids import named_id
+from connserver.protocol.names import composed
+from connserver.protocol.packing import reusable_packer
 from gateway.binding import Binding
 from gateway.connection.before_login import Rules
 from gateway.connection.connection_machine import FRAMES_PER_TURN

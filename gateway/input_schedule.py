@@ -11,8 +11,8 @@ import asyncio
 from collections.abc import Callable
 from typing import Final, Protocol
 
-from connserver.clock import CATCH_UP
-from connserver.messages.inputs import MAX_INPUT_DELAY_S
+from connserver.cluster.messages.inputs import MAX_INPUT_DELAY_S
+from connserver.runtime.clock import CATCH_UP
 
 BUSY_INPUTS_PER_S: Final = 200
 """The gateway becomes busy at this rate, and stays so until the rate falls below half of it."""

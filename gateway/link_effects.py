@@ -6,7 +6,7 @@ from typing import TypeAlias
 
 from msgspec import Struct
 
-from connserver.messages import Outputs
+from connserver.cluster.messages import Outputs
 
 
 class Connect(Struct, frozen=True):

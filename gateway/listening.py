@@ -7,7 +7,7 @@ from typing import Final
 
 from connserver import system, telemetry
 from connserver.config import Endpoint
-from connserver.resolver import RESOLVER
+from connserver.util.resolver import RESOLVER
 
 NOTSENT_LOWAT_BYTES: Final = 16_384
 """Unsent bytes in the kernel. Volatile values beyond it are still here and can be replaced by newer ones."""

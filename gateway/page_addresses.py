@@ -14,8 +14,8 @@ from urllib.parse import urlsplit
 
 from websockets.datastructures import Headers
 
-from connserver.addresses import is_loopback, is_wildcard, packed_address
 from connserver.config import ClusterConfig, Endpoint
+from connserver.util.addresses import is_loopback, is_wildcard, packed_address
 from gateway.connection import forwarded
 
 SCRIPT: Final = """\

@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from connserver.messages.inputs import Receipts
-from connserver.model import Message, pack
+from connserver.cluster.messages.inputs import Receipts
+from connserver.protocol.model import Message, pack
 from gateway.binding import Binding
 from gateway.connection.delivery import Broadcast
 from gateway.input_schedule import InputSchedule

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from hashlib import blake2b
 
-from connserver.resume_tokens import digest_of
+from connserver.auth.resume_tokens import digest_of
 
 
 class ResumeSecrets:

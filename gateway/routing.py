@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from connserver.ids import Groups, named_id, parse_oid
-from connserver.messages import RequestKind
-from connserver.model import unpack
+from connserver.cluster.messages import RequestKind
+from connserver.protocol.ids import Groups, named_id, parse_oid
+from connserver.protocol.model import unpack
 from gateway.binding import Binding
 
 if TYPE_CHECKING:

@@ -19,21 +19,22 @@ from functools import partial
 from secrets import token_hex
 from typing import Final
 
-from connserver import driver, telemetry
-from connserver.clock import SteadyClock
-from connserver.close_codes import CloseCode
+from connserver import telemetry
+from connserver.cluster.feature_levels import KNOWN, Level
+from connserver.cluster.messages import Configuration, GatewayAdvice, GatewayReport, RequestKind
+from connserver.cluster.release import release
 from connserver.config import Endpoint, settings_of
 from connserver.errors import ClientError, ConfigError
-from connserver.hangup import Hangup
-from connserver.ids import Groups
-from connserver.joining import update_files
-from connserver.levels import KNOWN, Level
 from connserver.limits import RECORD_TEXT_CHARS
-from connserver.messages import Configuration, GatewayAdvice, GatewayReport, RequestKind
-from connserver.process import RESTART_STATUS, Lifeline, ProcessOptions
-from connserver.release import release
-from connserver.telemetry.measuring import MetricsSocket, Sample
-from connserver.timers import ROUNDING_S
+from connserver.protocol.close_codes import CloseCode
+from connserver.protocol.ids import Groups
+from connserver.runtime.clock import SteadyClock
+from connserver.runtime.hangup import Hangup
+from connserver.runtime.joining import update_files
+from connserver.runtime.metrics import MetricsSocket, Sample
+from connserver.runtime.process import RESTART_STATUS, Lifeline, ProcessOptions
+from connserver.runtime.timers import ROUNDING_S
+from connserver.transport import driver
 from gateway.admission import ConnectionCounts
 from gateway.authentication import authenticator
 from gateway.binding import Binding

@@ -16,7 +16,7 @@ from enum import Enum
 from math import inf
 from typing import Final
 
-from connserver.backoff import Backoff
+from connserver.util.backoff import Backoff
 
 PATIENCE_S: Final = 1.2
 """A reason to leave must last for this long, which is longer than a failover; the gossip process may know

@@ -20,11 +20,8 @@ from enum import Enum
 from functools import partial
 from typing import Final
 
-from connserver.backoff import Backoff
-from connserver.codec import encode
-from connserver.errors import ClientError
-from connserver.limits import STREAM_RETAINED_MESSAGES
-from connserver.messages import (
+from connserver.cluster.codec import encode
+from connserver.cluster.messages import (
     OpenStream,
     Outputs,
     RequestKind,
@@ -35,10 +32,13 @@ from connserver.messages import (
     StreamResend,
     WrongGrant,
 )
-from connserver.messages.inputs import InputMethods
-from connserver.model import pack, unpack
-from connserver.routes import rank
-from connserver.stream import Duplex
+from connserver.cluster.messages.inputs import InputMethods
+from connserver.cluster.routes import rank
+from connserver.cluster.stream import Duplex
+from connserver.errors import ClientError
+from connserver.limits import STREAM_RETAINED_MESSAGES
+from connserver.protocol.model import pack, unpack
+from connserver.util.backoff import Backoff
 from gateway.binding import LOGINS, Binding, Pending, RequestBatch
 from gateway.link_effects import Connect, DeliverOutputs, Disconnect, LinkEffect, LinkOpened, Transmit
 

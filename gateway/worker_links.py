@@ -12,16 +12,16 @@ from typing import Final, Protocol
 import zmq
 
 from connserver import telemetry
-from connserver.channels import Channel, connect
-from connserver.codec import decode
-from connserver.driver import open_context
+from connserver.cluster.codec import decode
+from connserver.cluster.messages import OutputKind, RouteEntry
+from connserver.cluster.route_feed import RouteFeed
 from connserver.errors import WireError
-from connserver.ids import Groups, object_id
-from connserver.messages import OutputKind, RouteEntry
-from connserver.process import ProcessOptions
-from connserver.route_feed import RouteFeed
-from connserver.sockets import Sent
-from connserver.timers import until_next
+from connserver.protocol.ids import Groups, object_id
+from connserver.runtime.process import ProcessOptions
+from connserver.runtime.timers import until_next
+from connserver.transport.channels import Channel, connect
+from connserver.transport.driver import open_context
+from connserver.transport.sockets import Sent
 from gateway.distribution import Distribution
 from gateway.gossip_link import GossipLink, GossipOwner
 from gateway.link_effects import Connect, DeliverOutputs, Disconnect, LinkEffect, LinkOpened, Transmit

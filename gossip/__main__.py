@@ -1,6 +1,6 @@
 """A gossip process started by itself, where the supervisor cannot fork: `python -P -m gossip …`."""
 
-from connserver.process import run_spawned
+from connserver.runtime.process import run_spawned
 from gossip.daemon import main
 
 if __name__ == "__main__":

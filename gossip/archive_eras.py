@@ -19,13 +19,13 @@ from msgspec import Struct
 from msgspec.structs import asdict
 
 from connserver import telemetry
-from connserver.backoff import Backoff
+from connserver.cluster.messages import GroupPosition
 from connserver.errors import StorageError
-from connserver.ids import DIVIDED_ERA, op_before
-from connserver.messages import GroupPosition
+from connserver.protocol.ids import DIVIDED_ERA, op_before
 from connserver.storage.eras import ArchivedGroup, archived_group, raise_era
 from connserver.storage.ownership import ArchiveAccess, living, take_over
 from connserver.storage.world import ArchivedWorld, archived_world
+from connserver.util.backoff import Backoff
 from gossip.consensus.recovery import FIRST_ERA
 
 NORMAL = "normal"

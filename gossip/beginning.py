@@ -10,19 +10,19 @@ from typing import TYPE_CHECKING
 from msgspec import Struct, field
 
 from connserver import telemetry
+from connserver.cluster.activity_page import WorkerCrash
+from connserver.cluster.feature_levels import Level
+from connserver.cluster.release import release
 from connserver.config import settings_of
 from connserver.config.in_force import stored_settings
 from connserver.config.shared import read_at_start, shared_text, with_shared
-from connserver.ids import PARTITIONS
-from connserver.levels import Level
-from connserver.release import release
-from connserver.running import WorkerCrash
-from gossip.membership.announcement import process_id
+from connserver.protocol.ids import PARTITIONS
 from gossip.membership.membership import MembershipTiming
-from gossip.membership.node_folder import DamagedFile, NodeFolder
-from gossip.membership.peering import NodeIdentity
-from gossip.membership.placement import Placement
 from gossip.membership.settings_book import StartedWith
+from gossip.peers.admission import NodeIdentity
+from gossip.peers.handshake import process_id
+from gossip.placement.node_folder import DamagedFile, NodeFolder
+from gossip.placement.placement import Placement
 from gossip.workers import crash_notes
 
 if TYPE_CHECKING:

@@ -16,28 +16,27 @@ from typing import Any, assert_never
 
 import zmq
 
-from connserver import sockets, telemetry
-from connserver.codec import decode, encode
+from connserver import telemetry
+from connserver.cluster.codec import decode, encode
+from connserver.cluster.messages import ForwardReply, GetConfiguration, GetSettings, Routes
 from connserver.config import Locations
 from connserver.config.in_force import store_settings
 from connserver.config.shared import with_shared
-from connserver.driver import Port, open_context, process_loop
 from connserver.errors import ClusterError, ConnServerError, WireError
 from connserver.limits import GOSSIP_MESSAGE_BYTES, WIRE_MESSAGE_BYTES
-from connserver.messages import ForwardReply, GetConfiguration, GetSettings, Routes
-from connserver.pipes import PipeServer
-from connserver.process import SUPERVISOR_GONE, Lifeline, ProcessOptions
-from connserver.sockets import Sent
+from connserver.runtime.metrics import MetricsSocket, Sample
+from connserver.runtime.process import SUPERVISOR_GONE, Lifeline, ProcessOptions
+from connserver.runtime.timers import JoinedTimers
 from connserver.storage.embedded import embedded_dsn
 from connserver.storage.ownership import ArchiveAccess
-from connserver.telemetry.measuring import MetricsSocket, Sample
-from connserver.timers import JoinedTimers
-from gossip import metrics
+from connserver.transport import sockets
+from connserver.transport.driver import Port, open_context, process_loop
+from connserver.transport.pipes import PipeServer
+from connserver.transport.sockets import Sent
+from gossip import metrics, startup_failure
 from gossip.archive_eras import ArchiveEras
 from gossip.beginning import begin, identity_of
-from gossip.joined_gateways import FROM_GATEWAYS, configuration
-from gossip.membership import startup_failure
-from gossip.membership.effects import (
+from gossip.effects import (
     ForgetCrash,
     LogNote,
     NodeEffect,
@@ -51,13 +50,14 @@ from gossip.membership.effects import (
     StorePlacement,
     StoreSettings,
 )
+from gossip.joined_gateways import FROM_GATEWAYS, configuration
 from gossip.membership.membership import MembershipTiming
-from gossip.membership.node_folder import NodeFolder
-from gossip.membership.peer_links import GATEWAY, PeerEvents, PeerLinks
-from gossip.membership.peer_pipes import PeerPipes, connect_peers
-from gossip.membership.publisher import GOSSIP_TOPIC
-from gossip.membership.startup_failure import StartupFailure
 from gossip.node import GossipNode
+from gossip.peers.links import GATEWAY, PeerEvents, PeerLinks
+from gossip.peers.pipes import PeerPipes, connect_peers
+from gossip.placement.node_folder import NodeFolder
+from gossip.publisher import GOSSIP_TOPIC
+from gossip.startup_failure import StartupFailure
 from gossip.wal.diagnostics import advice, failure
 from gossip.workers import crash_notes
 from gossip.workers.log_shell import LOG_TOPIC, LogShell

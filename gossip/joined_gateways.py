@@ -7,10 +7,10 @@ network, so then they get nothing.
 
 from __future__ import annotations
 
+from connserver.cluster.messages import Configuration, GatewayReport, GetConfiguration, GetRoutes
+from connserver.cluster.release import release
 from connserver.config import ClusterConfig
 from connserver.config.serialization import to_text, without_secrets
-from connserver.messages import Configuration, GatewayReport, GetConfiguration, GetRoutes
-from connserver.release import release
 
 FROM_GATEWAYS = (GatewayReport, GetRoutes)
 """The other messages that such a gateway sends, as the gateways of this node do."""

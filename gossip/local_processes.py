@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Protocol, assert_never
 
-from connserver.arguments import Arguments
-from connserver.errors import TRY_AGAIN
-from connserver.messages import (
+from connserver.cluster.activity_page import CRASHED, WorkerCrash
+from connserver.cluster.arguments import Arguments
+from connserver.cluster.messages import (
     AdminReply,
     AdminRequest,
     Forward,
@@ -23,16 +23,16 @@ from connserver.messages import (
     ProcessTable,
     Routes,
 )
-from connserver.running import CRASHED, WorkerCrash
+from connserver.errors import TRY_AGAIN
 from gossip.admin.pending_requests import AdminAnswer, Origin, ToWorker
 from gossip.admin.replica_commands import Log
 from gossip.admin.requests import REPLICA_PREFIX, AdminOutcome, AdminRequests, ReplicaCommands
+from gossip.effects import ForgetCrash, LogNote, NodeEffect, SendLocal, SendPeer
 from gossip.membership.cluster_state import ClusterState
-from gossip.membership.effects import ForgetCrash, LogNote, NodeEffect, SendLocal, SendPeer
-from gossip.membership.gateway_advice import gateway_advice
 from gossip.membership.local_reports import LocalReports
-from gossip.membership.peering import NodeIdentity
-from gossip.membership.unreported_crashes import UnreportedCrashes
+from gossip.peers.admission import NodeIdentity
+from gossip.routing.gateway_advice import gateway_advice
+from gossip.routing.unreported_crashes import UnreportedCrashes
 from gossip.workers.worker_processes import Urgency, WorkerProcesses
 
 

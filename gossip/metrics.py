@@ -6,12 +6,12 @@ from collections import Counter
 from collections.abc import Iterable, Mapping
 from itertools import product
 
-from connserver.messages import GroupPosition, RouteEntry
-from connserver.telemetry.measuring import Sample
+from connserver.cluster.messages import GroupPosition, RouteEntry
+from connserver.runtime.metrics import Sample
+from gossip.alerts.registry import CRITICAL, WARNING
 from gossip.consensus.replica_set import ReplicaSet
-from gossip.membership.alert_book import CRITICAL, WARNING
 from gossip.membership.cluster_state import LIVING, ClusterState
-from gossip.membership.routing import READY
+from gossip.routing.table import READY
 
 ABOUT = ("node", "link", "settings", "process", "group", "plugin", "storage", "placement", "clients")
 """What alerts are about, without names. Each has a series also while there is no alert."""

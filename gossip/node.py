@@ -14,11 +14,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import Any
 
-from connserver.arguments import Arguments, argument
-from connserver.errors import TRY_AGAIN, ClusterError
-from connserver.ids import Groups
-from connserver.levels import Level
-from connserver.messages import (
+from connserver.cluster.arguments import Arguments, argument
+from connserver.cluster.feature_levels import Level
+from connserver.cluster.messages import (
     Forward,
     ForwardReply,
     GetIntroduction,
@@ -31,14 +29,15 @@ from connserver.messages import (
     Records,
     Settings,
 )
-from connserver.records import replace
+from connserver.errors import TRY_AGAIN, ClusterError
+from connserver.protocol.ids import Groups
+from connserver.protocol.records import replace
 from gossip.admin.answers import AdminAnswers
 from gossip.admin.replica_commands import Archive, replica_commands
 from gossip.admin.upgrade import refuse_older, refuse_unfinished
 from gossip.beginning import Beginning
-from gossip.local_processes import LocalProcesses, Logs
-from gossip.membership.bootstrap import NodePlacement
-from gossip.membership.effects import (
+from gossip.bootstrap import NodePlacement
+from gossip.effects import (
     LogNote,
     NodeEffect,
     Place,
@@ -47,6 +46,7 @@ from gossip.membership.effects import (
     StoreLevel,
     StorePlacement,
 )
+from gossip.local_processes import LocalProcesses, Logs
 from gossip.membership.membership import (
     Membership,
     MustRaise,
@@ -55,11 +55,11 @@ from gossip.membership.membership import (
     Outcome,
 )
 from gossip.membership.node_records import OwnRecord, RecordBook
-from gossip.membership.peer_search import PeerSearch
-from gossip.membership.peering import Peering
-from gossip.membership.publisher import Publisher
-from gossip.membership.routing import READY
 from gossip.node_parts import NodeParts, place_of
+from gossip.peers.admission import Peering
+from gossip.peers.search import PeerSearch
+from gossip.publisher import Publisher
+from gossip.routing.table import READY
 from gossip.settings_change import SettingsChange
 from gossip.update_schedule import UpdateSchedule
 from gossip.workers.replication import GroupsChanged

@@ -7,21 +7,21 @@ from itertools import chain
 
 from msgspec import Struct, field
 
-from connserver.free_space import DISK_FULL
-from connserver.ids import Groups, even_groups
-from connserver.messages import GroupPosition, ProcessRecord
-from gossip.membership.alert_book import Alert
-from gossip.membership.alerts import worker_alerts
-from gossip.membership.announcement import address_of
-from gossip.membership.bootstrap import NodePlacement
+from connserver.cluster.messages import GroupPosition, ProcessRecord
+from connserver.protocol.ids import Groups, even_groups
+from connserver.runtime.free_space import DISK_FULL
+from gossip.alerts.detection import worker_alerts
+from gossip.alerts.registry import Alert
+from gossip.bootstrap import NodePlacement
+from gossip.effects import Place
 from gossip.membership.clocks import CLOCK_MS, Clocks
 from gossip.membership.cluster_state import UNREACHABLE, ClusterState
-from gossip.membership.effects import Place
-from gossip.membership.links import Links
 from gossip.membership.local_reports import LocalReports
 from gossip.membership.membership import Membership, NodeState
 from gossip.membership.node_records import OwnRecord, RecordBook
-from gossip.membership.peering import NodeIdentity, Peering
+from gossip.peers.admission import NodeIdentity, Peering
+from gossip.peers.handshake import address_of
+from gossip.routing.partial_outages import Links
 from gossip.workers.worker_processes import WorkerProcesses
 
 

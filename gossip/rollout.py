@@ -18,10 +18,10 @@ from collections.abc import Collection, Iterable, Sequence
 from enum import Enum
 from typing import Final
 
-from connserver.messages import Heartbeat, NodeRecord, RouteEntry
-from connserver.process import ENTRY_MODULES
+from connserver.cluster.messages import Heartbeat, NodeRecord, RouteEntry
+from connserver.runtime.process import ENTRY_MODULES
 from gossip.membership.cluster_state import LIVING, ClusterState
-from gossip.membership.routing import READY
+from gossip.routing.table import READY
 
 REPEAT_S: Final = 2.5
 """A handoff is cancelled after two seconds; then it is tried again. So is the request for a restart."""

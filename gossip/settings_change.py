@@ -7,15 +7,15 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
 from typing import Any
 
-from connserver.arguments import Arguments, argument
+from connserver.cluster.arguments import Arguments, argument
+from connserver.cluster.messages import GetSettings, Heartbeat, RestartNode, RouteEntry, Settings, SettingsUse
 from connserver.config.differences import listed
-from connserver.messages import GetSettings, Heartbeat, RestartNode, RouteEntry, Settings, SettingsUse
-from connserver.records import Number, asdict
+from connserver.protocol.records import Number, asdict
 from gossip.admin.answers import Commands
+from gossip.alerts.registry import Alert
+from gossip.effects import LogNote, NodeEffect, SendLocal, SendPeer, StoreSettings
 from gossip.local_processes import LocalProcesses, Logs
-from gossip.membership.alert_book import Alert
 from gossip.membership.cluster_state import ClusterState
-from gossip.membership.effects import LogNote, NodeEffect, SendLocal, SendPeer, StoreSettings
 from gossip.membership.settings_book import SettingsBook, StartedWith
 from gossip.rollout import Rollout, Turn
 

@@ -8,9 +8,9 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from connserver.backoff import Backoff
 from connserver.limits import GOSSIP_RECORD_MS
-from gossip.membership.throttle import Throttle
+from connserver.util.backoff import Backoff
+from gossip.routing.throttle import Throttle
 from gossip.workers.worker_processes import Urgency
 
 SETTLE_S = Backoff(0.004, 0.032)

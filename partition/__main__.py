@@ -1,6 +1,6 @@
 """A worker started by itself, where the supervisor cannot fork: `python -P -m partition …`."""
 
-from connserver.process import run_spawned
+from connserver.runtime.process import run_spawned
 from partition.worker import main
 
 if __name__ == "__main__":

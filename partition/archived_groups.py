@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from connserver.ids import Groups, even_groups, from_bigint, to_bigint
-from connserver.messages import Image
+from connserver.cluster.messages import Image
+from connserver.protocol.ids import Groups, even_groups, from_bigint, to_bigint
 from connserver.storage.connection import BoundedConnection, storage_errors
 from connserver.storage.ownership import ArchiveAccess
 from connserver.storage.ranges import stored_groups

@@ -7,7 +7,7 @@ does not discard entries that are already on their way. Pure; times in monotonic
 
 from __future__ import annotations
 
-from connserver.messages import NO_STATE, Attach
+from connserver.cluster.messages import NO_STATE, Attach
 
 ATTEMPTS_APART_S = 0.25
 """Minimum time between two attempts."""

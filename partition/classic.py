@@ -11,19 +11,19 @@ import inspect
 from collections.abc import Callable, Mapping
 from typing import Any, Final, NoReturn
 
-from connserver.conversion import to_text
-from connserver.encodings import Encoding, decode
 from connserver.errors import ClientError
-from connserver.ids import format_oid
 from connserver.limits import KEY_CHARS, Limits
-from connserver.model import Message, Value, is_name
 from connserver.plugin import Context, Object, Plugin
 from connserver.plugin.declare import MethodDeclaration
 from connserver.plugin.rooms import OWN_PREFIXES
 from connserver.plugin.source_lines import SourceLine
+from connserver.protocol.conversion import to_text
+from connserver.protocol.encodings import Encoding, decode
+from connserver.protocol.ids import format_oid
+from connserver.protocol.model import Message, Value, is_name
 from partition.callbacks.loader import import_module
 from partition.callbacks.manifest import Manifest
-from partition.group.builtins import BUILTINS
+from partition.group.sessions.builtins import BUILTINS
 
 LIMITS: Final = Limits()
 

@@ -11,9 +11,8 @@ import asyncio
 from collections.abc import Callable
 from typing import Any
 
-from connserver.codec import decode, encode
-from connserver.errors import WireError
-from connserver.messages import (
+from connserver.cluster.codec import decode, encode
+from connserver.cluster.messages import (
     AdminReply,
     AdminRequest,
     Archived,
@@ -24,7 +23,8 @@ from connserver.messages import (
     Submit,
     WorkerReport,
 )
-from connserver.pipes import Pipe
+from connserver.errors import WireError
+from connserver.transport.pipes import Pipe
 
 TIMEOUT_S = 3.0
 """After this time without a message the gossip process does not know this worker; it sends two a second."""

@@ -16,7 +16,7 @@ from collections.abc import Callable
 from typing import Any
 
 from connserver import telemetry
-from connserver.process import RESTART_STATUS
+from connserver.runtime.process import RESTART_STATUS
 
 log = telemetry.get_logger(__name__)
 

@@ -12,10 +12,11 @@ import asyncio
 from collections.abc import Callable
 from typing import Any
 
-from connserver import channels, sockets, telemetry
-from connserver.codec import decode, encode
+from connserver import telemetry
+from connserver.cluster.codec import decode, encode
+from connserver.cluster.messages import GetSnapshot, OpenStream, WrongGrant
 from connserver.errors import WireError
-from connserver.messages import GetSnapshot, OpenStream, WrongGrant
+from connserver.transport import channels, sockets
 from partition.promotion import ActivePrimary
 from partition.serving.inbound_streams import source_of
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from connserver.telemetry.measuring import Sample
+from connserver.runtime.metrics import Sample
 from partition.archive.archiver import Archiver
 from partition.promotion import ActivePrimary
 

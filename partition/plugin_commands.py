@@ -14,8 +14,8 @@ from typing import Any
 from msgspec.structs import replace
 
 from connserver import telemetry
+from connserver.cluster.messages import AdminReply, AdminRequest
 from connserver.errors import TRY_AGAIN, PluginLoadError
-from connserver.messages import AdminReply, AdminRequest
 from partition.objects.kinds import Kinds
 from partition.objects.store import Store
 from partition.promotion import ActivePrimary

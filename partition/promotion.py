@@ -20,16 +20,17 @@ from weakref import ref
 
 from msgspec import Struct
 
-from connserver import sockets, telemetry
+from connserver import telemetry
+from connserver.cluster.activity_page import RunningNote
+from connserver.cluster.messages import Role
 from connserver.config import ClusterConfig
 from connserver.errors import ClientError
-from connserver.messages import Role
-from connserver.model import Value
 from connserver.plugin import Result
+from connserver.plugin.secret_cipher import decrypt, key_file
 from connserver.plugin.secrets import use_secrets
-from connserver.running import RunningNote
-from connserver.secret_cipher import decrypt, key_file
+from connserver.protocol.model import Value
 from connserver.storage.ownership import ArchiveAccess
+from connserver.transport import sockets
 from partition.archive.archiver import Archiver
 from partition.archive.purge import KindNames, Purger
 from partition.callbacks.background import BackgroundWork
@@ -39,9 +40,9 @@ from partition.callbacks.effects import Background, Caller
 from partition.callbacks.incident_file import IncidentFile
 from partition.callbacks.log_attribution import LogAttribution
 from partition.callbacks.plugin_table import Method
+from partition.group.faults.quarantine import Quarantine
+from partition.group.faults.suspects import Suspects
 from partition.group.group import Group
-from partition.group.quarantine import Quarantine
-from partition.group.suspects import Suspects
 from partition.objects.erased_user import ErasedUser
 from partition.objects.groups import known_groups
 from partition.objects.memory import MemoryLimit

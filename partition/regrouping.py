@@ -10,18 +10,18 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Final
 
+from connserver.cluster.messages import Image
 from connserver.errors import ClusterError
-from connserver.ids import Groups, object_id
-from connserver.messages import Image
-from connserver.records import replace
+from connserver.protocol.ids import Groups, object_id
+from connserver.protocol.records import replace
 from connserver.storage.kept_calls import CURSOR, OUTBOX, PARCEL
-from partition.group import operations as op
-from partition.group.missed_outputs import MISSED
-from partition.group.outbox import Outbox
-from partition.group.plugin_secrets import SECRETS_LOCAL, StoredSecrets
-from partition.group.receivers import receiver_of
-from partition.group.rooms.standstill import StoredTime
-from partition.group.suspects import SUSPECT, inherited
+from partition.group.administration.plugin_secrets import SECRETS_LOCAL, StoredSecrets
+from partition.group.faults.suspects import SUSPECT, inherited
+from partition.group.messaging import operations as op
+from partition.group.messaging.outbox import Outbox
+from partition.group.messaging.receivers import receiver_of
+from partition.group.rooms.downtime import StoredTime
+from partition.group.sessions.missed_outputs import MISSED
 from partition.group.system_objects import SystemObjects
 from partition.group.turn import TurnBuilder
 from partition.objects.groups import GROUPS, GROUPS_LOCAL, NEXT

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Any
 
-from connserver.ids import format_oid
-from connserver.messages import WorkerReport
-from connserver.records import replace
+from connserver.cluster.messages import WorkerReport
+from connserver.protocol.ids import format_oid
+from connserver.protocol.records import replace
 from partition.objects.memory import MemoryLimit
 from partition.promotion import ActivePrimary
 from partition.worker_state import WorkerState

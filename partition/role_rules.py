@@ -10,7 +10,7 @@ from enum import Enum
 
 from msgspec import Struct
 
-from connserver.messages import BACKUP, DRAINING, PRIMARY, Role
+from connserver.cluster.messages import BACKUP, DRAINING, PRIMARY, Role
 
 
 class Action(Enum):

@@ -15,11 +15,12 @@ from collections.abc import Callable
 
 from msgspec import Struct
 
-from connserver import channels, sockets, telemetry
-from connserver.codec import decode, encode
+from connserver import telemetry
+from connserver.cluster.codec import decode, encode
+from connserver.cluster.messages import GetSnapshot, Image, RouteEntry, SnapshotPart
 from connserver.errors import PREPARED, StorageError, WireError
-from connserver.messages import GetSnapshot, Image, RouteEntry, SnapshotPart
 from connserver.storage.ownership import ArchiveAccess, ForeignArchive
+from connserver.transport import channels, sockets
 from partition.archive.sql import Snapshot, open_snapshot
 from partition.objects.store import Store
 from partition.serving.snapshots import SnapshotReceiver

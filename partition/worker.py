@@ -18,12 +18,9 @@ from typing import Any
 import zmq
 
 from connserver import telemetry
-from connserver.clock import SteadyClock
-from connserver.driver import open_context, process_loop
-from connserver.errors import TRY_AGAIN, ClusterError, PluginLoadError
-from connserver.levels import Level
-from connserver.limits import PLUGIN_LAST_RESORT_S, PLUGIN_RETRY_S
-from connserver.messages import (
+from connserver.cluster.activity_page import RunningNote, note_path
+from connserver.cluster.feature_levels import Level
+from connserver.cluster.messages import (
     BACKUP,
     STALE_GRANT,
     AdminReply,
@@ -38,11 +35,14 @@ from connserver.messages import (
     RouteEntry,
     WorkerReport,
 )
-from connserver.process import RESTART_STATUS, Lifeline, ProcessOptions
-from connserver.route_feed import RouteFeed
-from connserver.running import RunningNote, note_path
+from connserver.cluster.route_feed import RouteFeed
+from connserver.errors import TRY_AGAIN, ClusterError, PluginLoadError
+from connserver.limits import PLUGIN_LAST_RESORT_S, PLUGIN_RETRY_S
+from connserver.runtime.clock import SteadyClock
+from connserver.runtime.metrics import MetricsSocket, Sample
+from connserver.runtime.process import RESTART_STATUS, Lifeline, ProcessOptions
 from connserver.storage.ownership import ArchiveAccess
-from connserver.telemetry.measuring import MetricsSocket, Sample
+from connserver.transport.driver import open_context, process_loop
 from partition.attachment import ATTEMPTS_APART_S, Attachment
 from partition.callbacks.deadline import Watchdog
 from partition.callbacks.incident_file import IncidentFile

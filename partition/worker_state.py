@@ -11,12 +11,13 @@ from collections.abc import Callable
 from contextlib import suppress
 from math import inf
 
-from connserver import sockets, telemetry
+from connserver import telemetry
+from connserver.cluster.messages import Image, RouteEntry
 from connserver.config import ClusterConfig
 from connserver.config.in_force import active_config
 from connserver.errors import PluginLoadError
-from connserver.messages import Image, RouteEntry
 from connserver.storage.ownership import ArchiveAccess
+from connserver.transport import sockets
 from partition.archive import outcomes as outcomes
 from partition.archive.archiver import Archiver
 from partition.archived_groups import divide_again

@@ -9,11 +9,11 @@ from unittest.mock import patch
 
 import pytest
 
+from connserver.auth.player_keys import player_of
 from connserver.cli.find import Admin
 from connserver.cli.world import World
 from connserver.errors import ClientError, ClusterError
-from connserver.ids import Groups
-from connserver.player_keys import player_of
+from connserver.protocol.ids import Groups
 from partition.serving.operator_requests import operate
 from partition.testing import Client, TestWorld
 

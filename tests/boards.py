@@ -8,9 +8,9 @@ from typing import Any
 import msgpack
 
 from connserver import Context, Object, Plugin, Reply
-from connserver.messages import Image
 from connserver.parts import Leaderboard, Profiles, Ranking, Recurring, Schedule, Streak
 from partition.testing import TestWorld
+from partition.testing.cluster import Image  # an import path that the releases have too
 
 DAY_S = 86_400
 WEDNESDAY = 1_799_236_800.0  # 2027-01-06 12:00 UTC

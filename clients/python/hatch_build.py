@@ -8,9 +8,8 @@ from typing import Any
 from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 
 MODULES = (
-    "__init__.py", "addresses.py", "annotations.py", "backoff.py", "client", "close_codes.py",
-    "conversion.py", "encodings", "errors.py", "ids.py", "limits.py", "model.py", "names.py", "packing.py",
-    "protocol.json", "py.typed", "resolver.py", "shared_changes.py", "typed_dicts.py",
+    "__init__.py", "client", "errors.py", "limits.py", "model.py", "protocol", "protocol.json",
+    "py.typed", "util",
 )  # fmt: skip
 """The part of the `connserver` package that the client imports."""
 

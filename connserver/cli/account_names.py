@@ -5,12 +5,12 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Any, Final
 
+from connserver.auth.player_keys import is_player_name
 from connserver.cli.find import Admin
 from connserver.errors import ClusterError
-from connserver.ids import format_oid, named_id
 from connserver.limits import ADMIN_ROWS
-from connserver.names import ACCOUNT_NAME_KIND, TAKE_ACCOUNT_NAME, folded
-from connserver.player_keys import is_player_name
+from connserver.protocol.ids import format_oid, named_id
+from connserver.protocol.names import ACCOUNT_NAME_KIND, TAKE_ACCOUNT_NAME, folded
 
 CURSOR_PREFIX: Final = "accounts."
 """Marks a pagination cursor that continues a search of account names."""

@@ -15,7 +15,7 @@ from connserver.cli.output import ChangingText, console, counted, echo, json_opt
 from connserver.cli.waiting import confirm
 from connserver.cli.world import World, open_world
 from connserver.errors import ClusterError
-from connserver.ids import named_id
+from connserver.protocol.ids import named_id
 
 PAGE_ROWS: Final = 1000
 

@@ -33,7 +33,7 @@ def examine(config: ClusterConfig) -> list[str]:
 
 def validate(config: ClusterConfig) -> list[str]:
     """Check what a configuration needs outside its file; returns notes. ConfigError with all faults."""
-    from connserver.web_files.problems import files_problem
+    from connserver.runtime.web_files.problems import files_problem
 
     found = file_faults(config)
     looks = (

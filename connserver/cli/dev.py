@@ -28,11 +28,11 @@ from connserver.cli.plugin_output import Note, PageNotes, PluginOutput, Sources
 from connserver.cli.plugins.change import UNCHANGED, Change, Followed, apply, follow_files, groups_of
 from connserver.cli.saved_files import SavedFiles, written
 from connserver.cli.typed_lines import can_answer, typed_lines
+from connserver.cluster.messages import ProcessRecord
 from connserver.errors import ClusterError
-from connserver.invisible_fields import InvisibleField
 from connserver.limits import COMPILER_S
-from connserver.messages import ProcessRecord
 from connserver.native.build import sources_of
+from connserver.plugin.invisible_fields import InvisibleField
 from connserver.supervisor.events import LAST_LINE
 
 if TYPE_CHECKING:
@@ -57,7 +57,7 @@ STYLES: Final = {"error": "red", "warning": "yellow"}
 
 
 def _address(context: click.Context, parameter: click.Parameter, value: str) -> str:
-    from connserver.addresses import packed_address
+    from connserver.util.addresses import packed_address
 
     if packed_address(value) is None:
         raise click.BadParameter(f"{value!r} is no IP address; 0.0.0.0 stands for all of this machine")
@@ -105,10 +105,10 @@ def dev_command(context: click.Context, host: str, port: int, lag: int, yes: boo
       cs-cluster dev --host 192.168.1.5     # for phones on the same network
       cs-cluster dev --lag 100              # feel what a distant player feels
     """
-    from connserver.addresses import is_loopback
     from connserver.cli.pages import PageServer, page_urls
     from connserver.config import Locations, is_one_machine
     from connserver.config.developer import Developer
+    from connserver.util.addresses import is_loopback
 
     origins = [url.rstrip("/") for url in (*page_urls(host, port), f"http://localhost:{port}/")]
     others = "" if is_loopback(host) else host

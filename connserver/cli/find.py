@@ -22,7 +22,7 @@ from connserver.errors import OUTCOME_UNKNOWN, ClusterError
 if TYPE_CHECKING:
     from connserver.config import ClusterConfig, Locations
     from connserver.config.developer import Developer
-    from connserver.ids import Groups
+    from connserver.protocol.ids import Groups
 
 ANSWER_S: Final = 6.0
 """A gossip process replies within five seconds, also to requests that it has forwarded."""
@@ -77,7 +77,7 @@ class Admin:
     """A connection to the running cluster, through the gossip processes of this host."""
 
     def __init__(self, config: ClusterConfig, locations: Locations) -> None:
-        from connserver import sockets
+        from connserver.transport import sockets
 
         reachable = [
             endpoint
@@ -102,7 +102,7 @@ class Admin:
     @property
     def groups(self) -> Groups:
         """The partition groups that the cluster has now."""
-        from connserver.ids import Groups
+        from connserver.protocol.ids import Groups
 
         rows = sorted(self.ask("routes")["routes"], key=itemgetter("group"))
         return Groups(tuple(row["first_partition"] for row in rows))
@@ -116,9 +116,9 @@ class Admin:
 
     def ask_within(self, timeout_s: float, command: str, /, **arguments: Any) -> Any:
         """Like `ask`, with another timeout."""
-        from connserver.codec import decode, encode
-        from connserver.messages import AdminReply, AdminRequest
-        from connserver.sockets import receive
+        from connserver.cluster.codec import decode, encode
+        from connserver.cluster.messages import AdminReply, AdminRequest
+        from connserver.transport.sockets import receive
 
         self._number += 1
         chosen = self._send(encode(AdminRequest(self._number, command, arguments)))
@@ -141,7 +141,7 @@ class Admin:
     def _send(self, payload: bytes) -> Any:
         import zmq
 
-        from connserver.sockets import Sent, send
+        from connserver.transport.sockets import Sent, send
 
         poller = zmq.Poller()
         for dealer in self._sockets:

@@ -15,8 +15,8 @@ from connserver.cli.waiting import until
 from connserver.errors import ClusterError
 
 if TYPE_CHECKING:
+    from connserver.cluster.messages import Configuration
     from connserver.config import ClusterConfig, Endpoint, SecretFiles
-    from connserver.messages import Configuration
     from connserver.supervisor.added_gateways import AddedGateway
 
 GOSSIP_PORT: Final = 9_400
@@ -97,8 +97,8 @@ def run_joined(nodes: tuple[Endpoint, ...], listen: Endpoint, secrets: SecretFil
     import socket
     import sys
 
-    from connserver import hangup, joining
-    from connserver.process import RESTART_STATUS, run
+    from connserver.runtime import hangup, joining
+    from connserver.runtime.process import RESTART_STATUS, run
     from gateway.server import main
 
     hangup.hold()
@@ -114,7 +114,7 @@ def run_joined(nodes: tuple[Endpoint, ...], listen: Endpoint, secrets: SecretFil
 
 def _configuration(nodes: tuple[Endpoint, ...], secrets: SecretFiles) -> Configuration:
     """The configuration from the first node that answers. Waits for the cluster, and shows why it does."""
-    from connserver import hangup, joining
+    from connserver.runtime import hangup, joining
 
     shown, ends_with_terminal = "", hangup.ends_with_terminal()
     while True:

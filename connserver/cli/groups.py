@@ -2,8 +2,8 @@
 
 1. Group 0 notes which group is made next, so that two commands cannot make the same one.
 2. All nodes that get the new group start its logs and workers. These load its objects in advance.
-3. The worker of the old group divides its state, in one log entry (`partition.group.division`). The new one
-   begins with what PostgreSQL has then.
+3. The worker of the old group divides its state, in one log entry (`partition.group.administration.split`).
+   The new one begins with what PostgreSQL has then.
 
 If the command is interrupted, the same command continues. After step 3 the rest happens by itself. Several
 commands for the same group at the same moment make one division, because all of them name the same groups.
@@ -22,9 +22,9 @@ from connserver.cli.find import Admin, admin, load
 from connserver.cli.group_ports import described, next_ports, refuse_blocked_ports
 from connserver.cli.output import echo, json_option, print_json
 from connserver.cli.waiting import confirm, until
+from connserver.cluster.feature_levels import Level
 from connserver.errors import OUTCOME_UNKNOWN, PREPARED, TRY_AGAIN, ClusterError
-from connserver.ids import Groups
-from connserver.levels import Level
+from connserver.protocol.ids import Groups
 
 PREPARED_S: Final = 600.0
 """Time for the start of the new workers, and for loading millions of objects."""

@@ -46,7 +46,7 @@ def keygen_command(
       cs-cluster keygen --finish
     """
     from connserver.config import find_secret_file
-    from connserver.security import read_secrets, retired_keys, storage_key
+    from connserver.transport.security import read_secrets, retired_keys, storage_key
 
     if rotate and finish:
         raise click.UsageError("--rotate begins a change and --finish ends it; give one of them")
@@ -79,9 +79,9 @@ def keygen_command(
 def create(path: Path, kept: Sequence[str], retired: Sequence[bytes] = ()) -> None:
     """Write a new secret file that only this user can read; ClusterError if there is one.
 
-    `retired`: see `connserver.security.retired_keys`.
+    `retired`: see `connserver.transport.security.retired_keys`.
     """
-    from connserver.security import RETIRED
+    from connserver.transport.security import RETIRED
 
     try:
         descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)

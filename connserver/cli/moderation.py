@@ -18,8 +18,8 @@ from connserver.cli.output import console, echo, json_option, print_json, table
 from connserver.cli.people import user_command
 from connserver.cli.world import World, open_world
 from connserver.errors import ClusterError
-from connserver.ids import format_oid, named_id, parse_oid
-from connserver.names import DISMISS, FIND_REMNANT, JUDGE, JUDGE_REMNANT, LIST_REPORTS, TOMBSTONE
+from connserver.protocol.ids import format_oid, named_id, parse_oid
+from connserver.protocol.names import DISMISS, FIND_REMNANT, JUDGE, JUDGE_REMNANT, LIST_REPORTS, TOMBSTONE
 
 PAGE: Final = 100
 PARTICIPLES: Final = {"ban": "banned", "mute": "muted"}

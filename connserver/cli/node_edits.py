@@ -33,7 +33,7 @@ from connserver.config.node_tables import names_of, with_groups, with_leaving, w
 from connserver.config.shared import shared_text, with_shared
 from connserver.errors import ClusterError
 from connserver.supervisor.node_settings import read_settings, with_dsn
-from connserver.text_file import decode_text, encode_like
+from connserver.util.text_file import decode_text, encode_like
 
 PLACEMENT_WAIT_S: Final = 10.0
 

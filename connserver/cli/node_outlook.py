@@ -23,7 +23,7 @@ class Outlook:
 
     def after(self, *, added: str = "", removed: str = "") -> list[str]:
         """What happens if these nodes are added and removed, in sentences; ClusterError if it cannot."""
-        from gossip.membership.moves import REPLICAS, all_moves
+        from gossip.placement.moves import REPLICAS, all_moves
 
         holders = [name for name in (*self.holders, added) if name not in ("", removed)]
         if removed and not holders:

@@ -1,7 +1,7 @@
 """`cs-cluster node add`, `remove` and `replace`: change the nodes of a running cluster.
 
 Each command changes the node list and nothing else (`node_edits`). What follows happens by itself: the groups
-move one after the other (`gossip.membership.moves`).
+move one after the other (`gossip.placement.moves`).
 """
 
 from __future__ import annotations
@@ -17,8 +17,8 @@ from connserver.cli.host.outside import few_nodes
 from connserver.cli.node_outlook import LIVING, current_move, outlook_of
 from connserver.cli.output import echo
 from connserver.cli.waiting import confirm
+from connserver.cluster.feature_levels import Level
 from connserver.errors import ClusterError
-from connserver.levels import Level
 
 if TYPE_CHECKING:
     from connserver.cli.node_edits import NodeEdit
@@ -287,8 +287,8 @@ def unapplied_note(edit: NodeEdit) -> str:
 
 def parse_address(text: str) -> tuple[str, int | None]:
     """Host and port of HOST[:PORT]; an IPv6 address with a port is in brackets."""
-    from connserver.addresses import is_host
     from connserver.config import Endpoint
+    from connserver.util.addresses import is_host
 
     if is_host(text):
         return text, None

@@ -17,8 +17,8 @@ from connserver.cli.find import PatientAdmin, admin, load
 from connserver.cli.history.times import Moment
 from connserver.cli.output import echo, json_option, on_one_line, print_json
 from connserver.cli.world import find_object, open_world
-from connserver.ids import named_id, parse_oid
-from connserver.model import unique_map
+from connserver.protocol.ids import named_id, parse_oid
+from connserver.protocol.model import unique_map
 
 
 @click.group("object")

@@ -78,7 +78,7 @@ def words(text: str = "", style: str = "") -> Text:
 
 def print_json(document: Any, *, pretty: bool = True) -> None:
     """Print one JSON document on standard output. Bytes are written as base64, as for clients."""
-    from connserver.conversion import to_text
+    from connserver.protocol.conversion import to_text
 
     echo(json.dumps(document, indent=2 if pretty else None, ensure_ascii=False, default=to_text))
 

@@ -1,8 +1,9 @@
 """A web server for the page of a game under development (`cs-cluster dev`).
 
-Invariant: it serves only files of one folder (`connserver.web_files`), and only to this machine, unless the
-developer names an address for others. Requests for a host name other than localhost are refused: it can be
-that of another site, which resolves to this machine, and whose page could read the files through the browser.
+Invariant: it serves only files of one folder (`connserver.runtime.web_files`), and only to this machine,
+unless the developer names an address for others. Requests for a host name other than localhost are refused:
+it can be that of another site, which resolves to this machine, and whose page could read the files through
+the browser.
 
 Each page gets two scripts at its end. One sets `window.GATEWAYS`, before the modules of the page run. The
 other (`notes_box.js`) shows what the plugins print and what fails. It receives that from `NOTES` as
@@ -22,13 +23,13 @@ from importlib.resources import files
 from pathlib import Path
 from typing import Final
 
-from connserver.addresses import is_loopback, is_wildcard
 from connserver.cli.plugin_output import PageNotes
 from connserver.config import ClusterConfig, Endpoint
 from connserver.errors import ClusterError
-from connserver.web_files import GATEWAYS, SCRIPT, TYPES
-from connserver.web_files.site import FileRequest, FileResponse, Site
-from connserver.web_server import WebHandler, WebServer
+from connserver.runtime.web_files import GATEWAYS, SCRIPT, TYPES
+from connserver.runtime.web_files.site import FileRequest, FileResponse, Site
+from connserver.runtime.web_server import WebHandler, WebServer
+from connserver.util.addresses import is_loopback, is_wildcard
 
 LOOPBACK: Final = "127.0.0.1"
 

@@ -8,6 +8,7 @@ from typing import Any, Final
 
 import click
 
+from connserver.auth.player_keys import player_of
 from connserver.cli.account_names import account_of, find_account
 from connserver.cli.find import PatientAdmin, load
 from connserver.cli.history.times import Moment
@@ -17,10 +18,9 @@ from connserver.cli.tokens import signed
 from connserver.cli.world import World, open_world
 from connserver.client.keeping import new_key
 from connserver.errors import ClusterError
-from connserver.ids import named_id, parse_oid
-from connserver.model import is_name
-from connserver.names import RESET_PASSWORD, user_name_problem
-from connserver.player_keys import player_of
+from connserver.protocol.ids import named_id, parse_oid
+from connserver.protocol.model import is_name
+from connserver.protocol.names import RESET_PASSWORD, user_name_problem
 
 DAY_S: Final = 86_400
 

@@ -65,9 +65,9 @@ def set_command(context: click.Context, name: str, file: Path | None, as_json: b
       cs-cluster secret set PAY_SECRET
       cs-cluster secret set APP_STORE_KEY --file AuthKey.p8
     """
+    from connserver.cluster.feature_levels import Level
     from connserver.config import Locations
-    from connserver.levels import Level
-    from connserver.secret_cipher import encrypt
+    from connserver.plugin.secret_cipher import encrypt
 
     config = load(context)
     with Admin(config, Locations(config)) as cluster:
@@ -163,7 +163,7 @@ def _prepare_key_file(config: ClusterConfig) -> Path:
     """The file with the cluster secret, which is created if a single machine does not have it yet."""
     from connserver.cli import keygen
     from connserver.config import Locations, is_one_machine
-    from connserver.secret_cipher import key_file
+    from connserver.plugin.secret_cipher import key_file
 
     file = key_file(config)
     if any(file.resolve().is_relative_to(plugin.path.resolve()) for plugin in config.plugins):
@@ -238,11 +238,11 @@ def merged(groups: list[list[dict[str, Any]]]) -> list[dict[str, Any]]:
 def warn_if_unreadable(config: ClusterConfig, dsn: str) -> None:
     """Say what to do about the secrets of a restored world that this machine cannot decrypt."""
     from connserver.cli.host.loading import BOUNDS
+    from connserver.plugin.secret_cipher import decrypt, key_file
     from connserver.plugin.secrets import SecretUnavailable
-    from connserver.records import record_reader
-    from connserver.secret_cipher import decrypt, key_file
+    from connserver.protocol.records import record_reader
     from connserver.storage.connection import connect, storage_errors
-    from partition.group.plugin_secrets import StoredSecrets
+    from partition.group.administration.plugin_secrets import StoredSecrets
 
     with connect(dsn, "restore", BOUNDS) as connection, storage_errors(dsn):
         query = "SELECT data FROM objects WHERE kind = %s LIMIT 1"

@@ -15,9 +15,9 @@ from connserver.cli.output import echo, json_option, print_json
 from connserver.cli.people import user_command
 from connserver.cli.waiting import confirm
 from connserver.cli.world import World, open_world
-from connserver.conversion import to_text
 from connserver.errors import ClusterError
-from connserver.ids import format_oid, named_id, parse_oid
+from connserver.protocol.conversion import to_text
+from connserver.protocol.ids import format_oid, named_id, parse_oid
 
 __all__ = ["erase", "export", "user_command"]
 
@@ -34,7 +34,7 @@ PHASES: Final = {
 
 def export(world: World, user: str) -> dict[str, Any]:
     """Collect the data of a user, by login name; see `partition.callbacks.exports`."""
-    from connserver.levels import Level
+    from connserver.cluster.feature_levels import Level
     from partition.callbacks.arguments import NAME_ARGUMENT
     from partition.callbacks.exports import COLLECT, value_of
 

@@ -18,7 +18,7 @@ import click
 
 from connserver.cli.host.progress import Progress, progress, shown_endpoint
 from connserver.cli.output import ChangingText, at_terminal, console, echo, table
-from connserver.messages import ProcessRecord
+from connserver.cluster.messages import ProcessRecord
 
 LASTING_S: Final = 1.0
 """Without a terminal, what a process waits for is shown after this time."""

@@ -12,7 +12,7 @@ from typing import Any, Final, NoReturn
 
 from connserver.errors import ClientError
 from connserver.limits import Limits
-from connserver.model import Message, Value, check_value
+from connserver.protocol.model import Message, Value, check_value
 
 _FIELD: Final = re.compile(
     r"""\s*([^\s=]+)(?:=(?:'([^']*)'|"((?:[^"\\]|\\.)*)"|((?!['"])(?:\\[ ]|\S)*)))?(?=\s|\Z)""", re.DOTALL

@@ -19,7 +19,7 @@ from connserver.errors import ClusterError
 
 if TYPE_CHECKING:
     from connserver.client.blocking import Client, Received
-    from connserver.encodings import Encoding
+    from connserver.protocol.encodings import Encoding
 
 REPLY_S: Final = 10.0
 """Timeout of a reply."""
@@ -151,7 +151,7 @@ def client_command(context: click.Context, gateway: str | None, encoding: str, a
       cs-cluster client --encoding classic
       echo 'ping text=hi' | cs-cluster client
     """
-    from connserver.encodings import Encoding
+    from connserver.protocol.encodings import Encoding
 
     chosen = Encoding[encoding.upper()]
     with connect(context, gateway, chosen) as client:
@@ -201,7 +201,7 @@ class Terminal:
 
     def _send(self, text: str) -> None:
         from connserver.client.blocking import encoding_of
-        from connserver.encodings import Encoding
+        from connserver.protocol.encodings import Encoding
 
         try:
             if text[0] not in "<{" and not text.startswith("msg:"):

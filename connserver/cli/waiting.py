@@ -16,8 +16,8 @@ from connserver.errors import ClusterError
 
 if TYPE_CHECKING:
     from connserver.cli.find import Admin
+    from connserver.cluster.messages import ProcessRecord
     from connserver.config import ClusterConfig, Locations
-    from connserver.messages import ProcessRecord
 
 POLL_S: Final = 0.02
 """Interval for polling; a handoff takes some hundredths of a second."""

@@ -16,8 +16,8 @@ import click
 from connserver.cli.account_names import CURSOR_PREFIX, find_account, name_kind, search_accounts
 from connserver.cli.find import Admin, load, login_name
 from connserver.errors import ClusterError
-from connserver.ids import format_oid, is_oid, named_id, parse_oid
-from connserver.names import RESET_PASSWORD, composed, forms_of
+from connserver.protocol.ids import format_oid, is_oid, named_id, parse_oid
+from connserver.protocol.names import RESET_PASSWORD, composed, forms_of
 
 PAGE_S: Final = 0.25
 """A search that has found too little by then returns that. The next page continues it."""

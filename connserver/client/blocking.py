@@ -12,11 +12,11 @@ from dataclasses import dataclass
 from typing import Final
 
 from connserver.client.reading import REPLY_LIMITS
-from connserver.encodings import Encoding, decode, encode
 from connserver.errors import ClientError, ClusterError
 from connserver.limits import CLIENT_MESSAGE_BYTES
-from connserver.model import Message
-from connserver.resolver import RESOLVER
+from connserver.protocol.encodings import Encoding, decode, encode
+from connserver.protocol.model import Message
+from connserver.util.resolver import RESOLVER
 
 TERMINATORS: Final = {Encoding.CLASSIC: b"\0", Encoding.XML: b"\0", Encoding.JSON: b"\n"}
 """What ends a message in both directions: a gateway uses the terminator of its client."""

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from connserver.client.reading import text
 from connserver.limits import CLIENT_IN_FLIGHT, KEPT_REPLIES
-from connserver.model import Message
+from connserver.protocol.model import Message
 
 if TYPE_CHECKING:
     from connserver.client.room import Room

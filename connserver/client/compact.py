@@ -8,9 +8,9 @@ from typing import Any, Final
 
 import msgpack
 
-from connserver.conversion import to_text
 from connserver.errors import ClientError
-from connserver.model import Message, Value
+from connserver.protocol.conversion import to_text
+from connserver.protocol.model import Message, Value
 
 TIME_RANGE_MS: Final = 1 << 32
 """An update's timestamp is in milliseconds, modulo this."""

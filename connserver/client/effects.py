@@ -7,7 +7,7 @@ from enum import Enum
 from typing import Any, TypeAlias
 
 from connserver.client.room import Room
-from connserver.model import Message, Value
+from connserver.protocol.model import Message, Value
 
 
 class State(Enum):

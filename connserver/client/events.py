@@ -10,7 +10,7 @@ from enum import Enum
 from typing import TypeAlias
 
 from connserver.errors import ClientError
-from connserver.model import Message, Value
+from connserver.protocol.model import Message, Value
 
 
 class Loss(Enum):

@@ -9,7 +9,7 @@ import logging
 from typing import Final
 
 from connserver.client.reading import integer, text
-from connserver.model import Message, Value
+from connserver.protocol.model import Message, Value
 
 FALLBACK_IN_FLIGHT: Final = 32
 """Inputs to one room that can be in flight as calls. Further ones are dropped."""

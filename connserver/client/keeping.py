@@ -7,11 +7,11 @@ import os
 import secrets
 from pathlib import Path
 
-from connserver.model import Message
+from connserver.protocol.model import Message
 
 
 def new_key() -> str:
-    """A key with which a client is the same player each time; see `connserver.player_keys`."""
+    """A key with which a client is the same player each time; see `connserver.auth.player_keys`."""
     return f"key-{secrets.token_urlsafe(32)}"
 
 

@@ -25,7 +25,6 @@ from connserver.client.events import LoggedInAgain
 from connserver.client.reading import error_of, integer, number, text
 from connserver.client.room import Room
 from connserver.client.session import RETRYABLE, Session
-from connserver.close_codes import CloseCode
 from connserver.errors import SessionClosed, SessionExpired, SessionKicked, SessionReplaced
 from connserver.limits import (
     CLIENT_BACKOFF_S,
@@ -37,7 +36,8 @@ from connserver.limits import (
     PROTOCOL_VERSION,
     Limits,
 )
-from connserver.model import Message
+from connserver.protocol.close_codes import CloseCode
+from connserver.protocol.model import Message
 
 CLIENT: Final = f"connserver-python/{__version__} any-keys"
 """The gateway knows by it that this client reads all keys; earlier ones read only names as keys."""

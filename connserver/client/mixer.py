@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping
 from math import floor
 from typing import Final, TypeGuard
 
-from connserver.model import Message, Value
+from connserver.protocol.model import Message, Value
 
 COORDINATES: Final = frozenset("xyz")
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from connserver.errors import ERROR_CODES, ClientError, Refused
 from connserver.limits import Limits
-from connserver.model import Message, Value
+from connserver.protocol.model import Message, Value
 
 HEAD = ("msg", "id", "status")
 REPLY_LIMITS = Limits(nesting_levels=64, fields=100_000)

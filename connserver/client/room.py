@@ -28,7 +28,7 @@ from connserver.client.shares import S, Shares, local_time
 from connserver.client.streams import Stream
 from connserver.errors import ClientError
 from connserver.limits import CLIENT_HELD, LARGEST_INTEGER
-from connserver.model import Message, Value
+from connserver.protocol.model import Message, Value
 
 Ask = Callable[[str, Message], Awaitable[Message]]
 Submit = Callable[["Room[Any]", str, Message], int]

@@ -33,7 +33,7 @@ from connserver.limits import (
     CLIENT_SAY_OPEN_IDS,
     ROOM_HISTORY,
 )
-from connserver.model import Message, Value
+from connserver.protocol.model import Message, Value
 
 RETRYABLE: Final = frozenset({"unavailable", "overloaded", "rate_limited", "timeout"})
 """Errors after which a call can succeed later."""

@@ -7,12 +7,12 @@ import time
 from collections.abc import Callable, Iterable, Mapping
 from typing import TYPE_CHECKING, Any, Generic, cast
 
-from connserver import shared_changes
 from connserver.client.events import SharedChange
 from connserver.client.reading import seconds
 from connserver.client.smoothing import Smoother
 from connserver.client.timeline import Timeline, Timing
-from connserver.model import Message, Value
+from connserver.protocol import shared_changes
+from connserver.protocol.model import Message, Value
 
 if TYPE_CHECKING:
     from typing_extensions import TypeVar

@@ -38,7 +38,6 @@ from connserver.client.session import Session
 from connserver.client.shares import S, Shares
 from connserver.client.streams import Stream
 from connserver.client.transports import Transport, WebSocketTransport, open_transport, reason_of
-from connserver.encodings import Encoding, encode
 from connserver.errors import ClientError, SessionOver, Unreachable
 from connserver.limits import (
     CLIENT_EVENTS,
@@ -48,8 +47,9 @@ from connserver.limits import (
     CLIENT_ROOM_WAIT_S,
     LARGEST_INTEGER,
 )
-from connserver.model import Message, Value, check_message
-from connserver.names import composed
+from connserver.protocol.encodings import Encoding, encode
+from connserver.protocol.model import Message, Value, check_message
+from connserver.protocol.names import composed
 
 _log = logging.getLogger("connserver.client")
 

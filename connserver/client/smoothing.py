@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 
 from connserver.client.mixer import Mixer
 from connserver.client.timeline import PAUSE_S, TIMELY_STEPS, Cadence, Timing
-from connserver.model import Value
+from connserver.protocol.model import Value
 
 FORGET: Final = 0.01
 FAR: Final = 6.0

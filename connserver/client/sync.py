@@ -11,7 +11,7 @@ from typing import Any, Self, TypeVar
 
 from connserver.client.effects import State
 from connserver.client.shell import Client
-from connserver.model import Message, Value
+from connserver.protocol.model import Message, Value
 
 T = TypeVar("T")
 

@@ -20,10 +20,10 @@ from websockets.typing import Subprotocol
 from connserver.client.addresses import Address
 from connserver.client.compact import CompactDecoder, is_compact
 from connserver.client.reading import REPLY_LIMITS
-from connserver.encodings import Encoding, decode, encode
 from connserver.errors import ClientError
 from connserver.limits import CLIENT_LOGOUT_S, CLIENT_MESSAGE_BYTES
-from connserver.model import Message, Value
+from connserver.protocol.encodings import Encoding, decode, encode
+from connserver.protocol.model import Message, Value
 
 Frame = Message | list[Value]
 """What a client sends: a message, or a list, which is an input or padding."""

@@ -4,13 +4,13 @@ Begin at `load_cluster` in `load`. `schema` defines the settings, `reading` conv
 `positions` finds the line of a setting for error messages, `checks` refuses combinations that cannot
 work, `local` reads the settings of this host only, `machine` finds its node, `ports` assigns TCP ports, and
 `locations` has the paths of files and sockets.
-A module is imported when one of its names is needed first (`connserver.lazy`).
+A module is imported when one of its names is needed first (`connserver.util.lazy`).
 Invariant: a process starts only with a configuration that has passed every check.
 """
 
 from typing import TYPE_CHECKING
 
-from connserver.lazy import importer
+from connserver.util.lazy import importer
 
 if TYPE_CHECKING:
     from connserver.config.checks import is_one_machine

@@ -14,10 +14,10 @@ from itertools import combinations
 from pathlib import Path
 from typing import Final
 
-from connserver.addresses import is_loopback, is_wildcard
 from connserver.config.ports import node_ports, ranges
 from connserver.config.reading import Problem
 from connserver.config.schema import JWT_SHARED, ClusterConfig, Endpoint, NodeConfig
+from connserver.util.addresses import is_loopback, is_wildcard
 
 NODES: Final = 64
 """Every gossip process sends heartbeats to every other one, 50 per second by default; this does not scale

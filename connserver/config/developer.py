@@ -8,8 +8,8 @@ from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from typing import Final
 
-from connserver.addresses import is_wildcard
 from connserver.config.schema import AuthConfig, ClusterConfig, Endpoint
+from connserver.util.addresses import is_wildcard
 
 LOCAL: Final = "127.0.0.1"
 

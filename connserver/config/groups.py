@@ -37,7 +37,7 @@ def present_groups(config: ClusterConfig) -> int:
 
 def _stored(config: ClusterConfig) -> tuple[int, int]:
     """The number of groups in the placement that a node of this host has stored, and how many of them came
-    from divisions; 0 if there is none. It is written by `gossip.membership.node_folder`, and the gossip
+    from divisions; 0 if there is none. It is written by `gossip.placement.node_folder`, and the gossip
     process reports a damaged one."""
     folder = config.local.state_dir / config.cluster.name
     found = (0, 0)

@@ -27,8 +27,8 @@ from connserver.config.positions import Positions, Where, read_toml
 from connserver.config.reading import Problem, Reader, Unusable, absolute, did_you_mean
 from connserver.config.schema import ClusterConfig, LocalConfig, SecretFiles
 from connserver.errors import ConfigError, Fault
-from connserver.security import read_secrets
-from connserver.text_file import decode_text, dsn_of
+from connserver.transport.security import read_secrets
+from connserver.util.text_file import decode_text, dsn_of
 
 SECRET_FILE: Final = "cluster.secret"
 """The file beside cluster.toml with the secret between the cluster's machines, unless another is named."""

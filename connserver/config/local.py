@@ -18,7 +18,7 @@ from connserver.config.positions import Where
 from connserver.config.reading import Problem, Reader, did_you_mean
 from connserver.config.schema import OPTIONAL_ENDPOINT, SecretFiles
 from connserver.errors import ConfigError, Fault
-from connserver.text_file import unquoted
+from connserver.util.text_file import unquoted
 
 ROOT_STATE_DIR: Final = Path("/var/lib/connserver")
 

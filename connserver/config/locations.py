@@ -94,8 +94,9 @@ class Locations:
         return self._tcp(node, self._config.node(node).gossip_port + 1)
 
     def worker_endpoint(self, node: str, group: int) -> str:
-        """Where a worker listens for requests; see `connserver.channels`. If no port is left for it, the
-        system chooses one. The worker sends the address to its gossip process."""
+        """Where a worker listens for requests; see `connserver.transport.channels`. If no port is left for
+        it, the system chooses one. The worker sends the address to its gossip process.
+        """
         if self.is_one_machine:
             return f"pipe://{self.run_dir()}/w-{node}-{group}.sock"
         ports = worker_ports(self._config, node, group + 1)

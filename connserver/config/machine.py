@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from connserver.addresses import is_loopback, packed_address
 from connserver.config.checks import is_one_machine
 from connserver.config.schema import ClusterConfig, NodeConfig
 from connserver.errors import ConfigError, Fault
-from connserver.resolver import RESOLVER, UNKNOWN_HOST, is_address
+from connserver.util.addresses import is_loopback, packed_address
+from connserver.util.resolver import RESOLVER, UNKNOWN_HOST, is_address
 
 
 def node_of_this_machine(config: ClusterConfig) -> str | None:

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from itertools import count
 
-from connserver.addresses import is_wildcard
 from connserver.config.ports import node_ports
 from connserver.config.schema import ClusterConfig, Endpoint, NodeConfig
+from connserver.util.addresses import is_wildcard
 
 
 def new_node(config: ClusterConfig, name: str, host: str, port: int | None, groups: int) -> NodeConfig:

@@ -15,11 +15,11 @@ from pathlib import Path
 from typing import Annotated, Any, Final, Literal
 from urllib.parse import urlsplit
 
-from connserver.addresses import is_host, is_loopback, is_network, is_origin
 from connserver.config.changes import FOLLOWED, PLUGINS, ROLLING, STOPPED, Change, change_of, rolling, stopped
 from connserver.config.file_headers import is_header_rule
-from connserver.ids import MOST_GROUPS, Groups, even_groups
 from connserver.limits import KEPT_REPLIES, Limits
+from connserver.protocol.ids import MOST_GROUPS, Groups, even_groups
+from connserver.util.addresses import is_host, is_loopback, is_network, is_origin
 
 MEBIBYTE: Final = 1 << 20
 HOUR_MS: Final = 3_600_000
@@ -344,8 +344,9 @@ class ClusterConfig:
 
     @property
     def cluster_secret_file(self) -> Path | None:
-        """The file with the secret that encrypts connections between machines (`connserver.security`); None
-        if they are not encrypted, or if there are none."""
+        """The file with the secret that encrypts connections between machines
+        (`connserver.transport.security`); None if they are not encrypted, or if there are none.
+        """
         return self.local.secrets.cluster_secret_file
 
     @property

@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import Any, ClassVar, Final
 
 from connserver import Context, Object, Plugin, Refused, Reply
-from connserver.levels import Level
+from connserver.cluster.feature_levels import Level
 from connserver.parts import part
 from connserver.parts.mentions import Holder, LoginName, Mentions, pseudonym_of
 from connserver.parts.part import Part

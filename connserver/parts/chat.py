@@ -12,12 +12,12 @@ from typing import Any, ClassVar, Final, TypedDict
 
 from connserver import Context, Member, Object, Plugin, Ref, Refused, Reply, Result, RoomObject, shared
 from connserver.limits import ROOM_NAME_CHARS
-from connserver.names import composed
 from connserver.parts import part
 from connserver.parts.mentions import Holder
 from connserver.parts.moderation import MAX_LINE_CHARS, Moderation
 from connserver.parts.visible_text import visible_text
 from connserver.parts.word_filter import WordFilter
+from connserver.protocol.names import composed
 
 KEPT_S: Final = 7 * 86_400.0
 """How long an empty public channel keeps its lines."""

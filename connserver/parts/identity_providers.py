@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 from connserver import ClientError, Refused
 
 if TYPE_CHECKING:
-    from connserver.login_tokens.tokens import Tokens
+    from connserver.auth.tokens import Tokens
 
 ALGORITHMS: Final = ("RS256", "ES256")
 
@@ -61,8 +61,8 @@ class IdentityProvider:
         Raises `ClientError` with the error `unauthorized` if the token is rejected. The call can block for a
         few seconds while it fetches the signing keys.
         """
-        from connserver.login_tokens.identity import Undecided
-        from connserver.login_tokens.tokens import unverified_claim
+        from connserver.auth.identity import Undecided
+        from connserver.auth.tokens import unverified_claim
 
         issuer = _accepted(self.issuer, unverified_claim(token, "iss"))
         audience = _accepted(self.audience, unverified_claim(token, "aud"))
@@ -77,9 +77,9 @@ class IdentityProvider:
             verifier.wait()  # without the lock, so that tokens with known keys do not wait too
 
     def _verifier(self, issuer: str, audience: str) -> Tokens:
+        from connserver.auth.jwks import FetchedKeys
+        from connserver.auth.tokens import Tokens
         from connserver.config import AuthConfig
-        from connserver.login_tokens.jwks import FetchedKeys
-        from connserver.login_tokens.tokens import Tokens
 
         if not self._tokens:
             keys = FetchedKeys(self.jwks)
@@ -108,7 +108,7 @@ def identity_names(token: str, providers: Sequence[IdentityProvider]) -> list[st
     Look for them in this order, and give a new identity the last. The token's own spelling of the issuer
     comes first, because a game may have accepted two spellings as separate providers.
     """
-    from connserver.login_tokens.tokens import unverified_claim
+    from connserver.auth.tokens import unverified_claim
 
     issuer = next(iter(unverified_claim(token, "iss")), "")
     candidates = [provider for provider in providers if issuer in _strings(provider.issuer)]

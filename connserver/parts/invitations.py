@@ -14,11 +14,11 @@ from hashlib import blake2b
 from typing import Any, Final
 
 from connserver import ClientError, Context, Object, Plugin, Ref, Refused, Reply, Result, sensitive
-from connserver.model import pack
 from connserver.parts import part
 from connserver.parts.part import Part
 from connserver.parts.passwords import HASHING_QUEUE, PASSWORD_CHARS, Locked, proofs, refuse_wrong
 from connserver.plugin.values import outgoing, outgoing_fields
+from connserver.protocol.model import pack
 
 LETTERS: Final = "ABCDEFGHJKLMNPQRSTUVWXYZ23456789"
 """Without 0, O, 1 and I, which are easily confused."""

@@ -17,7 +17,7 @@ from typing import Any, Final
 from zlib import crc32
 
 from connserver import Context, Object, Plugin, Ref, Reply, Result
-from connserver.levels import Level
+from connserver.cluster.feature_levels import Level
 from connserver.parts import part
 from connserver.parts.board_rows import (
     check_player,

@@ -19,12 +19,12 @@ from collections.abc import Callable, Iterable
 from typing import Annotated, ClassVar, Final
 
 from connserver import Bounds, ClientError, Context, Object, Plugin, Ref, Reply, Result
-from connserver.backoff import Backoff
-from connserver.ids import format_oid, named_id
-from connserver.levels import Level
+from connserver.cluster.feature_levels import Level
 from connserver.limits import USER_NAME_CHARS
 from connserver.parts import part
 from connserver.parts.part import Part
+from connserver.protocol.ids import format_oid, named_id
+from connserver.util.backoff import Backoff
 
 MAX_HOLDERS: Final = 1000
 """Entries in one player's index. Beyond that, erasing the player sweeps the kinds of the dropped entries."""

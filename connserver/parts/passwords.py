@@ -16,8 +16,8 @@ from typing import Any, Final
 from unicodedata import normalize
 
 from connserver import Object, Refused, sensitive
-from connserver.names import folded, invisible_in, is_displayable
-from connserver.player_keys import is_player_name
+from connserver.auth.player_keys import is_player_name
+from connserver.protocol.names import folded, invisible_in, is_displayable
 
 NAME_CHARS: Final = range(3, 65)
 TYPED_NAME_CHARS: Final = 256

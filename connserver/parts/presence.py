@@ -10,7 +10,7 @@ from __future__ import annotations
 from typing import ClassVar, Final, TypedDict
 
 from connserver import Context, Object, Plugin, Refused, Reply, Result
-from connserver.levels import Level
+from connserver.cluster.feature_levels import Level
 from connserver.parts import part
 from connserver.parts.blocks import ON_BLOCK
 from connserver.parts.mentions import Holder, LoginName, Mentions

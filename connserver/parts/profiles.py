@@ -14,12 +14,12 @@ from unicodedata import normalize
 from zlib import crc32
 
 from connserver import Context, Object, Plugin, Refused, Reply
-from connserver.names import invisible_in, is_displayable
 from connserver.parts import part
 from connserver.parts.mentions import LoginName
 from connserver.parts.part import Part
 from connserver.parts.visible_text import visible_text
 from connserver.parts.word_filter import WordFilter
+from connserver.protocol.names import invisible_in, is_displayable
 
 NAME_CHARS: Final = range(2, 25)
 MAX_INPUT_CHARS: Final = 256

@@ -10,10 +10,10 @@ from itertools import islice
 from typing import Any, Final
 
 from connserver import Context, Object, Plugin, Ref, Reply, Result, RoomObject
-from connserver.levels import Level
-from connserver.model import pack
+from connserver.cluster.feature_levels import Level
 from connserver.parts import part
 from connserver.parts.part import Part
+from connserver.protocol.model import pack
 
 MAX_ROOMS: Final = 10_000
 MAX_SIZE: Final = 700_000

@@ -4,15 +4,15 @@ Plugins import these names from `connserver`. This package defines only the inte
 runs the handlers.
 """
 
-from connserver.annotations import Bounds
 from connserver.plugin.context import Bot, Context, Log, Objects, Room, Timer
 from connserver.plugin.declare import Plugin
 from connserver.plugin.http import HttpRequest, HttpResponse
-from connserver.plugin.objects import Object, sensitive, transient
-from connserver.plugin.references import Ref
 from connserver.plugin.results import Login, Reply, Result
 from connserver.plugin.rooms import Member, RoomObject, every, method, shared
 from connserver.plugin.secrets import secret
+from connserver.protocol.annotations import Bounds
+from connserver.protocol.objects import Object, sensitive, transient
+from connserver.protocol.references import Ref
 
 __all__ = [
     "Bot",

@@ -11,10 +11,10 @@ from collections.abc import Callable, Collection, Mapping
 from random import Random
 from typing import Any, TypeVar, overload
 
-from connserver.plugin.objects import Object
-from connserver.plugin.references import Ref
 from connserver.plugin.results import Reply
 from connserver.plugin.rooms import Member
+from connserver.protocol.objects import Object
+from connserver.protocol.references import Ref
 
 K = TypeVar("K", bound=Object)
 

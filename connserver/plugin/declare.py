@@ -14,7 +14,6 @@ from typing import Any, Literal, TypeVar, get_args, overload
 from connserver.limits import BACKGROUND_QUEUE_JOBS
 from connserver.plugin import renames
 from connserver.plugin.http import HttpDeclaration, HttpRequest, declare_http
-from connserver.plugin.objects import Object
 from connserver.plugin.rooms import (
     OWN_PREFIXES,
     RoomDeclaration,
@@ -23,6 +22,7 @@ from connserver.plugin.rooms import (
     declare_room,
 )
 from connserver.plugin.source_lines import SourceLine, caller, plain, source_of, texts
+from connserver.protocol.objects import Object
 
 F = TypeVar("F", bound=Callable[..., Any])
 C = TypeVar("C", bound=type[Object])

@@ -13,9 +13,9 @@ from typing import Any, Final
 from urllib.parse import parse_qsl, unquote
 
 from connserver.errors import ClientError, Refused
-from connserver.model import Message, Value
 from connserver.plugin.source_lines import SourceLine, plain, source_of
 from connserver.plugin.values import outgoing
+from connserver.protocol.model import Message, Value
 
 RESPONSE: Final = "http_response"
 """The field of a result that holds an `HttpResponse`."""

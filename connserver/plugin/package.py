@@ -19,7 +19,7 @@ import msgpack
 
 from connserver.errors import PluginLoadError, WireError
 from connserver.limits import PLUGIN_BYTES, PLUGIN_FILES, PLUGIN_PACKED_BYTES
-from connserver.records import Meta, record_reader
+from connserver.protocol.records import Meta, record_reader
 
 LEFT_OUT = frozenset({"__pycache__", "node_modules"})
 """Folders that are not packed, like all names that begin with a dot."""

@@ -12,8 +12,8 @@ from typing import Any
 
 from connserver.errors import ClientError
 from connserver.limits import CLAIMS_BYTES, LARGEST_INTEGER, SESSION_ROLES
-from connserver.model import Message, Value, is_name, pack
 from connserver.plugin.values import outgoing_fields
+from connserver.protocol.model import Message, Value, is_name, pack
 
 
 @dataclass(frozen=True, slots=True)

@@ -14,10 +14,10 @@ from math import inf
 from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
 from connserver.limits import MAX_SEND_HZ
-from connserver.model import is_name
-from connserver.plugin.objects import Object
-from connserver.plugin.references import Ref
 from connserver.plugin.source_lines import SourceLine, caller, plain, source_of, texts
+from connserver.protocol.model import is_name
+from connserver.protocol.objects import Object
+from connserver.protocol.references import Ref
 
 if TYPE_CHECKING:
     from connserver.plugin.context import Context

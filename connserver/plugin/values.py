@@ -1,7 +1,7 @@
 """Copies and checks the values that a callback sends or returns.
 
 Invariants: a value is copied when it is sent, so later changes do not affect it; and it has only types of the
-canonical model (`connserver/model.py`), which every encoding supports.
+canonical model (`connserver/protocol/model.py`), which every encoding supports.
 """
 
 from __future__ import annotations
@@ -12,8 +12,8 @@ from typing import Any
 
 from connserver.errors import ClientError
 from connserver.limits import LARGEST_INTEGER, OUTGOING_BYTES, OUTGOING_LEVELS, OUTGOING_VALUES, Limits
-from connserver.model import RESERVED, Message, Value, bad_key, check_value, is_key, is_name
-from connserver.plugin.objects import Object
+from connserver.protocol.model import RESERVED, Message, Value, bad_key, check_value, is_key, is_name
+from connserver.protocol.objects import Object
 
 NAME_RULE = (
     "use ASCII letters, digits, '_', '.' and '-', beginning with a letter (maps in a field can have any keys)"

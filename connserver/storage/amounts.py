@@ -7,8 +7,8 @@ from typing import Final
 
 from msgspec import Struct
 
-from connserver.ids import from_bigint
-from connserver.messages import Image
+from connserver.cluster.messages import Image
+from connserver.protocol.ids import from_bigint
 from connserver.storage.connection import BoundedConnection
 from connserver.storage.ranges import bigint_ranges
 from connserver.storage.tables import own_tables

@@ -21,7 +21,7 @@ from psycopg.conninfo import conninfo_to_dict, make_conninfo
 from psycopg.rows import TupleRow
 
 from connserver.errors import StorageError
-from connserver.resolver import RESOLVER, UNKNOWN_HOST
+from connserver.util.resolver import RESOLVER, UNKNOWN_HOST
 
 ERROR_CHARS = 300
 """Length of an error's text in a status line."""

@@ -8,13 +8,14 @@ from typing import Any, Final
 
 from msgspec import Struct
 
-from connserver.ids import Groups
+from connserver.protocol.ids import Groups
 
 PARCEL: Final = "cs.parcel"
 OUTBOX: Final = "cs.outbox"
 CURSOR: Final = "cs.cursor"
-"""Kinds of the objects that `partition.group.outbox` keeps: calls that were not confirmed, and for each other
-group the number of the last call sent to it, and received from it."""
+"""Kinds of the objects that `partition.group.messaging.outbox` keeps: calls that were not confirmed, and for
+each other group the number of the last call sent to it, and received from it.
+"""
 
 
 class CutCalls(Struct, frozen=True):

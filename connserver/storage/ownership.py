@@ -17,7 +17,7 @@ from typing import Final
 from msgspec import Struct
 
 from connserver.errors import StorageError
-from connserver.ids import to_bigint
+from connserver.protocol.ids import to_bigint
 from connserver.storage.connection import BoundedConnection, Bounds, connect, storage_errors, whereabouts
 from connserver.storage.ranges import bigint_ranges
 from connserver.storage.tables import own_tables

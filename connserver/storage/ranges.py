@@ -6,7 +6,7 @@ that has both partition 32,767 and 32,768 therefore has two ranges.
 
 from __future__ import annotations
 
-from connserver.ids import LOCALS, PARTITIONS, Groups, object_id, to_bigint
+from connserver.protocol.ids import LOCALS, PARTITIONS, Groups, object_id, to_bigint
 from connserver.storage.connection import BoundedConnection
 
 FIRST_NEGATIVE_PARTITION = PARTITIONS // 2

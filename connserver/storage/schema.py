@@ -18,9 +18,9 @@ from typing import TYPE_CHECKING, Final
 import psycopg
 from msgspec import Struct
 
+from connserver.cluster.feature_levels import KNOWN, SCHEMAS, Level, at
 from connserver.errors import StorageError
-from connserver.ids import PARTITIONS, even_groups
-from connserver.levels import KNOWN, SCHEMAS, Level, at
+from connserver.protocol.ids import PARTITIONS, even_groups
 from connserver.storage.connection import (
     BoundedConnection,
     Bounds,

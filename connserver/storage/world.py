@@ -13,7 +13,7 @@ import msgpack
 from msgspec import Struct
 
 from connserver.errors import StorageError
-from connserver.ids import from_bigint
+from connserver.protocol.ids import from_bigint
 from connserver.storage.connection import BoundedConnection, Bounds, connect, storage_errors, whereabouts
 from connserver.storage.kept_calls import CURSOR, OUTBOX, PARCEL, CutCalls, cut_calls
 from connserver.storage.ranges import stored_groups

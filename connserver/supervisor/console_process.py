@@ -5,7 +5,7 @@ from __future__ import annotations
 from importlib import import_module
 from typing import Final
 
-from connserver.process import ProcessOptions, run_spawned
+from connserver.runtime.process import ProcessOptions, run_spawned
 
 PROGRAM: Final = "connserver.cli.console.process"
 """A string, because nothing may import the command line."""

@@ -335,8 +335,8 @@ def run_child(child: ForkedChild, config: ClusterConfig) -> int:
 
     `config`: that of the fork server.
     """
-    from connserver import process
     from connserver.config.serialization import from_text
+    from connserver.runtime import process
 
     options = process.from_document(child.options, from_text(child.config) if child.config else config)
     null = os.open(os.devnull, os.O_RDONLY)
@@ -355,7 +355,7 @@ def main() -> NoReturn:
     Reads the supervisor's configuration from standard input.
     """
     from connserver.config.serialization import from_text
-    from connserver.process import run_and_exit
+    from connserver.runtime.process import run_and_exit
 
     parser = argparse.ArgumentParser(description="Started by cs-cluster up, not by hand.")
     parser.add_argument("--control-fd", type=int, required=True)

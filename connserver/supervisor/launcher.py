@@ -22,8 +22,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 from connserver import system
 from connserver.config.serialization import to_text
-from connserver.hangup import held
-from connserver.process import RESTART_STATUS, describe_exit
+from connserver.runtime.hangup import held
+from connserver.runtime.process import RESTART_STATUS, describe_exit
 from connserver.supervisor.events import LAST_LINE, BecameReady, Exited, Forked, SupervisorEvent, Waiting
 from connserver.supervisor.forkserver import LINE_BYTES, Lines
 from connserver.supervisor.plan import FORK_SERVER

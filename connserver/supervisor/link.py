@@ -12,14 +12,15 @@ import socket
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
 
-from connserver import sockets, telemetry
-from connserver.codec import decode, encode
-from connserver.driver import Flush, Port
+from connserver import telemetry
+from connserver.cluster.codec import decode, encode
+from connserver.cluster.messages import GetRoutes, ProcessRecord, ProcessTable, RestartNode, Routes
 from connserver.errors import WireError
-from connserver.messages import GetRoutes, ProcessRecord, ProcessTable, RestartNode, Routes
+from connserver.runtime.timers import until_next
+from connserver.supervisor.metrics.process import table_endpoint
 from connserver.supervisor.plan import STORAGE, GroupNodes
-from connserver.telemetry.metrics_process import table_endpoint
-from connserver.timers import until_next
+from connserver.transport import sockets
+from connserver.transport.driver import Flush, Port
 
 if TYPE_CHECKING:
     from connserver.config import ClusterConfig, Locations

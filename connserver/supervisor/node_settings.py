@@ -14,16 +14,16 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from connserver import telemetry
+from connserver.cluster.feature_levels import KNOWN, Level
+from connserver.cluster.release import release
 from connserver.config.checks import is_one_machine
 from connserver.config.in_force import begin, store_settings, stored_settings
 from connserver.config.machine import has_moved
 from connserver.config.serialization import from_text, to_text, without_secrets
 from connserver.config.shared import nodes_in, shared_text, with_shared
 from connserver.errors import ClusterError
-from connserver.levels import KNOWN, Level
-from connserver.release import release
 from connserver.supervisor.followed_file import FollowedFile, replace_file
-from connserver.text_file import dsn_of
+from connserver.util.text_file import dsn_of
 
 if TYPE_CHECKING:
     from connserver.config import ClusterConfig, Locations

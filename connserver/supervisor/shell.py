@@ -15,11 +15,12 @@ from typing import TYPE_CHECKING, Final, assert_never
 from msgspec import Struct
 
 from connserver import system, telemetry
-from connserver.free_space import disk_of, full_disk
-from connserver.levels import KNOWN, SCHEMAS, at, stored_level
-from connserver.messages import ProcessRecord
-from connserver.process import ENTRY_MODULES, describe_exit
-from connserver.records import replace
+from connserver.cluster.feature_levels import KNOWN, SCHEMAS, at, stored_level
+from connserver.cluster.messages import ProcessRecord
+from connserver.protocol.records import replace
+from connserver.runtime.free_space import disk_of, full_disk
+from connserver.runtime.process import ENTRY_MODULES, describe_exit
+from connserver.runtime.timers import until_next
 from connserver.supervisor.added_gateways import AddedGateways
 from connserver.supervisor.events import (
     LEFT_DOWN,
@@ -54,7 +55,6 @@ from connserver.supervisor.rotation import rotate
 from connserver.supervisor.shortages import low_disk, low_memory
 from connserver.supervisor.tree import ProcessTree
 from connserver.supervisor.wanted_console import FollowedConsole
-from connserver.timers import until_next
 
 if TYPE_CHECKING:
     from connserver.config import ClusterConfig, Locations
@@ -63,7 +63,7 @@ if TYPE_CHECKING:
 MODULES: Final = {
     STORAGE: "connserver.supervisor.storage_process",
     **ENTRY_MODULES,
-    METRICS: "connserver.telemetry.metrics_process",
+    METRICS: "connserver.supervisor.metrics.process",
     CONSOLE: "connserver.supervisor.console_process",
 }
 """The module of each role, in the order in which they are needed."""
@@ -388,7 +388,7 @@ def loading_order(modules: dict[str, str], provider: str = "") -> list[str]:
     """
     first = [f"{STORAGE}={modules[STORAGE]}"]
     others = [f"{role}={module}" for role, module in modules.items() if role != STORAGE]
-    preloaded = (*PRELOADED, "connserver.login_tokens.tokens") if provider in ("hmac", "jwt") else PRELOADED
+    preloaded = (*PRELOADED, "connserver.auth.tokens") if provider in ("hmac", "jwt") else PRELOADED
     return [*first, *(f"={module}" for module in preloaded), *others]
 
 

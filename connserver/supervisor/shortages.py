@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Final
 
-from connserver.free_space import free_memory
+from connserver.runtime.free_space import free_memory
 from connserver.system import CGROUP
 
 SHARE: Final = 10

@@ -20,13 +20,13 @@ from concurrent.futures import Future
 from typing import Final
 
 from connserver import telemetry
-from connserver.backoff import Backoff
+from connserver.cluster.feature_levels import stored_level
 from connserver.errors import StorageError
-from connserver.free_space import full_disk
-from connserver.levels import stored_level
-from connserver.process import Lifeline, ProcessOptions, run_spawned
+from connserver.runtime.free_space import full_disk
+from connserver.runtime.process import Lifeline, ProcessOptions, run_spawned
 from connserver.storage.embedded import EmbeddedPostgres, Stage
 from connserver.storage.lock import StateLock
+from connserver.util.backoff import Backoff
 
 POLL_S: Final = 0.01
 """Interval for checking a server that starts."""

@@ -28,8 +28,7 @@ from typing import assert_never
 
 from msgspec import Struct, field
 
-from connserver.backoff import Backoff
-from connserver.messages import ProcessRecord
+from connserver.cluster.messages import ProcessRecord
 from connserver.supervisor.events import (
     LEFT_DOWN,
     AllStopped,
@@ -50,6 +49,7 @@ from connserver.supervisor.events import (
     Waiting,
 )
 from connserver.supervisor.plan import FORK_SERVER, STOP_RANKS, STORAGE, WORKER, ProcessSpec
+from connserver.util.backoff import Backoff
 
 CRASH_LIMIT = 5
 """Crashes within CRASH_WINDOW_S after which a process has failed."""

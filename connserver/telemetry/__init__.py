@@ -1,9 +1,8 @@
-"""Logging and metrics of a process.
+"""Structured logging: `logs` has the loggers, `lines` formats a line, and `attribution` adds the running
+plugin.
 
-Logs: `logs` has the loggers, `lines` formats a line, `attribution` adds the running plugin to it.
-Metrics: `catalogue` lists them, `measuring` is what each process uses, and the process `metrics` of a host
-(`metrics_process`) serves those of all its processes to Prometheus, as `exposition` formats them.
-Invariant: input of clients cannot forge a log line, fill the disk or add metrics, and secrets are not logged.
+Invariant: client input cannot forge a log line or fill the disk, and secrets are never logged. Metrics are in
+`connserver.runtime.metrics`.
 """
 
 from __future__ import annotations

@@ -11,17 +11,17 @@ from dataclasses import dataclass, field
 
 from msgspec import Struct
 
-from connserver.buckets import AddressLimit
-from connserver.clock import SteadyClock
-from connserver.encodings import Encoding
+from connserver.auth.identity import UserIdentity
+from connserver.auth.resume_tokens import hashed
+from connserver.cluster.messages import RequestKind
 from connserver.errors import ClientError
-from connserver.ids import Groups
 from connserver.limits import KEPT_REPLIES, LOGIN_LIMIT, Limits
-from connserver.login_tokens.identity import UserIdentity
-from connserver.messages import RequestKind
-from connserver.model import Message, pack
-from connserver.names import forms_of
-from connserver.resume_tokens import hashed
+from connserver.protocol.encodings import Encoding
+from connserver.protocol.ids import Groups
+from connserver.protocol.model import Message, pack
+from connserver.protocol.names import forms_of
+from connserver.runtime.clock import SteadyClock
+from connserver.runtime.rate_limits import AddressLimit
 from connserver.system import HAS_RECEIVE_LOW_WATER
 from gateway.admission import ClientRates
 from gateway.authentication import Authenticator

@@ -6,7 +6,7 @@ owner handles it; see `protocol`.
 
 from __future__ import annotations
 
-from connserver.encodings import Encoding, is_whole
+from connserver.protocol.encodings import Encoding, is_whole
 from gateway.connection.detection import DetectedProtocol, detect, skip
 from gateway.connection.frames import (
     HOW_MESSAGES_END,

@@ -11,8 +11,8 @@ from math import inf
 from typing import TYPE_CHECKING, Final, cast
 
 from connserver import telemetry
-from connserver.addresses import is_loopback
-from connserver.close_codes import CloseCode
+from connserver.protocol.close_codes import CloseCode
+from connserver.util.addresses import is_loopback
 from gateway.admission import CountedClient
 from gateway.connection import replies
 from gateway.connection.connection_machine import ConnectionMachine

@@ -10,9 +10,9 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
 from connserver import telemetry
-from connserver.addresses import is_limited
 from connserver.limits import LOGIN_LIMIT, NEW_USER_LIMIT
-from connserver.model import Message
+from connserver.protocol.model import Message
+from connserver.util.addresses import is_limited
 from gateway.address_advice import report_limit, report_local_proxy
 from gateway.admission import Admission, CountedClient
 from gateway.connection.client_writer import ClientWriter

@@ -12,10 +12,10 @@ import traceback
 from typing import TYPE_CHECKING, Final
 
 from connserver import telemetry
-from connserver.close_codes import CloseCode
-from connserver.encodings import Encoding, encode
-from connserver.messages.updates import StateUpdate
-from connserver.model import Message
+from connserver.cluster.messages.updates import StateUpdate
+from connserver.protocol.close_codes import CloseCode
+from connserver.protocol.encodings import Encoding, encode
+from connserver.protocol.model import Message
 from gateway.connection.compact import MAX_OVERHEAD_BYTES, CompactTables
 from gateway.connection.connection_machine import ConnectionMachine
 from gateway.connection.delivery import BURST_BYTES, Broadcast, LatestChanges, PlainUpdate

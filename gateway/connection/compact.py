@@ -11,8 +11,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from connserver.messages.updates import StateUpdate
-from connserver.records import pack_record, record_reader
+from connserver.cluster.messages.updates import StateUpdate
+from connserver.protocol.records import pack_record, record_reader
 
 MAX_ROOMS: Final = 64
 """Rooms for which a connection has a table. A further room takes the number of the oldest."""

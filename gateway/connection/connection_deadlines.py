@@ -5,10 +5,10 @@ from __future__ import annotations
 from math import inf
 from typing import Final
 
-from connserver.close_codes import CloseCode
-from connserver.encodings import Encoding, read_head
 from connserver.errors import ClientError
-from connserver.model import Message
+from connserver.protocol.close_codes import CloseCode
+from connserver.protocol.encodings import Encoding, read_head
+from connserver.protocol.model import Message
 from gateway.connection import replies
 from gateway.connection.before_login import Rules
 from gateway.connection.effects import (

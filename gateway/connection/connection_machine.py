@@ -12,13 +12,13 @@ from __future__ import annotations
 
 from typing import Final, TypeAlias
 
-from connserver.close_codes import CloseCode
-from connserver.encodings import Encoding, read_head
+from connserver.auth.identity import Undecided
+from connserver.cluster.messages import RequestKind
 from connserver.errors import ClientError
 from connserver.limits import LOGIN_LIMIT
-from connserver.login_tokens.identity import Undecided
-from connserver.messages import RequestKind
-from connserver.model import Message, pack
+from connserver.protocol.close_codes import CloseCode
+from connserver.protocol.encodings import Encoding, read_head
+from connserver.protocol.model import Message, pack
 from gateway.admission import Allowance
 from gateway.connection import replies
 from gateway.connection.before_login import (

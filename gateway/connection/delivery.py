@@ -11,11 +11,11 @@ from typing import Any, Final
 
 from msgspec.msgpack import Decoder
 
-from connserver.encodings import Encoding, encode, json
 from connserver.limits import ROOM_STATE_BYTES
-from connserver.model import Message, Value, pack, unpack_checked
-from connserver.records import pack_record
-from connserver.shared_changes import Combined
+from connserver.protocol.encodings import Encoding, encode, json
+from connserver.protocol.model import Message, Value, pack, unpack_checked
+from connserver.protocol.records import pack_record
+from connserver.protocol.shared_changes import Combined
 from gateway.connection import earlier_clients
 from gateway.connection.websocket import frame
 

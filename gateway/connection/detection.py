@@ -10,8 +10,8 @@ from enum import Enum
 from typing import Final
 from xml.sax.saxutils import quoteattr
 
-from connserver.encodings import Encoding
 from connserver.limits import DETECTION_SKIP_BYTES
+from connserver.protocol.encodings import Encoding
 
 
 class DetectedProtocol(Enum):

@@ -9,7 +9,7 @@ from functools import lru_cache
 from hashlib import blake2b
 from typing import Any, Final
 
-from connserver.model import Message, Value, is_name
+from connserver.protocol.model import Message, Value, is_name
 
 NAMES_ONLY: Final = "connserver-python/0.1.0"
 """`client` in the `hello` of these clients. Today's client says more (`connserver/client/machine.py`)."""

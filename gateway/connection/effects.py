@@ -6,9 +6,9 @@ from typing import TYPE_CHECKING, TypeAlias
 
 from msgspec import Struct
 
+from connserver.cluster.messages.inputs import InputFrame
 from connserver.errors import ClientError
-from connserver.messages.inputs import InputFrame
-from connserver.model import Message
+from connserver.protocol.model import Message
 
 if TYPE_CHECKING:
     from gateway.connection.exchange import Exchange

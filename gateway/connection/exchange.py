@@ -16,7 +16,7 @@ from typing import Final
 import h11
 from websockets.datastructures import Headers
 
-from connserver.messages import HttpCall
+from connserver.cluster.messages import HttpCall
 from gateway.connection import http
 from gateway.connection.origins import Pages
 

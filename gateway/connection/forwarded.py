@@ -12,7 +12,7 @@ from typing import Final
 
 from websockets.datastructures import Headers
 
-from connserver.addresses import packed_address
+from connserver.util.addresses import packed_address
 
 HEADERS: Final = frozenset({b"forwarded", b"x-forwarded-for", b"x-real-ip"})
 """The headers with addresses."""

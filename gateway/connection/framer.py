@@ -14,9 +14,9 @@ from typing import Final
 
 from msgspec import Struct, field
 
-from connserver.close_codes import CloseCode
-from connserver.encodings import Encoding
 from connserver.limits import Limits
+from connserver.protocol.close_codes import CloseCode
+from connserver.protocol.encodings import Encoding
 from gateway.connection import http, websocket
 from gateway.connection.byte_stream import ByteStream
 from gateway.connection.detection import DetectedProtocol, detect, policy_file

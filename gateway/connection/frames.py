@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 
 from msgspec import Struct
 
-from connserver.encodings import Encoding
+from connserver.protocol.encodings import Encoding
 
 if TYPE_CHECKING:
     from gateway.connection.exchange import Exchange

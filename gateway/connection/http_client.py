@@ -12,9 +12,9 @@ from typing import TYPE_CHECKING, Final
 
 from connserver import telemetry
 from connserver.errors import ClientError
-from connserver.http_answers import HttpAnswer, answer_of
-from connserver.model import Message
-from connserver.web_files.content import CHUNK_BYTES, Body, MemoryContent
+from connserver.plugin.http_answers import HttpAnswer, answer_of
+from connserver.protocol.model import Message
+from connserver.runtime.web_files.content import CHUNK_BYTES, Body, MemoryContent
 from gateway.binding import Binding
 from gateway.connection.client_reader import ClientReader
 from gateway.connection.effects import Answer, CloseConnection

@@ -7,9 +7,9 @@ from typing import Any, Final
 
 import msgspec
 
-from connserver.encodings import Encoding
+from connserver.cluster.messages.inputs import InputFrame
 from connserver.errors import ClientError
-from connserver.messages.inputs import InputFrame
+from connserver.protocol.encodings import Encoding
 
 MAX_INPUT_BYTES: Final = 4_096
 """Largest input frame. Workers queue inputs until their tick, so they must be small."""

@@ -16,7 +16,7 @@ from urllib.parse import urlsplit
 
 from msgspec import Struct
 
-from connserver.addresses import is_loopback, is_origin, is_wildcard, packed_address
+from connserver.util.addresses import is_loopback, is_origin, is_wildcard, packed_address
 
 SHOWN_CHARS: Final = 200
 FILE_ORIGINS: Final = ("null", "file://")

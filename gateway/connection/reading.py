@@ -9,10 +9,10 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from connserver.encodings import BYTE_ORDER_MARK, Encoding, decode
 from connserver.errors import ClientError
 from connserver.limits import LARGEST_INTEGER, Limits
-from connserver.model import Message
+from connserver.protocol.encodings import BYTE_ORDER_MARK, Encoding, decode
+from connserver.protocol.model import Message
 
 _NUMBER: Final = re.compile(r"(?:0|-?[1-9][0-9]{0,15}|-?(?:0|[1-9][0-9]{0,15})\.0)\Z")
 _UNTYPED: Final = frozenset({int(Encoding.CLASSIC), int(Encoding.XML)})

@@ -5,11 +5,11 @@ Every reply has the `msg` and the `id` of its request, and `status`.
 
 from __future__ import annotations
 
-from connserver.conversion import convert
 from connserver.errors import ClientError
-from connserver.hello import hello_fields
 from connserver.limits import Limits
-from connserver.model import RESERVED, Message, Value
+from connserver.protocol.conversion import convert
+from connserver.protocol.hello import hello_fields
+from connserver.protocol.model import RESERVED, Message, Value
 
 UNNAMED = "error"
 """`msg` of an error reply if the method of the request could not be read."""

@@ -8,9 +8,9 @@ from __future__ import annotations
 from http import HTTPStatus
 from typing import Final
 
-from connserver.close_codes import CloseCode
-from connserver.encodings import Encoding, encode
 from connserver.limits import DETECTION_SKIP_BYTES
+from connserver.protocol.close_codes import CloseCode
+from connserver.protocol.encodings import Encoding, encode
 from gateway.connection import http, replies
 from gateway.connection.detection import POLICY_REQUEST, TLS, can_begin_message, is_http
 

@@ -33,8 +33,8 @@ try:
 except ImportError:  # where the library has no compiled part
     from websockets.utils import apply_mask
 
-from connserver.close_codes import CloseCode
-from connserver.encodings import Encoding
+from connserver.protocol.close_codes import CloseCode
+from connserver.protocol.encodings import Encoding
 from gateway.connection import forwarded, http
 from gateway.connection.byte_stream import ByteStream
 from gateway.connection.detection import detect_message, skip

@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections import deque
 from typing import Final
 
-from connserver.encodings import Encoding
+from connserver.protocol.encodings import Encoding
 
 SMALLEST_WINDOW: Final = 16_384
 """Smallest `unread_bytes`: a part is a quarter of it."""

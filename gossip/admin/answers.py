@@ -10,14 +10,15 @@ from collections.abc import Callable, Iterable, Mapping
 from math import inf
 from typing import Any
 
-from connserver.arguments import Arguments
-from connserver.messages import AlertRecord, Routes
+from connserver.cluster.arguments import Arguments
+from connserver.cluster.messages import AlertRecord, Routes
 from gossip.admin import status
 from gossip.admin.arguments import flag_argument, text_argument
-from gossip.membership import routing
-from gossip.membership.alert_book import Alert, AlertBook
-from gossip.membership.alerts import cluster_alerts
+from gossip.alerts.detection import cluster_alerts
+from gossip.alerts.registry import Alert, AlertBook
 from gossip.membership.cluster_state import LIVING, ClusterState
+from gossip.routing.table import prepared as prepared_routes
+from gossip.routing.table import table
 
 CLOCK_STEP_MS = 1_000
 """Smaller steps of the wall clock are ignored, because new times of alerts need a new node record."""
@@ -33,7 +34,7 @@ class AdminAnswers:
 
     def __init__(self, cluster: ClusterState, *, wall_ms: Callable[[], int], now: float) -> None:
         self.cluster = cluster
-        self.routes = Routes(cluster.digest, cluster.node, 1, routing.table(cluster))
+        self.routes = Routes(cluster.digest, cluster.node, 1, table(cluster))
         self._own_alerts, self._cluster_alerts = AlertBook(), AlertBook()
         self._is_new = True
         self._alerts_at = -inf
@@ -60,7 +61,7 @@ class AdminAnswers:
         """Replace the cluster state. Returns whether the routing table has changed."""
         self.cluster = cluster
         self._is_new = True
-        entries, prepared = routing.table(cluster), routing.prepared(cluster)
+        entries, prepared = table(cluster), prepared_routes(cluster)
         if (entries, prepared) == (self.routes.entries, self.routes.prepared):
             return False
         self.routes = Routes(cluster.digest, cluster.node, self.routes.version + 1, entries, prepared)

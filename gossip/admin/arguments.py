@@ -7,11 +7,11 @@ from __future__ import annotations
 
 from typing import Annotated, Any, TypeAlias
 
-from connserver.arguments import Arguments, argument
+from connserver.cluster.arguments import Arguments, argument
+from connserver.cluster.messages import RouteEntry
 from connserver.errors import ClusterError
-from connserver.ids import ObjectId, parse_oid
-from connserver.messages import RouteEntry
-from connserver.records import Meta
+from connserver.protocol.ids import ObjectId, parse_oid
+from connserver.protocol.records import Meta
 
 _Text: TypeAlias = Annotated[str, Meta(min_length=1, max_length=256)]
 

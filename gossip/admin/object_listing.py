@@ -10,11 +10,11 @@ from typing import Any
 
 from msgspec import Struct, field
 
-from connserver.arguments import Arguments, limit_argument
+from connserver.cluster.arguments import Arguments, limit_argument
 from connserver.errors import ClusterError
-from connserver.ids import Groups, format_oid
 from connserver.limits import ADMIN_FORWARD_MS
-from connserver.records import Record, convert
+from connserver.protocol.ids import Groups, format_oid
+from connserver.protocol.records import Record, convert
 from gossip.admin.arguments import group_argument, oid_argument, only, text_argument
 
 DEFAULT_ROWS = 100

@@ -10,18 +10,18 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any, Protocol
 
-from connserver.arguments import Arguments, argument
+from connserver.cluster.arguments import Arguments, argument
 from connserver.errors import ClusterError
-from connserver.records import Number
+from connserver.protocol.records import Number
 from gossip.admin import replica_status
 from gossip.admin.arguments import flag_argument, name_argument
 from gossip.admin.requests import ReplicaCommands
 from gossip.consensus.protocol import ReplicaNodes, Since
 from gossip.consensus.replica import ReplicaStatus
 from gossip.membership.cluster_state import ClusterState
-from gossip.membership.moves import REPLICAS
-from gossip.membership.placement import ABLE, CLUSTER_ID
-from gossip.membership.routing import table
+from gossip.placement.moves import REPLICAS
+from gossip.placement.placement import ABLE, CLUSTER_ID
+from gossip.routing.table import table
 
 Roster = tuple[Number, Number, tuple[str, ...]]
 """An era, the number of a roster, and its nodes."""

@@ -7,10 +7,10 @@ from __future__ import annotations
 
 from typing import Any
 
-from connserver.messages import GroupPosition, RouteEntry
+from connserver.cluster.messages import GroupPosition, RouteEntry
 from gossip.membership.cluster_state import LIVING, UNKNOWN, ClusterState
-from gossip.membership.placement import ABLE
-from gossip.membership.routing import READY
+from gossip.placement.placement import ABLE
+from gossip.routing.table import READY
 
 RECOVERING = "recovering"
 

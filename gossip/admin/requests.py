@@ -9,10 +9,10 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
-from connserver.arguments import Arguments, fields_argument
+from connserver.cluster.arguments import Arguments, fields_argument
+from connserver.cluster.messages import RouteEntry
 from connserver.errors import TRY_AGAIN, ClusterError
-from connserver.ids import Groups, format_oid
-from connserver.messages import RouteEntry
+from connserver.protocol.ids import Groups, format_oid
 from gossip.admin.arguments import (
     group_argument,
     oid_argument,
@@ -22,7 +22,7 @@ from gossip.admin.arguments import (
 )
 from gossip.admin.object_listing import ObjectListing, new_listing
 from gossip.admin.pending_requests import AdminAnswer, Origin, PendingRequests, ToWorker
-from gossip.membership.routing import READY, STARTING
+from gossip.routing.table import READY, STARTING
 
 WORKER_PREFIX = "worker."
 REPLICA_PREFIX = "replica."

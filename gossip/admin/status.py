@@ -9,14 +9,14 @@ from collections.abc import Iterable, Mapping, Sequence
 from datetime import UTC, datetime
 from typing import Any
 
-from connserver.ids import format_oid, object_id
+from connserver.cluster.messages import AlertRecord, GatewayReport, RouteEntry, Routes, WorkerRecord
 from connserver.limits import ADMIN_ROWS
-from connserver.messages import AlertRecord, GatewayReport, RouteEntry, Routes, WorkerRecord
-from connserver.records import asdict
+from connserver.protocol.ids import format_oid, object_id
+from connserver.protocol.records import asdict
 from gossip.admin import replica_status
 from gossip.consensus.protocol import FIRST_ROSTER
 from gossip.membership.cluster_state import LIVING, ClusterState
-from gossip.membership.routing import find, move_condition
+from gossip.routing.table import find, move_condition
 
 STORAGE_RANKS = {"unknown": 0, "ok": 1, "lagging": 2, "down": 3}
 """The states of storage in `status`. The worst one is shown."""

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from connserver.cluster.feature_levels import Level
 from connserver.errors import ClusterError
-from connserver.levels import Level
 from gossip.membership.cluster_state import ClusterState
 
 

@@ -221,9 +221,10 @@ the rule is broken.
       Promises to primaries before it go on.
     * A replica that restarts has forgotten its promises, and counts as bound for BOUND_S. Beats contain the
       generation, so that answers to an earlier process do not count.
-    * The worker finds grant and end of its lease in shared memory (`connserver.running`), and looks at them
-      after it has executed a turn. If the lease is over or of another grant, it asks for a barrier; the
-      answer to that begins the next lease. If the gossip process has died, the lease just runs out.
+    * The worker finds grant and end of its lease in shared memory (`connserver.cluster.activity_page`), and
+      looks at them after it has executed a turn. If the lease is over or of another grant, it asks for a
+      barrier; the answer to that begins the next lease. If the gossip process has died, the lease just runs
+      out.
     * The only replica of a group has a lease for as long as it has its grant.
     * All replicas promise, whatever `reads` says on their node, so that it can change on one after the other.
     A clock that stands still while the machine runs, or while a hypervisor has paused it, would break this.

@@ -7,8 +7,8 @@ in the present roster, so that the closing can still commit there if that other 
 
 from __future__ import annotations
 
-from connserver.ids import GroupId
-from connserver.levels import Level
+from connserver.cluster.feature_levels import Level
+from connserver.protocol.ids import GroupId
 from gossip.consensus.leases import Bond
 from gossip.consensus.protocol import (
     FIRST_ROSTER,

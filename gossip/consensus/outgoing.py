@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import Counter, deque
 
-from connserver.ids import GroupId
+from connserver.protocol.ids import GroupId
 from gossip.consensus.leases import Beats
 from gossip.consensus.protocol import PrepareOk, Publish, ReplicaEffect, ReplicaMessage, SendTo, Write
 from gossip.consensus.records import Boot, DamagedLog, NodeGeneration, PeerGeneration, Record

@@ -13,8 +13,8 @@ from zlib import crc32
 from msgspec import Struct
 
 from connserver.errors import WireError
-from connserver.ids import GroupId
-from connserver.records import Meta, Number, Row, pack_record, record_reader
+from connserver.protocol.ids import GroupId
+from connserver.protocol.records import Meta, Number, Row, pack_record, record_reader
 
 if TYPE_CHECKING:
     from gossip.consensus.records import Record
@@ -333,7 +333,7 @@ class Publish(Struct, frozen=True):
 
 
 class SendToWorker(Struct, frozen=True):
-    """A message of `connserver.messages` for the worker of a group. Their order must be kept."""
+    """A message of `connserver.cluster.messages` for the worker of a group. Their order must be kept."""
 
     group: GroupId
     message: Any

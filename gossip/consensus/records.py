@@ -12,8 +12,8 @@ from enum import Enum
 from typing import TypeAlias
 from zlib import crc32
 
-from connserver.ids import GroupId
-from connserver.records import Row
+from connserver.protocol.ids import GroupId
+from connserver.protocol.records import Row
 from gossip.consensus.protocol import NEVER_INSTALLED, Entry, ReplicaNodes, first_view, roster_of
 
 KEEP_LOG = -1

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from zlib import crc32
 
-from connserver.ids import GroupId
+from connserver.protocol.ids import GroupId
 from gossip.consensus.protocol import (
     NEVER_INSTALLED,
     TAKING_PART,

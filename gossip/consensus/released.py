@@ -6,7 +6,7 @@ of the group have lost their disks, only those that left earlier know that its r
 
 from __future__ import annotations
 
-from connserver.ids import GroupId
+from connserver.protocol.ids import GroupId
 from gossip.consensus.protocol import NEVER_INSTALLED, NOWHERE, ReplicaMessage, Roster, roster_of
 from gossip.consensus.records import DurableGroup, Phase
 

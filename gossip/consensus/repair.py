@@ -7,7 +7,7 @@ together.
 
 from __future__ import annotations
 
-from connserver.ids import GroupId
+from connserver.protocol.ids import GroupId
 from gossip.consensus.protocol import CLOSING, Entries, Entry, Fetch, Outline, Status
 from gossip.consensus.records import Append, Base, DurableGroup, Install, Staged, staged_crc
 from gossip.consensus.replica_log import extended, meeting_point

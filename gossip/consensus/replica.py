@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from msgspec import Struct
 
-from connserver.ids import GroupId
+from connserver.protocol.ids import GroupId
 from gossip.consensus.protocol import (
     TAKING_PART,
     Entries,

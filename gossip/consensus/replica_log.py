@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 
-from connserver.records import replace
+from connserver.protocol.records import replace
 from gossip.consensus.protocol import CLOSING, Entry, Outline
 
 OUTLINE_RUNS = 64

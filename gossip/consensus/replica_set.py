@@ -12,8 +12,8 @@ from dataclasses import replace
 from math import inf
 from random import Random
 
-from connserver.ids import GroupId
-from connserver.levels import Level
+from connserver.cluster.feature_levels import Level
+from connserver.protocol.ids import GroupId
 from gossip.consensus.idle_bundles import IdleBundle, IdleBundles
 from gossip.consensus.leases import NO_LEASE, Lease, NodeLeases
 from gossip.consensus.outgoing import Outgoing

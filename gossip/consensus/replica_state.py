@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from math import inf
 from typing import Protocol
 
-from connserver.ids import GroupId
+from connserver.protocol.ids import GroupId
 from gossip.consensus.leases import LEASE_S, NO_LEASE, Bond, Lease
 from gossip.consensus.protocol import (
     NO_BARRIER,
@@ -114,7 +114,7 @@ class Host(Protocol):
     cluster_id: str
     """For workers, which find the cluster's archive by it."""
     level: int
-    """What may be sent and written: the level that the cluster uses (`connserver.levels`)."""
+    """What may be sent and written: the level that the cluster uses (`connserver.cluster.feature_levels`)."""
     timing: ReplicaTiming
     payload_bytes: int
     """Of the logs of all replicas of the node, at the last tick."""

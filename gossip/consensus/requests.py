@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from connserver.ids import GroupId
+from connserver.protocol.ids import GroupId
 from gossip.consensus.protocol import Grant
 from gossip.consensus.replica import Replica
 

@@ -5,7 +5,7 @@ Guards rule 13. Nothing of a change is stored but its closing, so any primary ca
 
 from __future__ import annotations
 
-from connserver.ids import GroupId
+from connserver.protocol.ids import GroupId
 from gossip.consensus.following import PATIENCE_S, Following
 from gossip.consensus.protocol import (
     NO_BARRIER,

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from math import inf
 
-from connserver.backoff import Backoff
+from connserver.util.backoff import Backoff
 
 REST_S = 5.0
 """A view that lasted this long was not short, and resets the count."""

@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from math import ceil
 
-from connserver.backoff import Backoff
-from connserver.ids import GroupId
+from connserver.protocol.ids import GroupId
+from connserver.util.backoff import Backoff
 from gossip.consensus.protocol import (
     NEVER_INSTALLED,
     NO_BARRIER,

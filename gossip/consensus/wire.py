@@ -13,7 +13,7 @@ from typing import Annotated, NamedTuple, TypeAlias
 
 from connserver.errors import WireError
 from connserver.limits import WIRE_MESSAGE_BYTES
-from connserver.records import Meta, Number, Row, pack_record, record_reader
+from connserver.protocol.records import Meta, Number, Row, pack_record, record_reader
 from gossip.consensus import protocol as p
 
 BUNDLE = 3

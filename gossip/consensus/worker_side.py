@@ -11,11 +11,9 @@ from typing import Any
 from msgspec import Struct
 from msgspec.structs import replace
 
-from connserver.backoff import Backoff
-from connserver.codec import encode
-from connserver.ids import GroupId
-from connserver.messages import log
-from connserver.messages.workers import (
+from connserver.cluster.codec import encode
+from connserver.cluster.messages import log
+from connserver.cluster.messages.workers import (
     BACKUP,
     DRAINING,
     GAP,
@@ -29,6 +27,8 @@ from connserver.messages.workers import (
     Refused,
     Role,
 )
+from connserver.protocol.ids import GroupId
+from connserver.util.backoff import Backoff
 from gossip.consensus.protocol import (
     CLOSING,
     NO_GRANT,

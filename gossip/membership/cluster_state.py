@@ -9,12 +9,12 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from functools import cached_property
 
-from connserver.ids import Groups
-from connserver.levels import Level
-from connserver.messages import NodeRecord, ProcessRecord, SettingsUse, WorkerRecord
-from connserver.records import replace
-from gossip.membership.moves import Move, next_move
-from gossip.membership.placement import Placement
+from connserver.cluster.feature_levels import Level
+from connserver.cluster.messages import NodeRecord, ProcessRecord, SettingsUse, WorkerRecord
+from connserver.protocol.ids import Groups
+from connserver.protocol.records import replace
+from gossip.placement.moves import Move, next_move
+from gossip.placement.placement import Placement
 
 LIVING = frozenset({"alive", "suspect"})
 UNREACHABLE = "unreachable"
@@ -48,9 +48,9 @@ class ClusterState:
     failures: Mapping[str, str] = field(default_factory=dict)
     """Why gossip processes had to exit, for nodes that have not started again since."""
     cuts: tuple[Cut, ...] = ()
-    """Living nodes that cannot reach each other (`gossip.membership.links`)."""
+    """Living nodes that cannot reach each other (`gossip.routing.partial_outages`)."""
     level: int = Level.FIRST
-    """What the cluster uses (`connserver.levels`)."""
+    """What the cluster uses (`connserver.cluster.feature_levels`)."""
     leaving: frozenset[str] = frozenset()
     """Nodes that must give away what they hold."""
 

@@ -10,8 +10,8 @@ from typing import Any
 
 from msgspec import Struct, field
 
+from connserver.cluster.messages import GatewayReport, ProcessRecord, ProcessTable
 from connserver.limits import GATEWAYS_PER_NODE, REPORTER_SILENT_MS
-from connserver.messages import GatewayReport, ProcessRecord, ProcessTable
 from gossip.workers.worker_processes import Urgency
 
 

@@ -26,9 +26,9 @@ from enum import Enum
 
 from msgspec import Struct
 
+from connserver.cluster.messages import Heartbeat, Sighting
 from connserver.limits import GOSSIP_DEAD_MS, GOSSIP_HEARTBEAT_MS, GOSSIP_SUSPECT_MS, INCARNATION_LIMIT
-from connserver.messages import Heartbeat, Sighting
-from gossip.membership.namesake import Namesake
+from gossip.membership.duplicate_node import Namesake
 
 
 class NodeState(Enum):

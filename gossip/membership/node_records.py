@@ -10,17 +10,17 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from connserver.ids import MOST_GROUPS, Groups
+from connserver.cluster.messages import (
+    NodeRecord,
+    RecordVersion,
+)
 from connserver.limits import (
     GOSSIP_ASK_MS,
     GOSSIP_RECORD_MS,
     INCARNATION_LIMIT,
 )
-from connserver.messages import (
-    NodeRecord,
-    RecordVersion,
-)
-from connserver.records import replace
+from connserver.protocol.ids import MOST_GROUPS, Groups
+from connserver.protocol.records import replace
 from gossip.consensus.protocol import Outside, Status
 
 WORKER_STATES = frozenset({"serving", "ready", "loading", "gone"})

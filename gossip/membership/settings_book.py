@@ -12,15 +12,15 @@ from dataclasses import replace
 
 from msgspec import Struct, field
 
+from connserver.cluster.messages import Settings, SettingsUse
+from connserver.cluster.messages.nodes import TEXT_CHARS
 from connserver.config.differences import listed
 from connserver.config.in_force import InForce, NodeSettings
 from connserver.config.schema import ClusterConfig
 from connserver.config.shared import changes, digest_of, holders_in, leaving_in, nodes_in, with_shared
 from connserver.errors import ClusterError
 from connserver.limits import GOSSIP_ASK_MS, RECORD_TEXT_CHARS
-from connserver.messages import Settings, SettingsUse
-from connserver.messages.nodes import TEXT_CHARS
-from gossip.membership.alert_book import Alert
+from gossip.alerts.registry import Alert
 from gossip.membership.cluster_state import ClusterState
 
 SHOWN = 5

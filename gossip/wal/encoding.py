@@ -15,10 +15,10 @@ from struct import Struct
 from typing import Any
 from zlib import crc32
 
+from connserver.cluster.feature_levels import LOG_FORMATS
 from connserver.errors import WireError
-from connserver.ids import GroupId
-from connserver.levels import LOG_FORMATS
-from connserver.records import pack_record, record_reader, replace
+from connserver.protocol.ids import GroupId
+from connserver.protocol.records import pack_record, record_reader, replace
 from gossip.consensus.protocol import Entry
 from gossip.consensus.records import (
     UNKNOWN_PLACEMENT,

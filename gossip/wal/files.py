@@ -18,8 +18,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from connserver import system
+from connserver.cluster.feature_levels import KNOWN, LOG_FORMATS, at
 from connserver.errors import ClusterError
-from connserver.levels import KNOWN, LOG_FORMATS, at
 from gossip.consensus.records import Boot, DurableNode, Record
 from gossip.wal.diagnostics import NO_ROOM, advice, describe_damage, failure
 from gossip.wal.encoding import (

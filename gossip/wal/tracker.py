@@ -6,7 +6,7 @@ that follow, and a segment is deleted only when everything in it that is needed 
 
 from __future__ import annotations
 
-from connserver.ids import GroupId
+from connserver.protocol.ids import GroupId
 from gossip.consensus.records import (
     KEEP_LOG,
     Blank,

@@ -1,15 +1,16 @@
 """Crashes of workers that happened while no gossip process was running: the files.
 
-A worker notes in a file what it is running (`connserver.running`). A gossip process that starts finds the
-notes of workers that have exited meanwhile, and renames them, because the next worker of the group overwrites
-the note. The renamed file is kept until the crash is reported, also if this process crashes before.
+A worker notes in a file what it is running (`connserver.cluster.activity_page`). A gossip process that starts
+finds the notes of workers that have exited meanwhile, and renames them, because the next worker of the group
+overwrites the note. The renamed file is kept until the crash is reported, also if this process crashes
+before.
 """
 
 from __future__ import annotations
 
 from pathlib import Path
 
-from connserver.running import WorkerCrash, read_crash
+from connserver.cluster.activity_page import WorkerCrash, read_crash
 
 
 def unreported_crashes(node_dir: Path, groups: int) -> list[WorkerCrash]:

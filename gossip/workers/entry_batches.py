@@ -12,7 +12,7 @@ from typing import Any
 
 from msgspec import Struct
 
-from connserver.messages import Deliver
+from connserver.cluster.messages import Deliver
 
 BATCH_S = 0.25
 """Longest delay of an entry."""

@@ -20,15 +20,15 @@ from random import SystemRandom
 from typing import Any, Protocol, assert_never
 
 from connserver import telemetry
-from connserver.codec import encode
+from connserver.cluster.activity_page import NoteReader, Source, end_leases, note_path
+from connserver.cluster.codec import encode
+from connserver.cluster.messages import ProcessRecord
 from connserver.config.schema import ReplicationConfig
 from connserver.errors import WireError
-from connserver.free_space import DISK_FULL, free_memory
-from connserver.messages import ProcessRecord
-from connserver.process import abort_with_traceback
-from connserver.running import NoteReader, Source, end_leases, note_path
+from connserver.runtime.free_space import DISK_FULL, free_memory
+from connserver.runtime.process import abort_with_traceback
+from connserver.runtime.timers import JoinedTimers
 from connserver.system import boot_clock_ns, boot_id, is_suspended
-from connserver.timers import JoinedTimers
 from gossip.consensus.protocol import GivenUp, Publish, ReplicaNodes, SendTo, Since, Write
 from gossip.consensus.records import Boot
 from gossip.consensus.replica import ReplicaStatus

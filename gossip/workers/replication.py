@@ -18,10 +18,9 @@ from typing import Any
 
 from msgspec import Struct
 
-from connserver.codec import encode
-from connserver.ids import DIVIDED_ERA, GroupId, op_before
-from connserver.limits import REPORTER_SILENT_MS, ROLE_MS
-from connserver.messages import (
+from connserver.cluster.activity_page import Source, WorkerCrash
+from connserver.cluster.codec import encode
+from connserver.cluster.messages import (
     BACKUP,
     NO_STATE,
     Archived,
@@ -36,7 +35,8 @@ from connserver.messages import (
     Submit,
     WorkerReport,
 )
-from connserver.running import Source, WorkerCrash
+from connserver.limits import REPORTER_SILENT_MS, ROLE_MS
+from connserver.protocol.ids import DIVIDED_ERA, GroupId, op_before
 from gossip.consensus import protocol
 from gossip.consensus.protocol import FIRST_ROSTER, ReplicaNodes, Since
 from gossip.consensus.records import DurableNode

@@ -12,10 +12,10 @@ from typing import Any
 
 from msgspec import Struct
 
-from connserver.ids import MOST_GROUPS, Groups
+from connserver.cluster.messages import NO_STATE, Attach, ProcessRecord, WorkerRecord, WorkerReport
 from connserver.limits import WORKER_RECORD_BYTES
-from connserver.messages import NO_STATE, Attach, ProcessRecord, WorkerRecord, WorkerReport
-from connserver.records import pack_record, replace
+from connserver.protocol.ids import MOST_GROUPS, Groups
+from connserver.protocol.records import pack_record, replace
 
 DOWN = frozenset({"stopped", "failed", "backoff"})
 """States of a ProcessRecord in which there is no process."""

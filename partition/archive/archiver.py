@@ -14,9 +14,9 @@ from math import inf
 
 import psycopg
 
+from connserver.cluster.messages import Cause, Image
 from connserver.errors import StorageError
 from connserver.limits import ARCHIVE_DIRTY_BYTES
-from connserver.messages import Cause, Image
 from connserver.storage.connection import BoundedConnection, describe
 from connserver.storage.ownership import ArchiveAccess, ForeignArchive
 from partition.archive import rounds, sql

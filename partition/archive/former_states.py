@@ -11,8 +11,8 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-from connserver.messages import Image, Patch
-from connserver.records import record_reader
+from connserver.cluster.messages import Image, Patch
+from connserver.protocol.records import record_reader
 from partition.objects.patches import apply_patch
 
 BLANK: Final = b""

@@ -16,10 +16,10 @@ from math import inf
 from typing import Final, NamedTuple
 from uuid import UUID
 
-from connserver.ids import to_bigint
+from connserver.cluster.messages import Cause
 from connserver.limits import ARCHIVE_STATEMENT_BYTES, ARCHIVE_STATEMENT_ROWS
-from connserver.messages import Cause
-from connserver.records import pack_record
+from connserver.protocol.ids import to_bigint
+from connserver.protocol.records import pack_record
 from connserver.storage.connection import BoundedConnection
 from partition.archive.outcomes import Write
 

@@ -25,8 +25,8 @@ from math import inf
 
 from msgspec.structs import replace
 
+from connserver.cluster.messages import Cause, Image
 from connserver.limits import ARCHIVE_DIRTY_BYTES, ARCHIVE_LAGGING_MS, ARCHIVE_RETRY_MS
-from connserver.messages import Cause, Image
 from partition.archive.outcomes import (
     Action,
     ArchiveState,

@@ -7,7 +7,7 @@ from typing import Literal
 
 from msgspec import Struct
 
-from connserver.messages import Image
+from connserver.cluster.messages import Image
 from partition.archive.pending_images import Causes
 
 ArchiveState = Literal["standby", "ok", "behind", "lagging", "down", "foreign", "deposed", "stopped"]

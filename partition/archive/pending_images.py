@@ -10,8 +10,8 @@ from collections import deque
 from collections.abc import Iterable
 from typing import Final
 
+from connserver.cluster.messages import Cause, Image
 from connserver.limits import ARCHIVE_ROW_BYTES, NAME_CHARS
-from connserver.messages import Cause, Image
 
 Causes = tuple[int, list[Cause] | None]
 """An operation, and why objects changed in it; None if that is not known."""

@@ -25,9 +25,9 @@ from typing import Final, NamedTuple
 from uuid import UUID
 
 from connserver import telemetry
-from connserver.ids import from_bigint, to_bigint
-from connserver.messages import Image, Patch
-from connserver.records import pack_record
+from connserver.cluster.messages import Image, Patch
+from connserver.protocol.ids import from_bigint, to_bigint
+from connserver.protocol.records import pack_record
 from connserver.storage.connection import BoundedConnection, Bounds, describe
 from connserver.storage.ownership import ArchiveAccess
 from partition.archive.former_states import BLANK, StoredState, former_state, is_erased

@@ -17,9 +17,9 @@ from typing import Any, Final
 
 import msgpack
 
-from connserver.ids import format_oid
-from connserver.messages import Image
+from connserver.cluster.messages import Image
 from connserver.plugin.rooms import member_key
+from connserver.protocol.ids import format_oid
 from partition.archive.former_states import BLANK
 from partition.objects.erased_user import ErasedUser
 

@@ -13,8 +13,10 @@ from typing import Final
 from msgspec import Struct
 from psycopg.rows import TupleRow
 
+from connserver.cluster.messages import Image
 from connserver.errors import StorageError
-from connserver.ids import (
+from connserver.limits import ARCHIVE_STATEMENT_BYTES, ARCHIVE_STATEMENT_ROWS
+from connserver.protocol.ids import (
     DIVIDED_ERA,
     Groups,
     from_bigint,
@@ -23,8 +25,6 @@ from connserver.ids import (
     op_before,
     to_bigint,
 )
-from connserver.limits import ARCHIVE_STATEMENT_BYTES, ARCHIVE_STATEMENT_ROWS
-from connserver.messages import Image
 from connserver.storage.connection import GRACE_S, BoundedConnection, Bounds, storage_errors
 from connserver.storage.ownership import ArchiveAccess
 from connserver.storage.ranges import bigint_ranges

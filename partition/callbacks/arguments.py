@@ -15,15 +15,15 @@ from typing import Any
 
 from msgspec import Struct
 
-from connserver.conversion import converter, type_name
 from connserver.errors import ClientError
-from connserver.ids import ObjectId, format_oid
 from connserver.limits import NAME_CHARS
-from connserver.model import RESERVED, Message, Value, is_name
-from connserver.plugin.objects import UNCHANGEABLE, Object, copied
 from connserver.plugin.results import Result
 from connserver.plugin.source_lines import SourceLine
 from connserver.plugin.values import outgoing
+from connserver.protocol.conversion import converter, type_name
+from connserver.protocol.ids import ObjectId, format_oid
+from connserver.protocol.model import RESERVED, Message, Value, is_name
+from connserver.protocol.objects import UNCHANGEABLE, Object, copied
 
 RESULT = "result"
 """The parameter of a `then` callback that receives the result of the call."""

@@ -20,10 +20,10 @@ from connserver.plugin.declare import (
     Plugin,
     PresenceDeclaration,
 )
-from connserver.plugin.objects import Object
 from connserver.plugin.results import Login
 from connserver.plugin.rooms import RoomObject
 from connserver.plugin.source_lines import SourceLine
+from connserver.protocol.objects import Object
 from partition.callbacks.arguments import read_signature
 from partition.callbacks.exports import add_export_methods
 from partition.callbacks.http_assembly import add_http

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from connserver.errors import ClientError
 from connserver.limits import BACKGROUND_JOBS, BACKGROUND_QUEUE_JOBS, BACKGROUND_THREADS
-from connserver.model import Value
+from connserver.protocol.model import Value
 from partition.callbacks.effects import Background, Caller
 from partition.callbacks.fair_queue import FairQueue
 from partition.callbacks.hang_guard import HangGuard, JobNote

@@ -11,8 +11,8 @@ from typing import Any, Final
 
 from msgspec import Struct
 
-from connserver.plugin.objects import Object
-from connserver.telemetry.measuring import Histogram
+from connserver.protocol.objects import Object
+from connserver.runtime.metrics import Histogram
 from partition.callbacks.context import RunContext
 from partition.callbacks.deadline import HandlerTimeout
 from partition.callbacks.effects import Caller, SetView

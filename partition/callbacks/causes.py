@@ -14,8 +14,8 @@ from collections.abc import Callable
 from random import Random
 from typing import Final
 
-from connserver.messages import Cause, Image, Patch
-from connserver.records import replace
+from connserver.cluster.messages import Cause, Image, Patch
+from connserver.protocol.records import replace
 from partition.callbacks.effects import Caller
 from partition.objects.patches import make_patch, make_short_patch
 from partition.objects.store import Store

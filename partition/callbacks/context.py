@@ -14,22 +14,22 @@ from typing import Any, Protocol, TypeVar, cast
 from msgspec import Struct
 from msgspec.structs import replace
 
+from connserver.cluster.feature_levels import Level
 from connserver.errors import Refused, WrongPartition
-from connserver.levels import Level
 from connserver.limits import (
     CALLBACK_EFFECTS,
     CALLBACK_SENDS_BYTES,
     MAX_REWIND_S,
     USER_NAME_CHARS,
 )
-from connserver.model import Message, is_name, is_text
-from connserver.names import is_displayable
 from connserver.plugin.context import Bot, Callback, Context, Log, Objects, Room, Target, Timer
-from connserver.plugin.objects import Object, Sensitive, copied
-from connserver.plugin.references import Ref
 from connserver.plugin.results import Reply
 from connserver.plugin.rooms import Member, RoomObject
 from connserver.plugin.values import outgoing, outgoing_fields, unreserved
+from connserver.protocol.model import Message, is_name, is_text
+from connserver.protocol.names import is_displayable
+from connserver.protocol.objects import Object, Sensitive, copied
+from connserver.protocol.references import Ref
 from partition.callbacks.arguments import NAME_ARGUMENT, outgoing_argument
 from partition.callbacks.context_objects import RunObjects
 from partition.callbacks.context_rooms import RunBot, RunRoom, checked_room_name

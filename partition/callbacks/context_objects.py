@@ -6,11 +6,11 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
 from connserver.errors import InvalidName
-from connserver.ids import ObjectId, local_of, named_id, object_id, partition_of
 from connserver.limits import USER_NAME_CHARS
 from connserver.plugin.context import Objects, Target
-from connserver.plugin.objects import Object
-from connserver.plugin.references import Ref
+from connserver.protocol.ids import ObjectId, local_of, named_id, object_id, partition_of
+from connserver.protocol.objects import Object
+from connserver.protocol.references import Ref
 from partition.callbacks.plugin_table import PluginTable
 from partition.objects.kinds import USER, Kind
 from partition.objects.references import oid_of

@@ -11,12 +11,12 @@ from typing import TYPE_CHECKING, Any
 
 from connserver.errors import InvalidName
 from connserver.limits import KEY_CHARS, LARGEST_INTEGER, ROOM_NAME_CHARS, ROOM_VALUE_BYTES
-from connserver.model import Message, Value, is_key, pack, shown
-from connserver.names import composed
 from connserver.plugin.context import Bot, Callback, Room, Target
 from connserver.plugin.results import Reply
 from connserver.plugin.rooms import Member
 from connserver.plugin.values import outgoing, outgoing_fields, unreserved
+from connserver.protocol.model import Message, Value, is_key, pack, shown
+from connserver.protocol.names import composed
 from partition.callbacks.effects import (
     BotAct,
     BotUpdate,

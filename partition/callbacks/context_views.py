@@ -7,12 +7,12 @@ from typing import TYPE_CHECKING
 
 from msgspec import Struct
 
-from connserver.ids import named_id
 from connserver.limits import LARGEST_INTEGER
 from connserver.plugin.context import Target
-from connserver.plugin.objects import Object
 from connserver.plugin.rooms import Member, RoomObject
 from connserver.plugin.values import outgoing
+from connserver.protocol.ids import named_id
+from connserver.protocol.objects import Object
 from partition.callbacks.context_rooms import checked_place
 from partition.callbacks.effects import Caller, Follow
 from partition.objects.kinds import USER, Kind

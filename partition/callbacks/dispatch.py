@@ -18,22 +18,22 @@ from typing import Any
 from msgspec import Struct, field
 from msgspec.structs import replace
 
-from connserver.backoff import Backoff
+from connserver.cluster.feature_levels import KNOWN
+from connserver.cluster.messages import Image
+from connserver.cluster.messages.inputs import MAX_INPUT_DELAY_S
 from connserver.errors import ClientError, InvalidName
-from connserver.ids import format_oid, named_id, partition_of
-from connserver.levels import KNOWN
 from connserver.limits import SLOW_CALLBACK_MS
-from connserver.messages import Image
-from connserver.messages.inputs import MAX_INPUT_DELAY_S
-from connserver.model import Message, Value
-from connserver.names import new_user_problem
 from connserver.plugin.declare import Presence
 from connserver.plugin.http import Envelope, HttpRequest, HttpResponse
-from connserver.plugin.objects import Object
 from connserver.plugin.results import Reply, Result
 from connserver.plugin.rooms import Member
 from connserver.plugin.values import outgoing, outgoing_fields, unreserved
-from connserver.telemetry.measuring import Histogram
+from connserver.protocol.ids import format_oid, named_id, partition_of
+from connserver.protocol.model import Message, Value
+from connserver.protocol.names import new_user_problem
+from connserver.protocol.objects import Object
+from connserver.runtime.metrics import Histogram
+from connserver.util.backoff import Backoff
 from partition.callbacks import object_administration
 from partition.callbacks.arguments import NAME_ARGUMENT
 from partition.callbacks.batches import Batch

@@ -10,10 +10,10 @@ from typing import Any, TypeAlias
 
 from msgspec import Struct, field
 
+from connserver.cluster.messages import Image
 from connserver.errors import ClientError
-from connserver.messages import Image
-from connserver.model import Message, Value, pack
-from connserver.records import Record, replace
+from connserver.protocol.model import Message, Value, pack
+from connserver.protocol.records import Record, replace
 
 
 class RoomSend(Struct, frozen=True, kw_only=True):

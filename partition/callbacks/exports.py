@@ -13,12 +13,12 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgpack
 
-from connserver.ids import format_oid, parse_oid
-from connserver.model import Message
-from connserver.plugin.objects import Object
 from connserver.plugin.results import Reply, Result
 from connserver.plugin.source_lines import source_of
 from connserver.plugin.values import outgoing
+from connserver.protocol.ids import format_oid, parse_oid
+from connserver.protocol.model import Message
+from connserver.protocol.objects import Object
 from partition.callbacks.arguments import read_signature
 from partition.callbacks.effects import Call
 from partition.callbacks.plugin_table import Method, PluginTable

@@ -8,12 +8,12 @@ from math import inf
 from typing import Any, Final
 
 from connserver.errors import ClientError
-from connserver.model import is_text
 from connserver.plugin.context import Context
 from connserver.plugin.declare import Plugin
 from connserver.plugin.http import KEY_HEADER, HttpDeclaration, HttpRequest
-from connserver.plugin.objects import Object
 from connserver.plugin.rooms import RoomObject
+from connserver.protocol.model import is_text
+from connserver.protocol.objects import Object
 from partition.callbacks.arguments import Signature, read_http_signature
 from partition.callbacks.http_input import MissingField, WatchedRequest
 from partition.callbacks.kind_assembly import require_defaults

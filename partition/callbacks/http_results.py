@@ -10,11 +10,11 @@ from collections.abc import Mapping
 from http import HTTPStatus
 from typing import Any, cast
 
-from connserver.model import Message, Value
 from connserver.plugin.http import RESPONSE, Envelope, HttpResponse
 from connserver.plugin.results import Result
 from connserver.plugin.values import outgoing
-from connserver.records import replace
+from connserver.protocol.model import Message, Value
+from connserver.protocol.records import replace
 from partition.callbacks.plugin_table import Method
 
 
@@ -53,7 +53,7 @@ def is_body(result: Value) -> bool:
 
 
 def reply_fields(result: Value) -> Message:
-    """The fields of the reply from which a gateway makes the response (`connserver.http_answers`)."""
+    """The fields of the reply from which a gateway makes the response (`connserver.plugin.http_answers`)."""
     if is_body(result):
         return {RESPONSE: {"status": int(HTTPStatus.OK), "headers": {}, "body": result}}
     return result if isinstance(result, dict) else {}

@@ -13,11 +13,11 @@ import msgspec
 from msgspec import Meta, Raw
 from msgspec.structs import astuple
 
-from connserver.annotations import Word, read_annotation
-from connserver.encodings import Encoding, decode
 from connserver.errors import ClientError, WireError
 from connserver.limits import LARGEST_INTEGER, Limits
-from connserver.model import check_message, unpack
+from connserver.protocol.annotations import Word, read_annotation
+from connserver.protocol.encodings import Encoding, decode
+from connserver.protocol.model import check_message, unpack
 from partition.callbacks.arguments import Parameter, Signature
 
 NO_KEYWORDS: Final[Mapping[str, Any]] = {}

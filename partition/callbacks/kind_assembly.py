@@ -11,12 +11,12 @@ from collections.abc import Container
 from typing import Any, ClassVar, get_origin
 
 from connserver.limits import NAME_CHARS
-from connserver.model import is_name
 from connserver.plugin.declare import KindDeclaration, Plugin
 from connserver.plugin.fixed_options import option_text
-from connserver.plugin.objects import Object, Sensitive, Transient
 from connserver.plugin.rooms import RoomObject, Shared
 from connserver.plugin.source_lines import SourceLine, source_of_attribute
+from connserver.protocol.model import is_name
+from connserver.protocol.objects import Object, Sensitive, Transient
 from partition.callbacks.arguments import type_hints
 from partition.objects.drafts import ContainerField
 from partition.objects.fields import field_type

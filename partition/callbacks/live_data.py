@@ -9,10 +9,10 @@ from contextlib import suppress
 import msgpack
 from msgspec import Struct
 
+from connserver.cluster.messages import Image
 from connserver.errors import PluginLoadError
-from connserver.messages import Image
-from connserver.packing import reusable_packer
 from connserver.plugin.reset_fields import ResetField
+from connserver.protocol.packing import reusable_packer
 from partition.objects.conversion import Conversion, TransientValues, convert, image_in_schema
 from partition.objects.kinds import MISFIT_ERRORS, Kind
 from partition.objects.store import Store

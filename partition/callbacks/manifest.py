@@ -15,7 +15,7 @@ from msgspec import Struct
 from connserver.config.positions import read_toml
 from connserver.errors import PluginLoadError
 from connserver.limits import PLUGIN_FILE_BYTES
-from connserver.text_file import decode_text
+from connserver.util.text_file import decode_text
 
 MANIFEST = "plugin.toml"
 KEYS = frozenset({"name", "version", "language", "entry", "needs", "description"})

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from connserver.errors import ClientError
-from connserver.ids import named_id
+from connserver.protocol.ids import named_id
 from partition.callbacks.effects import Outcome
 from partition.objects.kinds import USER
 

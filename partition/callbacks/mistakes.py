@@ -20,9 +20,9 @@ from connserver.plugin.declare import (
     Plugin,
 )
 from connserver.plugin.http import HttpDeclaration
-from connserver.plugin.objects import Object
 from connserver.plugin.rooms import DECLARED, RoomObject
 from connserver.plugin.source_lines import source_of, source_of_attribute
+from connserver.protocol.objects import Object
 from partition.callbacks.arguments import type_hints
 from partition.callbacks.kind_assembly import type_of_default
 

@@ -9,11 +9,11 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, Final
 
+from connserver.cluster.messages import Image
 from connserver.errors import ClientError, PluginLoadError, WrongPartition
-from connserver.ids import format_oid, partition_of
 from connserver.limits import ADMIN_ROWS
-from connserver.messages import Image
-from connserver.model import Message, Value
+from connserver.protocol.ids import format_oid, partition_of
+from connserver.protocol.model import Message, Value
 from partition.callbacks.effects import Outcome
 from partition.callbacks.plugin_table import PluginTable
 from partition.objects.kinds import NAME, SYSTEM, Kind

@@ -15,10 +15,10 @@ from msgspec import Struct, field
 
 from connserver.errors import PluginLoadError
 from connserver.limits import DEFAULT_SEND_HZ
-from connserver.model import Message
 from connserver.plugin.declare import Presence
 from connserver.plugin.rooms import RoomDeclaration, RoomObject
 from connserver.plugin.source_lines import SourceLine
+from connserver.protocol.model import Message
 from partition.callbacks.arguments import Parameter, Signature, describe_arguments
 from partition.objects.kinds import USER, Kind, Kinds
 from partition.objects.store import Store

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from connserver.buckets import ROUNDING_S, Buckets
 from connserver.errors import ClientError
 from connserver.limits import METHOD_BURST_S
+from connserver.runtime.rate_limits import ROUNDING_S, Buckets
 
 
 class MethodRates(Buckets[tuple[int, str]]):

@@ -11,8 +11,8 @@ from collections.abc import Iterable, Mapping, Sequence
 
 from msgspec import Struct
 
-from connserver.invisible_fields import InvisibleField
-from connserver.messages import Image
+from connserver.cluster.messages import Image
+from connserver.plugin.invisible_fields import InvisibleField
 from connserver.plugin.reset_fields import ResetField, distinct
 from partition.callbacks.fixed_options import FixedOptions, refuse_changed_options, remember_options
 from partition.callbacks.key_scopes import key_scopes_in_use, refuse_moved_routes

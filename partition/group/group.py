@@ -14,71 +14,71 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from connserver.cluster.feature_levels import Level
+from connserver.cluster.messages import OutputKind, RequestKind
 from connserver.errors import ClientError
-from connserver.ids import Groups, named_id, object_id
-from connserver.levels import Level
 from connserver.limits import Limits
-from connserver.messages import OutputKind, RequestKind
-from connserver.model import Message, Value, unpack, unpack_checked
 from connserver.plugin.results import Result
+from connserver.protocol.ids import Groups, named_id, object_id
+from connserver.protocol.model import Message, Value, unpack, unpack_checked
 from partition.callbacks.causes import Causes
 from partition.callbacks.dispatch import Dispatcher
 from partition.callbacks.effects import SYSTEM_CALLER, Background, Caller, Kick, Outcome, Tell
 from partition.callbacks.plugin_table import PluginTable
-from partition.group.builtins import BUILTINS, ROOM_METHOD, describe_builtins
-from partition.group.call_routing import CallRouter
-from partition.group.calls import Calls
-from partition.group.division import Division
-from partition.group.erasures import Erasures
-from partition.group.everies import Everies
-from partition.group.held_calls import HeldCalls
-from partition.group.http_answers import HttpAnswers
-from partition.group.http_requests import HttpRequests
-from partition.group.memory_admission import memory_refusal
-from partition.group.missed_outputs import ALL_OUTPUTS, MissedOutputs
-from partition.group.operations import KickUser, TellUser, Wake
-from partition.group.outbox import Outbox
+from partition.group.administration.erasures import Erasures
+from partition.group.administration.plugin_secrets import PluginSecrets
+from partition.group.administration.split import Division
+from partition.group.administration.undos import Undos
+from partition.group.http.answers import HttpAnswers
+from partition.group.http.requests import HttpRequests
+from partition.group.inputs.requests import InputRequests
+from partition.group.inputs.runs import InputRuns
+from partition.group.messaging.call_routing import CallRouter
+from partition.group.messaging.calls import Calls
+from partition.group.messaging.operations import KickUser, TellUser, Wake
+from partition.group.messaging.outbox import Outbox
 from partition.group.outcomes import Outcomes
-from partition.group.pending_requests import PendingRequest, pack_reply, request_key
-from partition.group.people import People
-from partition.group.plugin_secrets import PluginSecrets
-from partition.group.publishing import Publishing
-from partition.group.replies import ReplySender
-from partition.group.rooms.input_requests import InputRequests
-from partition.group.rooms.input_runs import InputRuns
+from partition.group.rooms.downtime import Standstill
 from partition.group.rooms.joins import Joins
 from partition.group.rooms.members import Members
 from partition.group.rooms.resumes import Resumes
 from partition.group.rooms.room_registry import RoomRegistry
 from partition.group.rooms.room_requests import RoomRequests
-from partition.group.rooms.room_states import RoomStates
-from partition.group.rooms.room_values import RoomValues
 from partition.group.rooms.search import RoomSearch
-from partition.group.rooms.standstill import Standstill
 from partition.group.rounds import Rounds
+from partition.group.scheduling.periodic_tasks import Everies
+from partition.group.scheduling.sweeps import Sweeps
+from partition.group.scheduling.ticks import Ticks
+from partition.group.scheduling.timers import TimerRuns, Timers
+from partition.group.scheduling.upkeep import DelayedWrites, Expiry
 from partition.group.sessions.bots import Bots
+from partition.group.sessions.builtins import BUILTINS, ROOM_METHOD, describe_builtins
 from partition.group.sessions.connections import Connections
 from partition.group.sessions.endings import Endings
+from partition.group.sessions.held_calls import HeldCalls
+from partition.group.sessions.initial_state_rates import WelcomeRates
 from partition.group.sessions.logins import Logins, address_in, new_user_limit
 from partition.group.sessions.memberships import Memberships
+from partition.group.sessions.memory_admission import memory_refusal
+from partition.group.sessions.missed_outputs import ALL_OUTPUTS, MissedOutputs
+from partition.group.sessions.pending_requests import PendingRequest, pack_reply, request_key
+from partition.group.sessions.people import People
 from partition.group.sessions.presence import Presence
 from partition.group.sessions.profiles import Profiles
+from partition.group.sessions.replies import ReplySender
 from partition.group.sessions.roles import UserRoles
 from partition.group.sessions.session import Session, caller_of_session
 from partition.group.sessions.session_registry import SessionRegistry
 from partition.group.sessions.token_roles import TokenRoles
 from partition.group.sessions.user_states import UserStates
-from partition.group.shared_state import SharedState
-from partition.group.sweeps import Sweeps
+from partition.group.sync.publishing import Publishing
+from partition.group.sync.room_states import RoomStates
+from partition.group.sync.room_values import RoomValues
+from partition.group.sync.shared_state import SharedState
+from partition.group.sync.views import Views
 from partition.group.system_objects import SystemObjects
-from partition.group.ticks import Ticks
-from partition.group.timers import TimerRuns, Timers
 from partition.group.transients import Transients
 from partition.group.turn import Turn, TurnBuilder
-from partition.group.undos import Undos
-from partition.group.upkeep import DelayedWrites, Expiry
-from partition.group.views import Views
-from partition.group.welcome_rates import WelcomeRates
 from partition.objects.store import Store
 
 # looked up once for the message path: members of an Enum are slow to reach in Python 3.11

@@ -5,14 +5,14 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, TypeVar
 
-from connserver.ids import partition_of
-from connserver.records import replace
+from connserver.protocol.ids import partition_of
+from connserver.protocol.records import replace
 from partition.callbacks.causes import new_payment
 from partition.callbacks.dispatch import Dispatcher
 from partition.callbacks.effects import SYSTEM_CALLER, Background, CallEffect, Caller, Outcome
 from partition.callbacks.plugin_table import PluginTable
-from partition.group.pending_requests import PendingRequest
-from partition.group.replies import ReplySender
+from partition.group.sessions.pending_requests import PendingRequest
+from partition.group.sessions.replies import ReplySender
 from partition.group.transients import Transients
 from partition.group.turn import TurnBuilder
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from connserver.ids import object_id
+from connserver.protocol.ids import object_id
 from partition.group.system_objects import SystemObjects
 from partition.objects.rounds import ROUND, ROUND_LOCAL
 

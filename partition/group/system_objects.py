@@ -13,10 +13,10 @@ from typing import Any, ClassVar, TypeVar
 import msgpack
 import msgspec
 
+from connserver.cluster.messages import Image
 from connserver.errors import WireError
-from connserver.ids import ObjectId, object_id
-from connserver.messages import Image
-from connserver.records import Record, pack_record, record_reader
+from connserver.protocol.ids import ObjectId, object_id
+from connserver.protocol.records import Record, pack_record, record_reader
 from partition.group.turn import TurnBuilder
 from partition.objects.store import Store
 from partition.objects.stored_form import DamagedObject, read_fields, readable

@@ -12,8 +12,8 @@ from itertools import repeat
 from operator import add
 from typing import Any, ClassVar, Final
 
-from connserver.packing import map_header, reusable_item_packer
-from connserver.records import pack_record
+from connserver.protocol.packing import map_header, reusable_item_packer
+from connserver.protocol.records import pack_record
 from partition.group.system_objects import StoredRecord
 from partition.objects.kinds import TRANSIENT_PART
 from partition.objects.store import Entries

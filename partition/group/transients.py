@@ -14,12 +14,12 @@ from collections import defaultdict
 from itertools import groupby
 from typing import Any, ClassVar, Final
 
-from connserver.ids import format_oid, partition_of
-from connserver.levels import Level
+from connserver.cluster.feature_levels import Level
+from connserver.cluster.messages import Image
 from connserver.limits import SNAPSHOT_BYTES, SNAPSHOT_ENTRY_BYTES
-from connserver.messages import Image
-from connserver.plugin.objects import Object
-from connserver.records import pack_record
+from connserver.protocol.ids import format_oid, partition_of
+from connserver.protocol.objects import Object
+from connserver.protocol.records import pack_record
 from partition.callbacks.dispatch import Dispatcher
 from partition.callbacks.effects import SYSTEM_CALLER
 from partition.group.system_objects import StoredRecord, SystemObjects

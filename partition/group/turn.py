@@ -10,10 +10,10 @@ from itertools import compress
 
 from msgspec import Struct, field
 
+from connserver.cluster.messages import AdminReply, Entry, Image, OutputBatch, OutputKind, RecordedEntry
+from connserver.cluster.messages.streams import UNLOGGED_OUTPUTS
 from connserver.limits import ENTRY_BYTES
-from connserver.messages import AdminReply, Entry, Image, OutputBatch, OutputKind, RecordedEntry
-from connserver.messages.streams import UNLOGGED_OUTPUTS
-from connserver.model import Message, pack
+from connserver.protocol.model import Message, pack
 from partition.callbacks.causes import Causes
 
 TURN_BYTES = 4 << 20

@@ -13,9 +13,9 @@ from typing import Any
 
 import msgpack
 
-from connserver.packing import reusable_packer
-from connserver.plugin.objects import Object
-from connserver.plugin.references import Ref
+from connserver.protocol.objects import Object
+from connserver.protocol.packing import reusable_packer
+from connserver.protocol.references import Ref
 from partition.callbacks.context import RunContext
 from partition.callbacks.object_administration import field_values
 from partition.objects.kinds import Kind

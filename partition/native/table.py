@@ -17,13 +17,13 @@ from typing import Any, Final, TypeAlias
 
 from connserver.errors import PluginLoadError, Refused
 from connserver.limits import NATIVE_TYPE_LEVELS
-from connserver.model import is_name
 from connserver.plugin.declare import Plugin
-from connserver.plugin.objects import Object, transient
-from connserver.plugin.references import Ref
 from connserver.plugin.results import Result
 from connserver.plugin.rooms import RoomObject
 from connserver.plugin.source_lines import SourceLine
+from connserver.protocol.model import is_name
+from connserver.protocol.objects import Object, transient
+from connserver.protocol.references import Ref
 from partition.callbacks.context import RunContext
 from partition.native.bridge import pack, unpack, unpack_map
 

@@ -14,8 +14,8 @@ from typing import Any, Protocol, TypeAlias
 import msgpack
 from msgspec import Struct
 
-from connserver.packing import reusable_packer
-from connserver.plugin.objects import copied
+from connserver.protocol.objects import copied
+from connserver.protocol.packing import reusable_packer
 from partition.objects.exact_form import pack_exact
 from partition.objects.fields import FieldType
 from partition.objects.shared_change import SharedPart

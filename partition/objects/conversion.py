@@ -12,10 +12,10 @@ from typing import Any
 import msgpack
 from msgspec import Struct, field
 
+from connserver.cluster.messages import Image
 from connserver.errors import PluginLoadError
-from connserver.messages import Image
-from connserver.packing import reusable_packer
-from connserver.plugin.objects import copied
+from connserver.protocol.objects import copied
+from connserver.protocol.packing import reusable_packer
 from partition.objects.kinds import MISFIT_ERRORS, Kind
 from partition.objects.stored_form import read_fields
 

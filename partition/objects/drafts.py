@@ -14,8 +14,8 @@ from typing import Any
 
 from msgspec import Struct
 
-from connserver.messages import Image
-from connserver.plugin.objects import Object
+from connserver.cluster.messages import Image
+from connserver.protocol.objects import Object
 from partition.objects import storing
 from partition.objects.baselines import Attributes, Baseline, Update
 from partition.objects.exact_form import PACK_ERRORS

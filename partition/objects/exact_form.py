@@ -14,8 +14,8 @@ from typing import Any, TypeAlias
 import msgpack
 import msgspec
 
-from connserver.packing import reusable_item_packer, reusable_packer
-from connserver.plugin.references import Ref
+from connserver.protocol.packing import reusable_item_packer, reusable_packer
+from connserver.protocol.references import Ref
 
 Decode: TypeAlias = Callable[[bytes], Any]
 

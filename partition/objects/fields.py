@@ -19,7 +19,9 @@ from typing import Annotated, Any, Final, Literal, NotRequired, TypeAlias, Typed
 
 from msgspec import Meta, ValidationError
 
-from connserver.annotations import (
+from connserver.errors import ClientError
+from connserver.limits import KEY_CHARS, LARGEST_INTEGER, OBJECT_BYTES
+from connserver.protocol.annotations import (
     Choice,
     ListOf,
     MapOf,
@@ -31,12 +33,19 @@ from connserver.annotations import (
     Word,
     read_annotation,
 )
-from connserver.errors import ClientError
-from connserver.limits import KEY_CHARS, LARGEST_INTEGER, OBJECT_BYTES
-from connserver.model import MAX_LEVELS, bad_key, bad_text, is_key, is_name, measure, shown, type_word
-from connserver.plugin.objects import copied
-from connserver.plugin.references import Ref
-from connserver.typed_dicts import NO_DEFAULT
+from connserver.protocol.model import (
+    MAX_LEVELS,
+    bad_key,
+    bad_text,
+    is_key,
+    is_name,
+    measure,
+    shown,
+    type_word,
+)
+from connserver.protocol.objects import copied
+from connserver.protocol.references import Ref
+from connserver.protocol.typed_dicts import NO_DEFAULT
 from partition.objects.exact_form import PACK_ERRORS, Decode, pack_exact, typed_decoder
 from partition.objects.invisible import Reading
 

@@ -1,11 +1,11 @@
-"""How a partition group remembers that groups were divided; see `partition.group.division`."""
+"""How a partition group remembers that groups were divided; see `partition.group.administration.split`."""
 
 from __future__ import annotations
 
 from typing import Final
 
-from connserver.ids import Groups
-from connserver.messages import Image
+from connserver.cluster.messages import Image
+from connserver.protocol.ids import Groups
 from partition.objects.store import Store
 from partition.objects.stored_form import read_fields
 

@@ -12,10 +12,10 @@ from collections.abc import Callable, Iterable
 from typing import Any
 
 from connserver import telemetry
+from connserver.cluster.messages import Image
 from connserver.errors import PluginLoadError
-from connserver.ids import format_oid, partition_of
-from connserver.messages import Image
-from connserver.plugin.objects import Object
+from connserver.protocol.ids import format_oid, partition_of
+from connserver.protocol.objects import Object
 from partition.objects.kinds import Kind
 
 Ids = int | set[int]

@@ -14,14 +14,14 @@ from typing import Any
 import msgpack
 from msgspec import Struct, field
 
+from connserver.cluster.messages import Image
 from connserver.errors import PluginLoadError
-from connserver.ids import format_oid
 from connserver.limits import OBJECT_BYTES
-from connserver.messages import Image
-from connserver.packing import reusable_packer
 from connserver.plugin.declare import UndoPolicy
-from connserver.plugin.objects import UNCHANGEABLE, Object, copied
 from connserver.plugin.rooms import Shared
+from connserver.protocol.ids import format_oid
+from connserver.protocol.objects import UNCHANGEABLE, Object, copied
+from connserver.protocol.packing import reusable_packer
 from partition.objects.fields import FieldType
 from partition.objects.invisible import Invisible, Part, Parts, Reading, parts_of, stored_value
 from partition.objects.migration_fields import MigrationFields

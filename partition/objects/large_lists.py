@@ -13,7 +13,7 @@ from typing import Any
 
 from msgspec import Struct
 
-from connserver.packing import array_header, reusable_packer
+from connserver.protocol.packing import array_header, reusable_packer
 from partition.objects.baselines import Attributes, Update, checked_copy
 from partition.objects.exact_form import exact_or_none, pack_exact, unpack_exact
 from partition.objects.kinds import Field

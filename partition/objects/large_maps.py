@@ -11,8 +11,8 @@ from itertools import compress, islice, repeat
 from operator import eq, ne, not_
 from typing import Any
 
-from connserver.model import is_key
-from connserver.packing import array_header
+from connserver.protocol.model import is_key
+from connserver.protocol.packing import array_header
 from partition.objects.baselines import Attributes, Update, checked_copy
 from partition.objects.exact_form import PACK_ERRORS, pack_each_exact, unpack_exact
 from partition.objects.kinds import Field

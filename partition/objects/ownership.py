@@ -10,7 +10,7 @@ from itertools import chain
 from sys import getrefcount
 from typing import Any
 
-from connserver.plugin.objects import UNCHANGEABLE
+from connserver.protocol.objects import UNCHANGEABLE
 
 _CONTAINERS = frozenset({list, dict})
 _STORABLE = _CONTAINERS | UNCHANGEABLE

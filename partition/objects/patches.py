@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import Literal
 from zlib import crc32
 
-from connserver.messages import Image, Patch
+from connserver.cluster.messages import Image, Patch
 
 ANCHOR_BYTES = 16
 """So many equal bytes show that both forms agree again after a change."""

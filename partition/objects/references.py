@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from connserver.ids import parse_oid
 from connserver.plugin.context import Target
-from connserver.plugin.objects import Object
-from connserver.plugin.references import Ref
+from connserver.protocol.ids import parse_oid
+from connserver.protocol.objects import Object
+from connserver.protocol.references import Ref
 
 
 def oid_of(target: Target) -> int:

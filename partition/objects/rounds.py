@@ -17,8 +17,8 @@ from typing import Final
 
 import msgpack
 
-from connserver.ids import object_id
-from connserver.messages import Image
+from connserver.cluster.messages import Image
+from connserver.protocol.ids import object_id
 from partition.objects.store import Store
 
 ROUND: Final = "cs.round"

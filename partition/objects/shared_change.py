@@ -8,10 +8,10 @@ from typing import Any
 import msgpack
 from msgspec import Struct
 
-from connserver import shared_changes
+from connserver.cluster.messages import Image
 from connserver.errors import PluginLoadError
-from connserver.messages import Image
-from connserver.model import Message
+from connserver.protocol import shared_changes
+from connserver.protocol.model import Message
 from partition.objects.kinds import Kind
 
 
@@ -39,7 +39,7 @@ class SharedChange(Struct, frozen=True, eq=False):
     parts: tuple[SharedPart, ...] | None = None
 
     def difference(self, kind: Kind) -> Message:
-        """What has changed for clients, as in `connserver.shared_changes`; empty if nothing has."""
+        """What has changed for clients, as in `connserver.protocol.shared_changes`; empty if nothing has."""
         before: dict[str, Any] = {}
         after: dict[str, Any] = {}
         for part in self.parts or ():

@@ -4,9 +4,18 @@ from __future__ import annotations
 
 from typing import Any
 
-from connserver.annotations import ListOf, MapOf, OneOf, Record, Type, Word, read_annotation, shown_annotation
 from connserver.limits import MAX_REWIND_S
 from connserver.plugin.rooms import Shared
+from connserver.protocol.annotations import (
+    ListOf,
+    MapOf,
+    OneOf,
+    Record,
+    Type,
+    Word,
+    read_annotation,
+    shown_annotation,
+)
 
 
 def check_shared(shared: Shared, annotation: Any, *, in_room: bool) -> None:

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from connserver.packing import reusable_packer
-from connserver.plugin.objects import copied
+from connserver.protocol.objects import copied
+from connserver.protocol.packing import reusable_packer
 from partition.objects.baselines import Attributes, Baseline, Update, checked_copy
 from partition.objects.exact_form import PACK_ERRORS, exact_or_none, pack_exact, unpack_exact
 from partition.objects.kinds import Field

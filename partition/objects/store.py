@@ -18,11 +18,11 @@ from typing import Any
 import msgpack
 from msgspec import Struct
 
+from connserver.cluster.messages import Image
 from connserver.errors import PluginLoadError
-from connserver.ids import FIRST_NAMED_LOCAL, local_of, object_id, partition_of
 from connserver.limits import ID_RANGE
-from connserver.messages import Image
-from connserver.plugin.objects import Object, copied
+from connserver.protocol.ids import FIRST_NAMED_LOCAL, local_of, object_id, partition_of
+from connserver.protocol.objects import Object, copied
 from partition.objects.conversion import Conversion, TransientValues, convert
 from partition.objects.indexes import KindIndex
 from partition.objects.kinds import MISFIT_ERRORS, SYSTEM, TIMER, USER, Kind, Kinds

@@ -8,7 +8,7 @@ from typing import Any
 
 from msgspec import Struct
 
-from connserver.packing import map_header, reusable_packer
+from connserver.protocol.packing import map_header, reusable_packer
 
 BLOCK_ENTRIES = 128
 

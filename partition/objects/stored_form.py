@@ -12,9 +12,9 @@ from typing import Any
 
 import msgpack
 
+from connserver.cluster.messages import Image
 from connserver.errors import ClientError, PluginLoadError
-from connserver.ids import format_oid
-from connserver.messages import Image
+from connserver.protocol.ids import format_oid
 
 _INVALID = (ValueError, TypeError, msgpack.UnpackException)
 _MAPS = frozenset((*range(0x80, 0x90), 0xDE, 0xDF))

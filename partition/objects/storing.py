@@ -12,10 +12,10 @@ from typing import Any
 import msgpack
 from msgspec import Struct
 
+from connserver.cluster.messages import Image
 from connserver.limits import OBJECT_BYTES
-from connserver.messages import Image
-from connserver.packing import map_header, reusable_packer
-from connserver.plugin.objects import Object, copied
+from connserver.protocol.objects import Object, copied
+from connserver.protocol.packing import map_header, reusable_packer
 from partition.objects.baselines import Attributes, Update
 from partition.objects.invisible import Parts
 from partition.objects.kinds import NAME, Kind

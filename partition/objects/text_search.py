@@ -12,7 +12,7 @@ from typing import Any, Final
 
 import msgpack
 
-from connserver.messages import Image
+from connserver.cluster.messages import Image
 from partition.objects.kinds import NAME
 from partition.objects.masking import MASK, Masking
 from partition.objects.stored_form import DamagedObject, read_fields

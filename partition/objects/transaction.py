@@ -10,11 +10,11 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
+from connserver.cluster.messages import Image
 from connserver.errors import ClientError, WrongPartition
-from connserver.ids import format_oid, object_id
 from connserver.limits import CALLBACK_BYTES, OBJECT_BYTES
-from connserver.messages import Image
-from connserver.plugin.objects import Object
+from connserver.protocol.ids import format_oid, object_id
+from connserver.protocol.objects import Object
 from partition.objects import storing
 from partition.objects.drafts import Draft
 from partition.objects.invisible import Parts, parts_of

@@ -7,7 +7,7 @@ groups, and `backup` applies the entries of another primary.
 How outputs reach gateways exactly once:
 
 * Streams between a gateway and a worker are numbered in both directions, per gateway boot and grant
-  (`connserver.stream`), because ZeroMQ loses what is in flight when a connection breaks.
+  (`connserver.cluster.stream`), because ZeroMQ loses what is in flight when a connection breaks.
 * Every replica keeps the outputs of committed entries until their gateway has confirmed them
   (`retained_outputs`). A gateway opens its stream with the op of the last outputs it received, and gets
   exactly those after it, also from a new primary.

@@ -10,9 +10,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Protocol
 
+from connserver.cluster.messages import Cause, Deliver, Image
 from connserver.errors import WireError
-from connserver.messages import Cause, Deliver, Image
-from partition.group import suspects
+from partition.group.faults import suspects
 from partition.objects.store import Store
 from partition.serving.entry_encoding import causes_of, decode_entry
 from partition.serving.retained_outputs import RetainedOutputs

@@ -13,8 +13,8 @@ from collections.abc import Callable
 
 from msgspec import Struct
 
-from connserver.messages import GAP, OVERLOADED, Refused
-from connserver.telemetry.measuring import Histogram
+from connserver.cluster.messages import GAP, OVERLOADED, Refused
+from connserver.runtime.metrics import Histogram
 from partition.group.turn import Turn
 
 SUBMIT_BYTES = 1 << 20

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from partition.group.outbox import Outbox
+from partition.group.messaging.outbox import Outbox
 
 ParcelsByGroup = dict[int, list[tuple[int, bytes]]]
 """Committed parcels, (number, body) by target group."""

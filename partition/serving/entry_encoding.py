@@ -9,10 +9,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from connserver.codec import decode, encode
+from connserver.cluster.codec import decode, encode
+from connserver.cluster.messages import Cause, Entry, Image, PatchedEntry, RecordedEntry
 from connserver.errors import WireError
-from connserver.messages import Cause, Entry, Image, PatchedEntry, RecordedEntry
-from connserver.records import replace
+from connserver.protocol.records import replace
 from partition.objects.patches import apply_patch, make_patch
 from partition.objects.stored_form import values_in
 

@@ -11,8 +11,8 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from connserver import telemetry
-from connserver.messages import Entry
-from connserver.records import replace
+from connserver.cluster.messages import Entry
+from connserver.protocol.records import replace
 from partition.group.group import Group
 from partition.serving.commit_queue import CommitQueue
 from partition.serving.inbound_streams import InboundStreams

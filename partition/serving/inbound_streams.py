@@ -17,8 +17,8 @@ from typing import Any
 
 from msgspec import Struct, field
 
-from connserver.codec import encode
-from connserver.messages import (
+from connserver.cluster.codec import encode
+from connserver.cluster.messages import (
     OpenStream,
     OutputBatch,
     Outputs,
@@ -31,7 +31,7 @@ from connserver.messages import (
     StreamResend,
     WrongGrant,
 )
-from connserver.stream import Duplex
+from connserver.cluster.stream import Duplex
 
 STREAM_TIMEOUT_S = 5.0
 """A stream without a message for this time is closed; its peer sends a heartbeat every two seconds, or more

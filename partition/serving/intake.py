@@ -13,17 +13,17 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from typing import TypeVar
 
+from connserver.cluster.activity_page import RunningNote
+from connserver.cluster.messages import OutputBatch, OutputKind, Parcels, RequestKind, Requests
 from connserver.errors import ClientError
-from connserver.messages import OutputBatch, OutputKind, Parcels, RequestKind, Requests
-from connserver.model import unpack
-from connserver.running import RunningNote
+from connserver.protocol.model import unpack
 from partition.callbacks.deadline import Deadline
+from partition.group.faults.quarantine import Quarantine
 from partition.group.group import Group
-from partition.group.http_requests import refusal
-from partition.group.operations import read_operation
-from partition.group.pending_requests import pack_reply
-from partition.group.quarantine import Quarantine
-from partition.group.rooms.input_budgets import InputBudgets
+from partition.group.http.requests import refusal
+from partition.group.inputs.budgets import InputBudgets
+from partition.group.messaging.operations import read_operation
+from partition.group.sessions.pending_requests import pack_reply
 from partition.group.turn import TURN_BYTES
 from partition.serving.portion_queue import Portions
 

@@ -7,10 +7,11 @@ from collections.abc import Callable
 from heapq import nsmallest
 from typing import Annotated, Any, Final
 
-from connserver.arguments import Arguments, argument, fields_argument, limit_argument
+from connserver.cluster.activity_page import CRASHED, WorkerCrash
+from connserver.cluster.arguments import Arguments, argument, fields_argument, limit_argument
+from connserver.cluster.feature_levels import Level
+from connserver.cluster.messages import AdminRequest
 from connserver.errors import ClientError
-from connserver.ids import Groups, format_oid, named_id, object_id, parse_oid
-from connserver.levels import Level
 from connserver.limits import (
     ADMIN_ROWS,
     KEY_CHARS,
@@ -19,14 +20,13 @@ from connserver.limits import (
     ROOM_WHO_PAGE,
     USER_NAME_CHARS,
 )
-from connserver.messages import AdminRequest
-from connserver.records import Meta, convert
-from connserver.running import CRASHED, WorkerCrash
+from connserver.protocol.ids import Groups, format_oid, named_id, object_id, parse_oid
+from connserver.protocol.records import Meta, convert
 from connserver.system import used_memory
 from partition.callbacks.arguments import NAME_ARGUMENT
 from partition.callbacks.effects import Caller, Outcome, operator
+from partition.group.faults.quarantine import Quarantine
 from partition.group.group import Group
-from partition.group.quarantine import Quarantine
 from partition.group.rooms.room_requests import page_of
 from partition.group.sessions.roles import checked_roles
 from partition.objects.kinds import DETAILS

@@ -10,8 +10,8 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 
-from connserver import sockets
-from connserver.messages import RouteEntry
+from connserver.cluster.messages import RouteEntry
+from connserver.transport import sockets
 from partition.serving.parcel_streams import Confirmed, CursorReceived, ParcelStream, Present, Unconfirmed
 
 TICK_S = 0.1

@@ -11,10 +11,8 @@ import asyncio
 from collections import deque
 from collections.abc import Callable
 
-from connserver import channels, sockets
-from connserver.codec import decode, encode
-from connserver.errors import WireError
-from connserver.messages import (
+from connserver.cluster.codec import decode, encode
+from connserver.cluster.messages import (
     OpenStream,
     Parcels,
     ParcelsDone,
@@ -25,8 +23,10 @@ from connserver.messages import (
     StreamResend,
     WrongGrant,
 )
-from connserver.sockets import Sent
-from connserver.stream import Duplex
+from connserver.cluster.stream import Duplex
+from connserver.errors import WireError
+from connserver.transport import channels, sockets
+from connserver.transport.sockets import Sent
 
 REOPEN_S = 0.2
 """An OpenStream without a reply is repeated after this time."""

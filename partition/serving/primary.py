@@ -18,10 +18,7 @@ from math import inf
 from typing import Any, Protocol
 
 from connserver import telemetry
-from connserver.errors import TRY_AGAIN
-from connserver.ids import Groups
-from connserver.limits import ENTRY_BYTES
-from connserver.messages import (
+from connserver.cluster.messages import (
     AdminReply,
     Cause,
     Image,
@@ -29,7 +26,10 @@ from connserver.messages import (
     Parcels,
     Refused,
 )
-from connserver.timers import ROUNDING_S
+from connserver.errors import TRY_AGAIN
+from connserver.limits import ENTRY_BYTES
+from connserver.protocol.ids import Groups
+from connserver.runtime.timers import ROUNDING_S
 from partition.group.group import Group
 from partition.group.turn import TURN_BYTES, Turn
 from partition.serving.commit_queue import CommitQueue, Released

@@ -2,7 +2,7 @@
 
 So a committed output reaches its gateway even if the primary fails: the next one sends what the gateway
 lacks. Outputs are dropped only by an entry with a receipt of the gateway. Their number is bounded for each
-gateway; beyond it the primary drops them all (see `partition.group.missed_outputs`). Pure.
+gateway; beyond it the primary drops them all (see `partition.group.sessions.missed_outputs`). Pure.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from collections.abc import Iterable, Mapping
 
 from msgspec import Struct, field
 
-from connserver.messages import OutputBatch
+from connserver.cluster.messages import OutputBatch
 
 RETAINED_BATCHES = 16_384
 """Most batches that are kept for one gateway: those of some seconds in a busy group, until a gateway times

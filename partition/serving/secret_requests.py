@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Annotated, Any, Final
 
-from connserver.arguments import Arguments, argument
-from connserver.levels import Level
+from connserver.cluster.arguments import Arguments, argument
+from connserver.cluster.feature_levels import Level
 from connserver.plugin.secrets import MAX_SECRET_BYTES, NAME_RULE, is_secret_name
-from connserver.records import Meta
+from connserver.protocol.records import Meta
+from partition.group.administration.plugin_secrets import EncryptedSecret
 from partition.group.group import Group
-from partition.group.plugin_secrets import EncryptedSecret
 
 _Ciphertext = Annotated[bytes, Meta(max_length=2 * MAX_SECRET_BYTES)]
 

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from connserver.codec import encode
-from connserver.messages import GetSnapshot, Image
+from connserver.cluster.codec import encode
+from connserver.cluster.messages import GetSnapshot, Image
 from partition.archive.archiver import Archiver
 from partition.serving.inbound_streams import Send
 from partition.serving.primary import Primary

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from msgspec import Struct, field
 
-from connserver.messages import GetSnapshot, Image, SnapshotPart
+from connserver.cluster.messages import GetSnapshot, Image, SnapshotPart
 from partition.archive.pending_images import image_size
 
 PART_BYTES = 1 << 20

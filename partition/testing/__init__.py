@@ -4,7 +4,7 @@ It runs the real worker code: transactions, handlers, sessions, rooms, and exact
 partition groups. Only the processes and sockets are left out. Time moves only when the test advances it.
 """
 
-from connserver.http_answers import HttpAnswer
+from connserver.plugin.http_answers import HttpAnswer
 from partition.testing.client import Client
 from partition.testing.steps import Step
 from partition.testing.world import TestWorld

@@ -10,12 +10,12 @@ from copy import copy, deepcopy
 from typing import TYPE_CHECKING, Any
 
 from connserver.client.reading import error_of
+from connserver.cluster.messages import OutputKind
 from connserver.errors import ClientError
-from connserver.ids import format_oid, named_id
-from connserver.messages import OutputKind
-from connserver.model import Message, Value, pack, unpack_checked
 from connserver.plugin import Object
-from connserver.shared_changes import apply
+from connserver.protocol.ids import format_oid, named_id
+from connserver.protocol.model import Message, Value, pack, unpack_checked
+from connserver.protocol.shared_changes import apply
 from partition.testing.gateway_checks import check_request
 
 if TYPE_CHECKING:

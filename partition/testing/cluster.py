@@ -15,15 +15,15 @@ from typing import Any
 
 import msgpack
 
+from connserver.cluster.feature_levels import KNOWN
+from connserver.cluster.messages import Image, OutputBatch, OutputKind, RequestKind
+from connserver.cluster.messages.updates import message_for
 from connserver.errors import ClientError
-from connserver.ids import Groups, even_groups, named_id, parse_oid
-from connserver.invisible_fields import InvisibleField, merged
-from connserver.levels import KNOWN
 from connserver.limits import Limits
-from connserver.messages import Image, OutputBatch, OutputKind, RequestKind
-from connserver.messages.updates import message_for
-from connserver.model import Message, Value, pack, unpack
 from connserver.plugin import Result
+from connserver.plugin.invisible_fields import InvisibleField, merged
+from connserver.protocol.ids import Groups, even_groups, named_id, parse_oid
+from connserver.protocol.model import Message, Value, pack, unpack
 from partition.callbacks.dispatch import Dispatcher
 from partition.callbacks.effects import Background, Caller, Outcome
 from partition.callbacks.fixed_options import FixedOptions, remember_options

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from connserver.encodings import Encoding, decode
 from connserver.errors import ClientError
 from connserver.limits import Limits
-from connserver.model import Message, check_message, pack
+from connserver.protocol.encodings import Encoding, decode
+from connserver.protocol.model import Message, check_message, pack
 
 
 def check_request(message: Message, limits: Limits) -> None:

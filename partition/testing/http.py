@@ -11,9 +11,9 @@ from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
 
-from connserver.messages import HttpCall, RequestKind
-from connserver.model import Message
-from connserver.records import pack_record
+from connserver.cluster.messages import HttpCall, RequestKind
+from connserver.protocol.model import Message
+from connserver.protocol.records import pack_record
 
 if TYPE_CHECKING:
     from partition.testing.cluster import Cluster

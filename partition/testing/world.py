@@ -14,17 +14,17 @@ from itertools import count
 from pathlib import Path
 from typing import Any
 
+from connserver.auth.player_keys import player_of
 from connserver.client.reading import error_of
+from connserver.cluster.messages import HttpCall, Image
 from connserver.errors import ClientError
-from connserver.http_answers import HttpAnswer, answer_of
-from connserver.ids import format_oid, named_id, object_id, parse_oid
 from connserver.limits import Limits
-from connserver.messages import HttpCall, Image
-from connserver.model import Message, pack
-from connserver.player_keys import player_of
 from connserver.plugin import Object, Plugin
 from connserver.plugin.context import Target
 from connserver.plugin.http import CALLS
+from connserver.plugin.http_answers import HttpAnswer, answer_of
+from connserver.protocol.ids import format_oid, named_id, object_id, parse_oid
+from connserver.protocol.model import Message, pack
 from partition.callbacks.assembly import assemble
 from partition.callbacks.loader import load_plugin
 from partition.callbacks.plugin_table import PluginTable

@@ -14,8 +14,8 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from connserver.errors import PluginLoadError
-from connserver.ids import ObjectId, object_id
 from connserver.limits import PLUGIN_CODE_SLOTS, PLUGIN_PART_BYTES
+from connserver.protocol.ids import ObjectId, object_id
 from partition.callbacks.fixed_options import FixedOptions
 from partition.group.system_objects import Fields, SystemObjects
 from partition.objects.stored_form import readable

@@ -23,12 +23,12 @@ from msgspec import Struct
 from msgspec.structs import asdict
 
 from connserver import system
+from connserver.cluster.messages import Image
 from connserver.errors import PluginLoadError
-from connserver.invisible_fields import InvisibleField
 from connserver.limits import PLUGIN_CHECK_MEMORY_BYTES, PLUGIN_CHECK_S
-from connserver.messages import Image
+from connserver.plugin.invisible_fields import InvisibleField
 from connserver.plugin.reset_fields import ResetField
-from connserver.process import describe_exit
+from connserver.runtime.process import describe_exit
 from partition.callbacks.assembly import assemble
 from partition.callbacks.live_data import LiveSample
 from partition.callbacks.loader import load_plugin

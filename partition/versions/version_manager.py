@@ -16,14 +16,14 @@ from typing import Any
 from msgspec import Struct
 from msgspec.structs import asdict, replace
 
+from connserver.cluster.messages import Image
 from connserver.config import ClusterConfig
 from connserver.errors import TRY_AGAIN, PluginLoadError
-from connserver.ids import Groups
-from connserver.invisible_fields import InvisibleField
 from connserver.limits import PLUGIN_PACKED_BYTES, PLUGIN_SAMPLE_BYTES, PLUGIN_SAMPLE_OBJECTS
-from connserver.messages import Image
+from connserver.plugin.invisible_fields import InvisibleField
 from connserver.plugin.package import pack
 from connserver.plugin.reset_fields import ResetField
+from connserver.protocol.ids import Groups
 from partition.callbacks.fixed_options import refuse_changed_options, remember_options
 from partition.callbacks.manifest import check_needs
 from partition.callbacks.plugin_table import PluginTable

@@ -24,8 +24,8 @@ import psutil
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
-from connserver.ids import even_groups, object_id
-from connserver.messages import Cause, Image, Patch
+from connserver.cluster.messages import Cause, Image, Patch
+from connserver.protocol.ids import even_groups, object_id
 from connserver.storage.embedded import EmbeddedPostgres
 from connserver.storage.lock import StateLock
 from connserver.storage.ownership import ArchiveAccess

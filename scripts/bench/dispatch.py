@@ -18,8 +18,8 @@ import time
 from collections.abc import Callable
 
 from connserver import Context, Object, Plugin, Refused, transient
-from connserver.ids import named_id
-from connserver.model import Message, pack, unpack
+from connserver.protocol.ids import named_id
+from connserver.protocol.model import Message, pack, unpack
 from partition.callbacks.assembly import assemble
 from partition.callbacks.dispatch import Dispatcher
 from partition.callbacks.effects import Caller

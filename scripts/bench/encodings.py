@@ -15,9 +15,9 @@ from websockets.frames import Frame, Opcode
 from websockets.protocol import State
 from websockets.server import ServerProtocol
 
-from connserver.encodings import Encoding, decode, encode
 from connserver.limits import Limits
-from connserver.model import Message, pack, unpack
+from connserver.protocol.encodings import Encoding, decode, encode
+from connserver.protocol.model import Message, pack, unpack
 from gateway.connection.framer import Framer, ListenerSettings
 
 ROUNDS = 7

@@ -13,10 +13,10 @@ import tempfile
 import time
 from pathlib import Path
 
-from connserver import sockets
 from connserver.cli import keygen
-from connserver.security import Keyring
-from connserver.sockets import Sent, Socket
+from connserver.transport import sockets
+from connserver.transport.security import Keyring
+from connserver.transport.sockets import Sent, Socket
 
 BURST = 50
 RUNS = 7

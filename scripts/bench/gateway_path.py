@@ -19,15 +19,16 @@ from pathlib import Path
 from statistics import median
 from typing import Any, ClassVar
 
-from connserver import channels, route_feed, sockets
-from connserver.codec import decode, encode
+from connserver.cluster import route_feed
+from connserver.cluster.codec import decode, encode
+from connserver.cluster.messages import OutputKind, Outputs, Requests, RouteEntry, StreamOpened
 from connserver.config import Locations, Overrides, load_cluster
-from connserver.ids import even_groups
-from connserver.messages import OutputKind, Outputs, Requests, RouteEntry, StreamOpened
-from connserver.model import pack, unpack
-from connserver.process import ProcessOptions
-from connserver.sockets import Sent
+from connserver.protocol.ids import even_groups
+from connserver.protocol.model import pack, unpack
+from connserver.runtime.process import ProcessOptions
 from connserver.telemetry import configure
+from connserver.transport import channels, sockets
+from connserver.transport.sockets import Sent
 from gateway import gossip_link
 from gateway.connection.client_protocol import ClientProtocol
 from gateway.server import Gateway

@@ -21,8 +21,8 @@ from typing import Any
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
-from connserver.codec import decode, encode
-from connserver.messages import Committed, Entry, Image, Submit
+from connserver.cluster.codec import decode, encode
+from connserver.cluster.messages import Committed, Entry, Image, Submit
 from gossip.consensus.protocol import Publish, SendTo
 from gossip.wal.encoding import encode_record
 from gossip.workers.entry_batches import EntryBatches

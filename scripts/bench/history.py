@@ -18,8 +18,8 @@ from random import Random
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
-from connserver.messages import RequestKind
-from connserver.model import pack
+from connserver.cluster.messages import RequestKind
+from connserver.protocol.model import pack
 from partition.callbacks.causes import Causes
 from partition.serving.entry_encoding import EntryEncoder
 from partition.testing import TestWorld

@@ -18,9 +18,9 @@ import time
 from collections.abc import Callable
 from typing import Any
 
-from connserver import sockets
-from connserver.driver import Port, new_loop
-from connserver.pipes import Pipe, PipeServer
+from connserver.transport import sockets
+from connserver.transport.driver import Port, new_loop
+from connserver.transport.pipes import Pipe, PipeServer
 
 PAYLOAD = bytes(200)
 NAME = b"client"

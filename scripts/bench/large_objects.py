@@ -18,9 +18,9 @@ from collections.abc import Callable
 from typing import Any
 
 from connserver import Context, Object, Plugin, Refused, transient
-from connserver.ids import named_id
-from connserver.messages import Entry
+from connserver.cluster.messages import Entry
 from connserver.plugin import shared
+from connserver.protocol.ids import named_id
 from partition.callbacks.assembly import assemble
 from partition.callbacks.dispatch import Dispatcher
 from partition.callbacks.effects import Caller

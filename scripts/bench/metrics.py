@@ -18,10 +18,10 @@ from prometheus_client.exposition import generate_latest
 from prometheus_client.process_collector import ProcessCollector
 from prometheus_client.registry import CollectorRegistry
 
-from connserver.messages import ProcessRecord
-from connserver.telemetry.catalogue import METRICS
-from connserver.telemetry.exposition import families, read_answer
-from connserver.telemetry.measuring import Histogram, Sample
+from connserver.cluster.messages import ProcessRecord
+from connserver.runtime.metric_catalogue import METRICS
+from connserver.runtime.metrics import Histogram, Sample
+from connserver.supervisor.metrics.exposition import families, read_answer
 
 REPETITIONS = 20
 OBSERVATIONS = 100_000

@@ -15,9 +15,9 @@ import sys
 import time
 
 from connserver import Context, Object, Plugin
-from connserver.ids import even_groups
-from connserver.messages import RequestKind
-from connserver.model import pack
+from connserver.cluster.messages import RequestKind
+from connserver.protocol.ids import even_groups
+from connserver.protocol.model import pack
 from partition.callbacks.assembly import assemble
 from partition.callbacks.dispatch import Dispatcher
 from partition.callbacks.plugin_table import PluginTable

@@ -21,9 +21,9 @@ from typing import Any
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
-from connserver.codec import decode, encode
-from connserver.messages import OpenStream, RequestKind, Requests
-from connserver.model import pack
+from connserver.cluster.codec import decode, encode
+from connserver.cluster.messages import OpenStream, RequestKind, Requests
+from connserver.protocol.model import pack
 from tests.unit.partition.primary import GRANT, PrimaryHarness
 
 CLIENTS = 50

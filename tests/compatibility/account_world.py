@@ -12,9 +12,9 @@ from typing import Any
 import msgpack
 
 from connserver import ClientError, Plugin, parts
-from connserver.messages import Image
 from connserver.player_keys import player_of
 from partition.testing import TestWorld
+from partition.testing.cluster import Image  # an import path that the releases have too
 
 file, jwks = Path(sys.argv[1]), sys.argv[2]
 plugin = Plugin("game", "1.0")

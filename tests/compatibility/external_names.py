@@ -26,8 +26,8 @@ from connserver import Context, Object, Plugin, parts
 from connserver.cli import group
 from connserver.config.local import LocalFile
 from connserver.config.schema import ClusterConfig
-from connserver.telemetry.catalogue import METRICS
-from gossip.membership.alert_book import SEVERITIES
+from connserver.runtime.metric_catalogue import METRICS
+from gossip.alerts.registry import SEVERITIES
 from partition.callbacks.assembly import assemble
 from tests.compatibility.record_descriptions import record_classes
 from tests.support.source_tree import import_server, source_files, syntax_tree

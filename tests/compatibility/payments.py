@@ -11,8 +11,8 @@ from pathlib import Path
 import msgpack
 
 from connserver import Context, HttpRequest, Object, Plugin, Reply
-from connserver.messages import Image
 from partition.testing import TestWorld
+from partition.testing.cluster import Image  # an import path that the releases have too
 
 plugin = Plugin("shop", "1.0")
 faults: list[bool] = []

@@ -19,7 +19,7 @@ from typing import Any
 
 from msgspec import Struct, inspect
 
-from connserver.records import Record
+from connserver.protocol.records import Record
 from tests.support.source_tree import PACKAGES, import_server
 
 FILE = Path(__file__).with_name("records.txt")

@@ -13,9 +13,9 @@ from unittest.mock import patch
 import pytest
 
 from connserver import Plugin, parts
-from connserver.ids import named_id
-from connserver.levels import Level
-from connserver.player_keys import player_of
+from connserver.auth.player_keys import player_of
+from connserver.cluster.feature_levels import Level
+from connserver.protocol.ids import named_id
 from partition.testing import TestWorld
 from tests.accounts import DAY_S, PASSWORD, ask, can_open, enter, key, open_as, outcome, register
 from tests.compatibility.releases import Release, output_of, run_python

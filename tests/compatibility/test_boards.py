@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from connserver.levels import Level
+from connserver.cluster.feature_levels import Level
 from connserver.parts.ranking import boards as ranking_boards
 from tests import boards
 from tests.boards import DAY_S, all_rows, call, game, kinds_that_mention, load, save

@@ -6,8 +6,8 @@ import json
 from pathlib import Path
 from typing import Any
 
-from connserver.model import Message, pack
-from connserver.shared_changes import apply
+from connserver.protocol.model import Message, pack
+from connserver.protocol.shared_changes import apply
 from gateway.connection.delivery import Broadcast
 from tests.compatibility.releases import Release, output_of, run_python
 from tests.unit.gateway.connection.test_client_protocol import Waiting

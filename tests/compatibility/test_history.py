@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from connserver.player_keys import player_of
+from connserver.auth.player_keys import player_of
 from partition.objects.masking import MASK
 from tests.compatibility.releases import Release, run_commands
 from tests.integration.cluster import new_cluster, wait_for

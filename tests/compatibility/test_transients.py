@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from connserver.levels import Level
+from connserver.cluster.feature_levels import Level
 from tests import boards
 from tests.compatibility import drift
 from tests.compatibility.releases import Release, output_of, run_python

@@ -35,7 +35,7 @@ import sys
 from urllib.error import HTTPError
 from urllib.request import urlopen
 from connserver.client.blocking import Client
-from connserver.encodings import Encoding
+from connserver.protocol.encodings import Encoding
 from tests.integration.cluster import wait_for
 
 def is_ready(address):

@@ -7,7 +7,7 @@ import socket
 import time
 from typing import Any, Final
 
-from connserver.close_codes import CloseCode
+from connserver.protocol.close_codes import CloseCode
 from tests.failures import workloads
 from tests.failures.nodes import World
 from tests.failures.transcript import OPENED, RECEIVED, SENT, Part, Transcript

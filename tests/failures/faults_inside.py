@@ -12,8 +12,8 @@ from typing import ClassVar
 import psutil
 import zmq
 
-from connserver import sockets
 from connserver.config import Locations
+from connserver.transport import sockets
 from gossip.consensus.records import DurableGroup
 from tests.failures.faults import AGAIN_S, Fault, LoseDisk
 from tests.failures.faults_network import Isolate

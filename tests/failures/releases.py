@@ -12,16 +12,16 @@ from pathlib import Path
 
 import psutil
 
-from connserver.levels import KNOWN, LOG_FORMATS
+from connserver.cluster.feature_levels import KNOWN, LOG_FORMATS
 from connserver.storage.schema import VERSION
 from tests.failures.nodes import ROOT, Node
 
 PACKAGES = ("connserver", "gateway", "gossip", "partition")
 FURTHER = {
-    "connserver/messages/streams.py": ("Requests", "Outputs", "Parcels"),
-    "connserver/messages/nodes.py": ("Heartbeat", "NodeRecord"),
-    "connserver/messages/log.py": ("Image",),
-    "connserver/messages/workers.py": ("Submit",),
+    "connserver/cluster/messages/streams.py": ("Requests", "Outputs", "Parcels"),
+    "connserver/cluster/messages/nodes.py": ("Heartbeat", "NodeRecord"),
+    "connserver/cluster/messages/log.py": ("Image",),
+    "connserver/cluster/messages/workers.py": ("Submit",),
     "gossip/consensus/protocol.py": ("Prepare", "PrepareOk", "JoinView"),
     "gossip/consensus/records.py": ("GroupState",),
 }
@@ -51,9 +51,21 @@ def make_next(folder: Path) -> dict[str, str]:
         file.write_text(text)
 
     change("connserver/__init__.py", "^__version__ = .*", '__version__ = "9.0"')
-    change("connserver/levels.py", r"^KNOWN: Final.*", f"NEXT: Final = {KNOWN + 1}\nKNOWN: Final = NEXT")
-    change("connserver/levels.py", r"^(LOG_FORMATS: Final = \{[^}]*?),?\s*\}", rf"\1, NEXT: {NEXT_FORMAT}}}")
-    change("connserver/levels.py", r"^(SCHEMAS: Final = \{[^}]*?),?\s*\}", rf'\1, NEXT: "{NEXT_SCHEMA}"}}')
+    change(
+        "connserver/cluster/feature_levels.py",
+        r"^KNOWN: Final.*",
+        f"NEXT: Final = {KNOWN + 1}\nKNOWN: Final = NEXT",
+    )
+    change(
+        "connserver/cluster/feature_levels.py",
+        r"^(LOG_FORMATS: Final = \{[^}]*?),?\s*\}",
+        rf"\1, NEXT: {NEXT_FORMAT}}}",
+    )
+    change(
+        "connserver/cluster/feature_levels.py",
+        r"^(SCHEMAS: Final = \{[^}]*?),?\s*\}",
+        rf'\1, NEXT: "{NEXT_SCHEMA}"}}',
+    )
     versions = "connserver/storage/migrations/versions"
     (folder / versions / "further.py").write_text(MIGRATION)
     change(f"{versions}/__init__.py", r"^(ALL: Final = \(.*)\)", r"\1, further)")

@@ -18,8 +18,8 @@ import pytest
 from connserver.cli.tokens import signed
 from connserver.client import Client, RoomMessage
 from connserver.client.blocking import Client as Line
-from connserver.encodings import Encoding
 from connserver.errors import ClusterError
+from connserver.protocol.encodings import Encoding
 from tests.failures.network import possible
 from tests.failures.nodes import GATEWAY_PORT, START_S, World, new_world
 from tests.integration.cluster import PATIENT, wait_for

@@ -7,7 +7,7 @@ from collections import Counter
 import pytest
 
 from connserver.client.blocking import Client
-from connserver.encodings import Encoding
+from connserver.protocol.encodings import Encoding
 from tests.failures.name_server import named
 from tests.failures.network import possible
 from tests.failures.nodes import GATEWAY_PORT, World, new_world

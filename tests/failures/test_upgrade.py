@@ -10,7 +10,7 @@ from typing import Any
 import psycopg
 import pytest
 
-from connserver.release import release
+from connserver.cluster.release import release
 from tests.failures import trial
 from tests.failures.faults import Fault
 from tests.failures.judge import Demand

@@ -10,7 +10,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
-from connserver.ids import format_oid, named_id
+from connserver.protocol.ids import format_oid, named_id
 from tests.failures import pauses
 from tests.failures.audit import audit
 from tests.failures.inventory import PENDING_S, still_pending

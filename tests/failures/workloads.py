@@ -11,7 +11,7 @@ from itertools import count
 from random import Random
 from typing import Any, Final
 
-from connserver.ids import even_groups, named_id
+from connserver.protocol.ids import even_groups, named_id
 from tests.failures.transcript import Part
 from tests.failures.wire import BOTH
 

@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Any
 
 from connserver.client import Client, Room
-from connserver.ids import even_groups, format_oid, named_id
+from connserver.protocol.ids import even_groups, format_oid, named_id
 from tests.integration.client_drivers import Driver, Step
 from tests.integration.cluster import Cluster
 

@@ -30,8 +30,8 @@ import pytest
 from connserver.cli.find import Admin
 from connserver.client.blocking import Client
 from connserver.config import Locations, Overrides, load_cluster
-from connserver.encodings import Encoding
 from connserver.errors import ClusterError
+from connserver.protocol.encodings import Encoding
 from connserver.storage.embedded import PORT, USER
 from connserver.storage.lock import is_locked
 from connserver.system import PR_SET_PDEATHSIG, prctl

@@ -17,7 +17,7 @@ from typing import Any
 
 from connserver.config import ClusterConfig, Overrides, load_cluster
 from connserver.config.serialization import to_text
-from connserver.ids import even_groups
+from connserver.protocol.ids import even_groups
 from gateway.routing import home_of_user
 from tests.integration.fakes.fake_workers import FakeCluster
 from tests.ports import free_port

@@ -20,10 +20,9 @@ from typing import Any
 
 import zmq
 
-from connserver import sockets
-from connserver.codec import decode, encode
-from connserver.config import Locations, Overrides, load_cluster
-from connserver.messages import (
+from connserver.cluster.activity_page import RunningNote, note_path
+from connserver.cluster.codec import decode, encode
+from connserver.cluster.messages import (
     AdminReply,
     AdminRequest,
     GetRoutes,
@@ -32,7 +31,8 @@ from connserver.messages import (
     Routes,
     Submit,
 )
-from connserver.running import RunningNote, note_path
+from connserver.config import Locations, Overrides, load_cluster
+from connserver.transport import sockets
 from tests.integration.forked import Forked
 from tests.unit.gossip.model_worker import ModelWorker
 
@@ -49,9 +49,9 @@ CHILD = """
 import json, sys
 from pathlib import Path
 from connserver.config import Overrides, Locations, load_cluster
-from connserver.process import ProcessOptions, run
+from connserver.runtime.process import ProcessOptions, run
 from gossip.daemon import main
-from gossip.membership.alert_book import AFTER_S
+from gossip.alerts.registry import AFTER_S
 AFTER_S.update({"node-stopped": 1.0, "copies-behind": 1.0})  # else tests would wait for minutes
 given = json.loads(sys.argv[1]) | {"lifeline_fd": int(sys.argv[2]), "status_fd": int(sys.argv[3])}
 flags = Overrides(state_dir=Path(given.pop("state")))
@@ -156,7 +156,9 @@ class Peer(Voice):
 
 
 class BlockingPipe:
-    """`connserver.pipes.Pipe` without an event loop. It reconnects when the other end has closed it."""
+    """`connserver.transport.pipes.Pipe` without an event loop. It reconnects when the other end has closed
+    it.
+    """
 
     def __init__(self, path: str, name: bytes) -> None:
         self._path, self._name = path, name

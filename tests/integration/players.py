@@ -15,7 +15,7 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from pathlib import Path
 
 from connserver.client import Client, RoomMessage
-from connserver.ids import format_oid, named_id
+from connserver.protocol.ids import format_oid, named_id
 from tests.integration.cluster import wait_for
 
 PLAYERS = 8

@@ -11,7 +11,7 @@ from unittest.mock import patch
 
 from connserver.cli.history.declarations import Declarations
 from connserver.cli.history.reading import BOUNDS, HistoryReader
-from connserver.messages import Image
+from connserver.cluster.messages import Image
 from connserver.storage.connection import connect
 from connserver.storage.ownership import ArchiveAccess
 from connserver.storage.schema import ensure_schema

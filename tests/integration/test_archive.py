@@ -20,9 +20,9 @@ import psycopg
 import pytest
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
+from connserver.cluster.messages import Image
 from connserver.errors import StorageError
-from connserver.ids import even_groups, object_id
-from connserver.messages import Image
+from connserver.protocol.ids import even_groups, object_id
 from connserver.storage.connection import Bounds, connect
 from connserver.storage.ownership import ArchiveAccess
 from connserver.storage.schema import ensure_schema
@@ -186,7 +186,7 @@ def test_an_archive_with_a_later_op_is_not_overwritten(bench: Bench) -> None:
 
 PAUSED_ARCHIVER = """
 import signal, sys, threading
-from connserver.messages import Image
+from connserver.cluster.messages import Image
 from partition.archive import sql
 from partition.archive.archiver import Archiver
 from connserver.storage.connection import Bounds

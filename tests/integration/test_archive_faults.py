@@ -20,8 +20,8 @@ import psycopg
 import pytest
 from psycopg.conninfo import make_conninfo
 
+from connserver.cluster.messages import Image
 from connserver.errors import StorageError
-from connserver.messages import Image
 from connserver.storage import connection
 from connserver.storage.connection import BoundedConnection, Bounds
 from connserver.storage.embedded import EmbeddedPostgres, Stage

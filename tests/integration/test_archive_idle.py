@@ -8,7 +8,7 @@ import psycopg
 import pytest
 
 from connserver.client.blocking import Client
-from connserver.encodings import Encoding
+from connserver.protocol.encodings import Encoding
 from tests.integration.cluster import new_cluster, wait_for
 from tests.integration.voices import names_in_groups
 

@@ -8,9 +8,9 @@ import msgpack
 import psycopg
 import pytest
 
-from connserver.ids import even_groups, object_id, op_before
-from connserver.messages import Image
-from connserver.records import replace
+from connserver.cluster.messages import Image
+from connserver.protocol.ids import even_groups, object_id, op_before
+from connserver.protocol.records import replace
 from connserver.storage.kept_calls import CURSOR, OUTBOX, PARCEL, cut_calls
 from connserver.storage.ownership import ArchiveAccess, take_over
 from connserver.storage.schema import ensure_schema

@@ -24,9 +24,9 @@ from connserver.cli.host.backup import dump_database, write_backup
 from connserver.cli.host.from_backup import NOTE, begin_from, begins_from_backup
 from connserver.cli.host.kept_state import database_problem
 from connserver.client import Client
+from connserver.cluster.feature_levels import KNOWN, stored_level
 from connserver.config import ClusterConfig, Locations, Overrides, load_cluster
 from connserver.errors import ClusterError, StorageError
-from connserver.levels import KNOWN, stored_level
 from connserver.storage.account import this_account
 from connserver.storage.backup_file import BackupFile
 from connserver.storage.connection import Bounds, connect
@@ -34,7 +34,7 @@ from connserver.storage.ownership import drop_archive, drop_tables
 from connserver.storage.programs import find_programs
 from connserver.storage.schema import apply_migrations, create_version_table, ensure_schema
 from connserver.storage.tables import own_tables
-from gossip.membership.node_folder import NodeFolder
+from gossip.placement.node_folder import NodeFolder
 from tests.integration.cluster import ROOT, Cluster, new_cluster, wait_for
 
 pytestmark = pytest.mark.integration

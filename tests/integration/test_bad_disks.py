@@ -15,12 +15,12 @@ from typing import Any
 
 import pytest
 
-from connserver.codec import decode
-from connserver.messages import AdminReply, AdminRequest, Committed, Role
+from connserver.cluster.codec import decode
+from connserver.cluster.messages import AdminReply, AdminRequest, Committed, Role
 from gossip.admin.replica_status import ABLE
+from gossip.alerts.detection import BEHIND_ENTRIES
 from gossip.consensus.records import Boot, GroupState
-from gossip.membership.alerts import BEHIND_ENTRIES
-from gossip.membership.node_folder import NodeFolder
+from gossip.placement.node_folder import NodeFolder
 from gossip.wal.encoding import RECORD_HEADER_BYTES, read_segment, restore
 from gossip.wal.files import MARKER, WalFiles
 from gossip.wal.writer import STATUS_FAILED

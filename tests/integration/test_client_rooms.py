@@ -19,11 +19,11 @@ from websockets.asyncio.server import ServerConnection, serve
 from websockets.exceptions import ConnectionClosedError
 from websockets.typing import Subprotocol
 
+from connserver.auth.player_keys import player_of
 from connserver.client import session as session_module
 from connserver.client import smoothing
 from connserver.client.session import Session
 from connserver.client.streams import Stream
-from connserver.player_keys import player_of
 from tests.integration.client_drivers import HERE, LIBRARY, Driver, InPython, Step, javascript
 from tests.integration.client_story import check
 

@@ -21,8 +21,8 @@ from websockets.exceptions import ConnectionClosed, InvalidStatus
 from websockets.sync.client import connect
 from websockets.typing import Origin, Subprotocol
 
-from connserver.encodings import Encoding
-from connserver.ids import format_oid, named_id
+from connserver.protocol.encodings import Encoding
+from connserver.protocol.ids import format_oid, named_id
 from tests.integration.cluster import Cluster, wait_for
 from tests.integration.voices import PATIENCE_S, Closed, Message, Voice, login, names_in_groups, values
 

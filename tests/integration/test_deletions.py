@@ -22,10 +22,10 @@ from connserver.cli.host import deletions, service, up
 from connserver.cli.plugins import change
 from connserver.cli.plugins import commands as plugin_commands
 from connserver.cli.repair.recover import _emptied_archive
+from connserver.cluster.messages import Image
 from connserver.config import ClusterConfig, Locations, Overrides, load_cluster
 from connserver.config.in_force import InForce, NodeSettings, store_settings
 from connserver.config.shared import shared_text
-from connserver.messages import Image
 from connserver.storage.ownership import ArchiveAccess
 from connserver.storage.schema import ensure_schema
 from connserver.supervisor.node_settings import write_settings

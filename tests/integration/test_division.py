@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from connserver.ids import format_oid, named_id
+from connserver.protocol.ids import format_oid, named_id
 from tests.integration.cluster import Cluster, new_cluster, wait_for
 from tests.integration.players import Players, write_bank
 from tests.integration.test_http import send, token

@@ -8,20 +8,20 @@ from collections import Counter
 import msgpack
 import pytest
 
-from connserver import sockets
 from connserver.cli.host.backup import READ_MOMENT
 from connserver.cli.host.loading import _become
+from connserver.cluster.messages import Image
 from connserver.errors import PREPARED, StorageError
-from connserver.ids import DIVIDED_ERA, Groups, even_groups, object_id, op_before
-from connserver.messages import Image
+from connserver.protocol.ids import DIVIDED_ERA, Groups, even_groups, object_id, op_before
 from connserver.storage.kept_calls import CURSOR
 from connserver.storage.ownership import ArchiveAccess, take_over
 from connserver.storage.schema import ensure_schema
+from connserver.transport import sockets
 from partition.archive import rounds, sql
 from partition.archive.outcomes import Write
 from partition.archive.sql import open_snapshot
 from partition.archived_groups import divide_again
-from partition.group.outbox import CURSOR_LOCAL
+from partition.group.messaging.outbox import CURSOR_LOCAL
 from partition.objects.groups import GROUPS
 from partition.state_loading import LoadedState, StateLoader
 from tests.unit.partition.test_regrouping import Bank

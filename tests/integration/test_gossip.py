@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 import zmq
 
-from connserver.messages import AdminReply, AdminRequest
+from connserver.cluster.messages import AdminReply, AdminRequest
 from tests.integration.gossip_cluster import DEADLINE_S, BlockingPipe, Cluster, Table, Worker, cluster
 
 pytestmark = pytest.mark.integration

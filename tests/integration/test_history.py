@@ -13,9 +13,9 @@ from connserver.cli.history.listing import in_words
 from connserver.cli.history.reading import HistoryReader, fields_of, title
 from connserver.cli.moderation import judge
 from connserver.cli.world import World
+from connserver.cluster.messages import Cause, Image
 from connserver.errors import ClusterError
-from connserver.ids import parse_oid
-from connserver.messages import Cause, Image
+from connserver.protocol.ids import parse_oid
 from connserver.storage.ownership import ArchiveAccess, take_over
 from connserver.storage.schema import ensure_schema
 from partition.archive import sql
@@ -26,7 +26,7 @@ from partition.callbacks.causes import new_action
 from partition.testing import Client, TestWorld
 from tests.integration.cluster import ROOT, wait_for
 from tests.integration.recorded import reading, recorded_world
-from tests.unit.connserver.test_moderation import Operator
+from tests.unit.connserver.parts.test_moderation import Operator
 
 pytestmark = pytest.mark.integration
 
@@ -213,6 +213,6 @@ def test_it_goes_back_with_the_world(postgres: str) -> None:
 
 
 def signed(client: Client) -> int:
-    from connserver.ids import to_bigint
+    from connserver.protocol.ids import to_bigint
 
     return to_bigint(parse_oid(client.oid))

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from connserver.cli.plugins.change import Row, running
-from connserver.ids import even_groups, named_id
+from connserver.protocol.ids import even_groups, named_id
 from tests.integration.cluster import Cluster, new_cluster, wait_for
 from tests.integration.crowd import Crowd
 from tests.integration.voices import login, names_in_groups

@@ -8,7 +8,7 @@ import pytest
 
 from connserver import Context, Object, Plugin, Reply
 from connserver.cli.history.reading import fields_of
-from connserver.ids import from_bigint, named_id
+from connserver.protocol.ids import from_bigint, named_id
 from connserver.storage.connection import connect
 from partition.archive import purge
 from partition.archive.former_states import is_erased

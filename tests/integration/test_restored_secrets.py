@@ -10,9 +10,9 @@ import pytest
 from connserver.cli import keygen
 from connserver.cli.plugin_secrets import warn_if_unreadable
 from connserver.config import load_cluster
-from connserver.records import pack_record
-from connserver.secret_cipher import encrypt
-from partition.group.plugin_secrets import EncryptedSecret, StoredSecrets
+from connserver.plugin.secret_cipher import encrypt
+from connserver.protocol.records import pack_record
+from partition.group.administration.plugin_secrets import EncryptedSecret, StoredSecrets
 
 pytestmark = pytest.mark.integration
 

@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from connserver.encodings import Encoding
+from connserver.protocol.encodings import Encoding
 from tests.integration.cluster import Cluster, new_cluster, wait_for
 from tests.integration.voices import PATIENCE_S, Closed, Message, Plain, Voice, names_in_groups
 

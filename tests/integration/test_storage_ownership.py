@@ -9,8 +9,8 @@ import psycopg
 import pytest
 from msgspec.structs import replace
 
+from connserver.cluster.messages import Image
 from connserver.errors import StorageError
-from connserver.messages import Image
 from connserver.storage.connection import Bounds
 from connserver.storage.migrations.versions import v0001_objects
 from connserver.storage.ownership import ArchiveAccess, ForeignArchive, drop_archive, take_over

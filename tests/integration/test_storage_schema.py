@@ -14,12 +14,12 @@ import pytest
 from connserver.cli.host.outside import storage_problem
 from connserver.config import ClusterConfig, ClusterSection, LocalConfig, NodeConfig, StorageConfig
 from connserver.errors import StorageError
-from connserver.ids import even_groups, from_bigint, object_id, to_bigint
+from connserver.protocol.ids import even_groups, from_bigint, object_id, to_bigint
 from connserver.storage import schema
 from connserver.storage.ranges import bigint_ranges
 from connserver.storage.schema import VERSION, SchemaInfo, ensure_schema
-from gossip.membership.node_folder import NodeFolder
-from gossip.membership.placement import compute
+from gossip.placement.node_folder import NodeFolder
+from gossip.placement.placement import compute
 
 pytestmark = pytest.mark.integration
 

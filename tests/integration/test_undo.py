@@ -20,8 +20,8 @@ from connserver.cli.history.declarations import Declarations
 from connserver.cli.history.plan import UNFINISHED, Options
 from connserver.cli.history.undo import Undos
 from connserver.errors import ClusterError
-from connserver.ids import even_groups
 from connserver.plugin import Context, Object, Plugin, Reply, Result
+from connserver.protocol.ids import even_groups
 from partition.serving.operator_requests import operate
 from partition.testing import Client, TestWorld
 from partition.testing.world import Source

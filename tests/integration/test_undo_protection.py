@@ -19,7 +19,7 @@ from connserver.cli.history.plan import Options, Plan
 from connserver.cli.history.plan_output import as_document, show, summary
 from connserver.cli.history.undo import Undos
 from connserver.errors import ClusterError
-from connserver.ids import parse_oid, to_bigint
+from connserver.protocol.ids import parse_oid, to_bigint
 from partition.archive.purge import HistoryPurge, KindNames
 from partition.objects.masking import MASK
 from partition.testing import Client, TestWorld

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from connserver.ids import GroupId
+from connserver.protocol.ids import GroupId
 from gossip.consensus.records import Boot
 from gossip.wal.files import WalFiles
 

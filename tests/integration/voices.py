@@ -15,10 +15,10 @@ from typing import Any
 from websockets.sync.client import connect
 from websockets.typing import Subprotocol
 
-from connserver.conversion import to_text
-from connserver.encodings import Encoding, decode, encode
-from connserver.ids import even_groups, named_id
 from connserver.limits import Limits
+from connserver.protocol.conversion import to_text
+from connserver.protocol.encodings import Encoding, decode, encode
+from connserver.protocol.ids import even_groups, named_id
 
 PATIENCE_S = 45.0
 """For one answer, also from a group whose worker has just died."""

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from connserver import Context, Member, Object, Plugin, parts, shared
-from connserver.player_keys import player_of
+from connserver.auth.player_keys import player_of
 from connserver.scaffold import GAMES, Game, scaffold, scaffold_plugin
 from partition.testing import Client, TestWorld
 from tests.identity_provider import IdentityProvider

@@ -5,8 +5,8 @@ from __future__ import annotations
 from base64 import urlsafe_b64encode
 from typing import Any, Final, assert_never
 
-from connserver.annotations import Choice, ListOf, MapOf, OneOf, Record, TupleOf, Type, Unknown, Word
 from connserver.limits import KEY_CHARS, LARGEST_INTEGER, ROOM_NAME_CHARS, Limits
+from connserver.protocol.annotations import Choice, ListOf, MapOf, OneOf, Record, TupleOf, Type, Unknown, Word
 
 LIMITS: Final = Limits()
 SPACE: Final = LIMITS.message_bytes - 1_000

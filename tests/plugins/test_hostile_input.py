@@ -24,16 +24,16 @@ import pytest
 from cryptography.hazmat.primitives.kdf import argon2
 
 from connserver import ClientError, parts
-from connserver.annotations import read_annotation
-from connserver.encodings import Encoding
-from connserver.ids import even_groups
-from connserver.model import Message, unpack
+from connserver.protocol.annotations import read_annotation
+from connserver.protocol.encodings import Encoding
+from connserver.protocol.ids import even_groups
+from connserver.protocol.model import Message, unpack
 from gateway.authentication import Anonymous, ByPlugin
 from gateway.connection.before_login import FirstRequests, Rules, handle_before_login
 from partition.callbacks.arguments import Parameter
 from partition.callbacks.deadline import Deadline
-from partition.group.builtins import BUILTINS
 from partition.group.group import Group
+from partition.group.sessions.builtins import BUILTINS
 from partition.testing import Client
 from tests.identity_provider import IdentityProvider
 from tests.plugins.hostile_games import STAGES, Stage, every_part

@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from connserver.ids import GroupId
+from connserver.protocol.ids import GroupId
 from tests.simulation.stage import GROUP, Stage
 
 FOLDER = Path(__file__).parent

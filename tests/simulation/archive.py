@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
-from connserver.ids import GroupId
+from connserver.protocol.ids import GroupId
 
 if TYPE_CHECKING:
     from tests.simulation.world import World

@@ -5,8 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
-from connserver.ids import GroupId
-from connserver.messages import Role
+from connserver.cluster.messages import Role
+from connserver.protocol.ids import GroupId
 from gossip.consensus.protocol import CLOSING, Status
 from gossip.consensus.replica_log import ReplicaLog
 from gossip.wal.encoding import restore

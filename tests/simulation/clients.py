@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from connserver.ids import GroupId
+from connserver.protocol.ids import GroupId
 from tests.simulation.checkers import Finished
 from tests.simulation.workers import Reply, Request
 

@@ -7,7 +7,7 @@ invariant of the core, must fail. They are also the regression tests of the safe
 
 from __future__ import annotations
 
-from connserver.messages import PRIMARY, BarrierPassed, Refused, Role
+from connserver.cluster.messages import PRIMARY, BarrierPassed, Refused, Role
 from gossip.consensus.protocol import Status
 from gossip.consensus.records import Append, Install
 from tests.simulation.stage import Stage, before

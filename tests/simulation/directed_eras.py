@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from connserver.levels import Level
-from connserver.messages import BACKUP, PRIMARY, BarrierPassed, Rebase, Role
+from connserver.cluster.feature_levels import Level
+from connserver.cluster.messages import BACKUP, PRIMARY, BarrierPassed, Rebase, Role
 from gossip.consensus.protocol import GetView, Higher, Roster, Status
 from tests.simulation.directed import formed
 from tests.simulation.stage import GROUP, NAMES, Stage

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import replace
 
-from connserver.ids import GroupId
-from connserver.messages import BarrierPassed, Committed
+from connserver.cluster.messages import BarrierPassed, Committed
+from connserver.protocol.ids import GroupId
 from gossip.consensus.leases import BOUND_S, LEASE_S, NO_LEASE
 from gossip.consensus.replica_state import ReplicaTiming
 from tests.simulation.directed_worlds import calm_world, serving

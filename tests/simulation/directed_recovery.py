@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from connserver.messages import Committed
+from connserver.cluster.messages import Committed
 from gossip.consensus.protocol import Status
 from tests.simulation.directed import formed
 from tests.simulation.stage import NAMES

@@ -5,7 +5,7 @@ from __future__ import annotations
 from itertools import product
 
 from connserver.cli.repair.recovery import ASKS_FOR_RECOVER, Archive, choose
-from connserver.messages import PRIMARY, Role
+from connserver.cluster.messages import PRIMARY, Role
 from gossip.consensus.protocol import UNASKED, VIEW_NUMBERS, RecoverResponse, Status
 from gossip.consensus.replica_state import ReplicaTiming
 from gossip.consensus.wire import Bundle

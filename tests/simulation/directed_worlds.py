@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from connserver.cli.repair.recovery import Archive
-from connserver.ids import GroupId
+from connserver.protocol.ids import GroupId
 from gossip.consensus.replica_set import ReplicaSet
 from tests.simulation.machines import Node
 from tests.simulation.operators import holding

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from math import inf
 from random import Random
 
-from connserver.ids import GroupId
+from connserver.protocol.ids import GroupId
 from gossip.consensus.leases import Lease
 from gossip.consensus.protocol import Publish, ReplicaMessage, SendTo, Status
 from gossip.consensus.records import Record

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 from zlib import crc32
 
-from connserver.records import replace
+from connserver.protocol.records import replace
 from gossip.consensus import records
 from gossip.consensus.following import Following
 from gossip.consensus.protocol import JoinView, PrepareOk, Status

@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 from connserver.cli.repair.recovery import Holding
-from connserver.messages import Rebase
-from connserver.records import replace
+from connserver.cluster.messages import Rebase
+from connserver.protocol.records import replace
 from gossip.consensus import recovery, replica_set
 from gossip.consensus.following import Following
 from gossip.consensus.protocol import Recover, Status

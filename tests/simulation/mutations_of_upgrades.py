@@ -5,7 +5,7 @@ from __future__ import annotations
 from types import SimpleNamespace
 from typing import Any
 
-from connserver.levels import Level
+from connserver.cluster.feature_levels import Level
 from gossip.consensus import following
 from gossip.consensus.protocol import NOWHERE, Roster
 from gossip.consensus.replica_state import ReplicaState

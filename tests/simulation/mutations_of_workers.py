@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from connserver.messages import BarrierPassed
-from connserver.records import replace
+from connserver.cluster.messages import BarrierPassed
+from connserver.protocol.records import replace
 from gossip.consensus.replica import Replica
 from gossip.consensus.worker_side import WorkerSide
 from tests.simulation import archive, workers

@@ -23,7 +23,7 @@ COMMIT = "8b4a15b"
 """The last release."""
 SHARED = ("Status", "Write", "Publish", "SendTo", "SendToWorker", "ReplicaAlert")
 """What the simulator compares by identity."""
-LEVELS = "connserver.levels"
+LEVELS = "connserver.cluster.feature_levels"
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,7 +40,7 @@ class Core:
 def older_core() -> Core:
     """That of COMMIT; CommitMissing if this checkout does not have it."""
     with TemporaryDirectory() as folder:
-        unpack(COMMIT, Path(folder), "gossip", "connserver/levels.py")
+        unpack(COMMIT, Path(folder), "gossip", "connserver/cluster/feature_levels.py")
         todays = {name: sys.modules.pop(name) for name in list(sys.modules) if _is_replaced(name)}
         try:
             return _load(Path(folder))

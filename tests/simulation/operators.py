@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 from connserver.cli.repair.recovery import ASKS_FOR_RECOVER, Archive, Holding, choose
 from connserver.errors import ClusterError
-from connserver.ids import GroupId
+from connserver.protocol.ids import GroupId
 from gossip.consensus.replica import ReplicaStatus
 
 if TYPE_CHECKING:

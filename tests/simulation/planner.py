@@ -9,8 +9,8 @@ from __future__ import annotations
 from random import Random
 from typing import TYPE_CHECKING
 
-from connserver.ids import GroupId
-from connserver.levels import Level
+from connserver.cluster.feature_levels import Level
+from connserver.protocol.ids import GroupId
 from gossip.consensus.protocol import ReplicaNodes, Status, roster_of
 
 if TYPE_CHECKING:

@@ -11,7 +11,7 @@ from math import inf
 from random import Random
 from typing import TYPE_CHECKING
 
-from connserver.levels import KNOWN
+from connserver.cluster.feature_levels import KNOWN
 
 if TYPE_CHECKING:
     from tests.simulation.upgrades import UpgradeWorld

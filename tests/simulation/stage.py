@@ -11,10 +11,10 @@ from collections import defaultdict
 from random import Random
 from typing import Any
 
-from connserver.ids import GroupId
-from connserver.levels import KNOWN
-from connserver.messages import BarrierPassed, Committed, Deliver, Rebase, Refused, Role
-from connserver.records import asdict
+from connserver.cluster.feature_levels import KNOWN
+from connserver.cluster.messages import BarrierPassed, Committed, Deliver, Rebase, Refused, Role
+from connserver.protocol.ids import GroupId
+from connserver.protocol.records import asdict
 from gossip.consensus.leases import Lease
 from gossip.consensus.protocol import (
     FIRST_ROSTER,

@@ -11,10 +11,10 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from connserver.cluster.feature_levels import LOG_FORMATS, Level, at
+from connserver.cluster.messages import Deliver
 from connserver.errors import WireError
-from connserver.ids import GroupId
-from connserver.levels import LOG_FORMATS, Level, at
-from connserver.messages import Deliver
+from connserver.protocol.ids import GroupId
 from gossip.consensus.protocol import CLOSING, Publish, ReplicaEffect, SendTo, Write
 from gossip.consensus.records import DurableNode
 from gossip.consensus.replica_set import ReplicaSet

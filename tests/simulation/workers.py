@@ -13,8 +13,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 import msgpack
 
-from connserver.ids import GroupId
-from connserver.messages import (
+from connserver.cluster.messages import (
     DRAINING,
     GAP,
     OVERLOADED,
@@ -26,6 +25,7 @@ from connserver.messages import (
     Refused,
     Role,
 )
+from connserver.protocol.ids import GroupId
 from gossip.consensus.leases import NO_LEASE
 from gossip.consensus.protocol import CLOSING, NO_GRANT, Grant, Status
 from gossip.consensus.replica_set import ReplicaSet

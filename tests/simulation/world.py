@@ -16,9 +16,9 @@ from math import inf
 from random import Random
 from typing import Any
 
-from connserver.ids import GroupId
-from connserver.levels import Level
-from connserver.messages import BarrierPassed, Committed
+from connserver.cluster.feature_levels import Level
+from connserver.cluster.messages import BarrierPassed, Committed
+from connserver.protocol.ids import GroupId
 from gossip.consensus.protocol import (
     Publish,
     ReplicaAlert,

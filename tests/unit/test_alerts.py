@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from gossip.membership.alert_book import AFTER_S, SEVERITIES
-from gossip.membership.alerts import STORAGE_ALERTS
+from gossip.alerts.detection import STORAGE_ALERTS
+from gossip.alerts.registry import AFTER_S, SEVERITIES
 from gossip.metrics import ABOUT
 from tests.monitoring import RULES
 

@@ -20,13 +20,13 @@ import pytest
 import connserver.client as clients
 from connserver import Plugin, Ref
 from connserver.client import Client, ClientError, Loss, shell
-from connserver.model import Message
+from connserver.protocol.model import Message
 from partition.testing import TestWorld
 from tests.unit.connserver.client import test_shell
 
 ROOT = Path(__file__).parents[2]
 GENERATOR = runpy.run_path(str(ROOT / "scripts" / "api-reference"))
-TYPE_ALIASES = ("connserver.model", "connserver.plugin.context")
+TYPE_ALIASES = ("connserver.protocol.model", "connserver.plugin.context")
 """Modules from which the reference documents only type aliases, which need no example."""
 ENTRIES = {
     (section.module, definition.name): [definition, *GENERATOR["members_of"](definition, page).values()]

@@ -8,12 +8,12 @@ from pathlib import Path
 
 from connserver import limits
 from connserver.client import clock, inputs, smoothing, timeline
-from connserver.close_codes import CloseCode
+from connserver.cluster.messages.inputs import InputFrame
 from connserver.errors import ERROR_CODES, NOT_NOW
-from connserver.messages.inputs import InputFrame
-from connserver.model import RESERVED
+from connserver.protocol.close_codes import CloseCode
+from connserver.protocol.model import RESERVED
 from gateway.connection.input_frames import MAX_INPUT_BYTES
-from partition.group.builtins import BUILTINS
+from partition.group.sessions.builtins import BUILTINS
 from scripts import protocol_tables
 
 ROOT = Path(__file__).parents[2]

@@ -8,9 +8,9 @@ import msgpack
 import pytest
 from msgspec import inspect
 
-from connserver.codec import decode
-from connserver.messages import ProcessTable
-from connserver.records import Record, record_reader
+from connserver.cluster.codec import decode
+from connserver.cluster.messages import ProcessTable
+from connserver.protocol.records import Record, record_reader
 from tests.compatibility.record_descriptions import (
     FILE,
     broken_records,

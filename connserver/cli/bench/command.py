@@ -286,7 +286,7 @@ def _reachable(endpoint: Endpoint, host: str | None) -> Endpoint:
 
 
 def _resolved(endpoint: Endpoint) -> tuple[str, int]:
-    from connserver.resolver import RESOLVER, UNKNOWN_HOST
+    from connserver.util.resolver import RESOLVER, UNKNOWN_HOST
 
     found = RESOLVER.find(endpoint.host, endpoint.port)
     if not found:
@@ -297,7 +297,7 @@ def _resolved(endpoint: Endpoint) -> tuple[str, int]:
 def _limits(place: tuple[str, int]) -> Mapping[str, Any]:
     """What a client may send, according to the gateway; ClusterError if it is another server."""
     from connserver.client.blocking import Client
-    from connserver.encodings import Encoding
+    from connserver.protocol.encodings import Encoding
 
     with Client(*place, Encoding.JSON) as client:
         client.send({"msg": "hello"})

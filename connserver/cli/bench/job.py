@@ -7,8 +7,8 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from connserver.cli.bench.wire import PLACE
-from connserver.ids import named_id, partition_of
-from connserver.names import BENCH_ROOMS
+from connserver.protocol.ids import named_id, partition_of
+from connserver.protocol.names import BENCH_ROOMS
 
 PREFIX: Final = BENCH_ROOMS
 """Rooms and users of the bench have names that begin with this."""

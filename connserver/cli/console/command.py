@@ -11,7 +11,7 @@ from connserver.cli.find import admin, load, login_name
 from connserver.cli.output import echo, json_option, open_page, print_json
 from connserver.cli.waiting import until
 from connserver.errors import ClusterError
-from connserver.names import user_name_problem
+from connserver.protocol.names import user_name_problem
 
 if TYPE_CHECKING:
     from connserver.config import ClusterConfig, Endpoint
@@ -104,7 +104,7 @@ def _site(listen: Endpoint) -> str:
     """The address of the page, without what follows the port."""
     from dataclasses import replace
 
-    from connserver.addresses import is_wildcard
+    from connserver.util.addresses import is_wildcard
 
     if listen.loopback:
         return f"http://{listen}"

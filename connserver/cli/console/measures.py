@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from connserver.cli.find import Admin
 from connserver.errors import ClusterError
-from connserver.telemetry.catalogue import METRICS
+from connserver.runtime.metric_catalogue import METRICS
 
 BOUNDS: Final = METRICS["connserver_callback_seconds"].bounds
 MOST: Final = 0.99

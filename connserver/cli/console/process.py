@@ -10,9 +10,9 @@ from connserver.cli.console.access import Access
 from connserver.cli.console.caller import Console
 from connserver.cli.console.server import ConsoleServer
 from connserver.config import Endpoint
-from connserver.driver import process_loop
-from connserver.process import Lifeline, ProcessOptions
+from connserver.runtime.process import Lifeline, ProcessOptions
 from connserver.supervisor.wanted_console import keep, read_wanted
+from connserver.transport.driver import process_loop
 from gateway.certificate import server_context
 
 log = telemetry.get_logger(__name__)

@@ -23,12 +23,12 @@ from connserver.cli.console.access import VIEWER, Access, LoginNeeded, Operator
 from connserver.cli.console.caller import Caller, Console
 from connserver.cli.console.operations import OPERATIONS
 from connserver.config import Endpoint
-from connserver.conversion import to_text
 from connserver.errors import ConnServerError
-from connserver.model import unique_map
-from connserver.resolver import RESOLVER
-from connserver.web_files import find, media_type
-from connserver.web_server import REQUEST_S, WebHandler, WebServer
+from connserver.protocol.conversion import to_text
+from connserver.protocol.model import unique_map
+from connserver.runtime.web_files import find, media_type
+from connserver.runtime.web_server import REQUEST_S, WebHandler, WebServer
+from connserver.util.resolver import RESOLVER
 
 PAGE: Final = Path(__file__).parent / "page"
 API: Final = "/api/"

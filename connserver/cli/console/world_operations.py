@@ -11,7 +11,7 @@ from uuid import UUID
 from connserver.cli.console.caller import Answer, Caller, Fields, Limit, Name, Seconds, Text
 from connserver.cli.world import find_object
 from connserver.errors import ClusterError
-from connserver.ids import format_oid, named_id, parse_oid
+from connserver.protocol.ids import format_oid, named_id, parse_oid
 
 ERASURE_WAIT_S = 10.0
 """An erasure that takes longer continues in the background."""

@@ -22,7 +22,7 @@ from connserver.cli.output import echo, json_option, print_json
 from connserver.cli.tokens import guest_tokens
 from connserver.cli.waiting import confirm, until
 from connserver.errors import ClusterError
-from connserver.ids import Groups
+from connserver.protocol.ids import Groups
 from connserver.system import runs_here
 
 if TYPE_CHECKING:
@@ -147,7 +147,7 @@ def run(
 ) -> tuple[Course, Verdict]:
     """Carry out a drill. `say` gets its steps; `on_kill` is called when the processes are killed."""
     from connserver.cli.drill.load import Load
-    from connserver.driver import new_loop
+    from connserver.transport.driver import new_loop
 
     def kill() -> None:
         on_kill()
@@ -305,8 +305,8 @@ def _rotated(addresses: Sequence[str], by: int) -> list[str]:
 
 def room_names(run: str, count: int, chosen: Sequence[int], groups: Groups) -> list[str]:
     """Names of `count` rooms that belong to the chosen ones of all partition groups, in turn."""
-    from connserver.ids import named_id
-    from connserver.names import DRILL_ROOMS
+    from connserver.protocol.ids import named_id
+    from connserver.protocol.names import DRILL_ROOMS
 
     found: list[str] = []
     for number in itertools.count():

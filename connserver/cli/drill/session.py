@@ -16,7 +16,7 @@ from connserver.client.effects import State
 from connserver.client.reading import integer, text
 from connserver.client.shell import Client
 from connserver.errors import ClientError, SessionClosed, SessionOver
-from connserver.model import Message
+from connserver.protocol.model import Message
 
 WINDOW: Final = 16
 """Unanswered operations of a session; the cluster keeps many more replies for a session."""

@@ -6,9 +6,20 @@ import json
 from dataclasses import dataclass, replace
 from typing import Final, assert_never
 
-from connserver.annotations import Choice, ListOf, MapOf, Member, OneOf, Record, TupleOf, Type, Unknown, Word
 from connserver.cli.game_types.description import Game, Method, RoomKind
 from connserver.cli.game_types.shapes import unused
+from connserver.protocol.annotations import (
+    Choice,
+    ListOf,
+    MapOf,
+    Member,
+    OneOf,
+    Record,
+    TupleOf,
+    Type,
+    Unknown,
+    Word,
+)
 
 HEAD: Final = """\
 // Written by `cs-cluster types` from the plugins of cluster.toml. To use it:

@@ -9,10 +9,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
-from connserver.annotations import MapOf, Member, OneOf, Record, Type, Word
 from connserver.cli.game_types.shapes import ANY, Shapes, one_of, unused
 from connserver.plugin import Reply
 from connserver.plugin.rooms import RoomObject
+from connserver.protocol.annotations import MapOf, Member, OneOf, Record, Type, Word
 from partition.callbacks.loader import load_plugins
 
 NOT_CLASSES: Final = frozenset(

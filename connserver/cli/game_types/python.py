@@ -7,9 +7,20 @@ import keyword
 from collections.abc import Iterable
 from typing import Final, assert_never
 
-from connserver.annotations import Choice, ListOf, MapOf, Member, OneOf, Record, TupleOf, Type, Unknown, Word
 from connserver.cli.game_types.description import Game, Method, RoomKind
 from connserver.cli.game_types.shapes import unused
+from connserver.protocol.annotations import (
+    Choice,
+    ListOf,
+    MapOf,
+    Member,
+    OneOf,
+    Record,
+    TupleOf,
+    Type,
+    Unknown,
+    Word,
+)
 
 HEAD: Final = '''\
 """Written by `cs-cluster types` from the plugins of cluster.toml.

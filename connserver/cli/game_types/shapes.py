@@ -6,7 +6,7 @@ from collections.abc import Iterable, Set
 from dataclasses import replace
 from typing import Any, Final
 
-from connserver.annotations import (
+from connserver.protocol.annotations import (
     ListOf,
     MapOf,
     Member,
@@ -18,7 +18,7 @@ from connserver.annotations import (
     Word,
     read_annotation,
 )
-from connserver.plugin.objects import Object
+from connserver.protocol.objects import Object
 
 ANY: Final = Word("any")
 

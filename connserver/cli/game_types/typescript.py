@@ -7,8 +7,19 @@ import re
 from collections.abc import Iterable
 from typing import Final, assert_never
 
-from connserver.annotations import Choice, ListOf, MapOf, Member, OneOf, Record, TupleOf, Type, Unknown, Word
 from connserver.cli.game_types.description import Game, Method, RoomKind
+from connserver.protocol.annotations import (
+    Choice,
+    ListOf,
+    MapOf,
+    Member,
+    OneOf,
+    Record,
+    TupleOf,
+    Type,
+    Unknown,
+    Word,
+)
 
 WORDS: Final = {
     "text": "string",

@@ -7,7 +7,7 @@ from collections import Counter
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
-from connserver.conversion import to_text
+from connserver.protocol.conversion import to_text
 from partition.objects.masking import MASK, Masking
 
 VALUE_CHARS: Final = 60

@@ -10,9 +10,9 @@ from connserver.cli.history.differences import differences
 from connserver.cli.history.reading import Change, HistoryReader, fields_of, title
 from connserver.cli.history.times import shown_moment
 from connserver.cli.output import console, echo, print_json, table
+from connserver.cluster.messages import Image
 from connserver.errors import ClusterError
-from connserver.ids import format_oid
-from connserver.messages import Image
+from connserver.protocol.ids import format_oid
 from partition.archive.former_states import is_erased
 from partition.objects.kinds import NAME
 from partition.objects.masking import Masking

@@ -21,8 +21,8 @@ from connserver.cli.history.ordering import newest_first
 from connserver.cli.history.payments import Payments
 from connserver.cli.history.reading import Change, Past, fields_of, title
 from connserver.cli.history.timers import add_timer_targets, timer_of
-from connserver.messages import Image
-from connserver.records import replace as replace_image
+from connserver.cluster.messages import Image
+from connserver.protocol.records import replace as replace_image
 from partition.archive.redaction import MARK, REDACTED
 from partition.objects.kinds import NAME, TIMER
 from partition.objects.masking import Masking

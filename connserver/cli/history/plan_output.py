@@ -12,7 +12,7 @@ from connserver.cli.history.plan import Plan, Undoing
 from connserver.cli.history.reading import Change, fields_of, title
 from connserver.cli.history.times import shown_moment
 from connserver.cli.output import console, echo, table
-from connserver.ids import format_oid
+from connserver.protocol.ids import format_oid
 from partition.objects.kinds import NAME
 
 

@@ -18,8 +18,9 @@ from uuid import UUID
 from connserver.cli.find import Admin
 from connserver.cli.history.declarations import Declarations
 from connserver.cli.host.backup import READ_MOMENT
+from connserver.cluster.messages import Image
 from connserver.errors import ClusterError
-from connserver.ids import (
+from connserver.protocol.ids import (
     LOCALS,
     ObjectId,
     format_oid,
@@ -28,8 +29,7 @@ from connserver.ids import (
     partition_of,
     to_bigint,
 )
-from connserver.messages import Image
-from connserver.names import CONDUCT
+from connserver.protocol.names import CONDUCT
 from connserver.storage.connection import BoundedConnection, Bounds, connect, storage_errors
 from connserver.storage.ranges import stored_groups
 from partition.archive.former_states import StoredState, former_state, is_erased

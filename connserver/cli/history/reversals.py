@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from connserver.cli.history.plan import Undoing
 from connserver.cli.history.reading import fields_of
-from partition.group.operations import Reversal
+from partition.group.messaging.operations import Reversal
 from partition.objects.kinds import NAME, TIMER
 from partition.objects.undo_steps import context_of, intermediate_state
 from partition.objects.undoing import Fields, other_differences

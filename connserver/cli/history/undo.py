@@ -18,7 +18,7 @@ from connserver.cli.waiting import confirm
 from connserver.cli.world import World
 from connserver.config.in_force import active_config
 from connserver.errors import ClusterError
-from connserver.ids import named_id, parse_oid
+from connserver.protocol.ids import named_id, parse_oid
 
 if TYPE_CHECKING:
     from connserver.cli.history.plan import Options, Plan
@@ -145,7 +145,7 @@ class Undos:
         from connserver.cli.history.plan import Options, plan_undo
         from connserver.cli.history.reading import open_history
         from connserver.cli.history.unfinished import unfinished_actions
-        from partition.group.undos import MOST_ACTIONS
+        from partition.group.administration.undos import MOST_ACTIONS
 
         options = options or Options()
         others: list[Change] = []
@@ -195,9 +195,9 @@ class Undos:
         from msgpack import packb
 
         from connserver.cli.history.reversals import reversal_of
-        from connserver.records import asdict
+        from connserver.protocol.records import asdict
         from partition.callbacks.causes import new_action
-        from partition.group.undos import MOST_OBJECTS
+        from partition.group.administration.undos import MOST_OBJECTS
 
         reversals = sorted(
             (asdict(reversal_of(one)) for one in plan.objects), key=lambda one: int(one["oid"])

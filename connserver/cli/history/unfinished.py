@@ -7,12 +7,12 @@ from typing import Final
 from uuid import UUID
 
 from connserver.cli.history.reading import HistoryReader
-from connserver.ids import LOCALS, object_id
-from connserver.records import record_reader
+from connserver.protocol.ids import LOCALS, object_id
+from connserver.protocol.records import record_reader
 from connserver.storage.kept_calls import CURSOR, PARCEL
 from partition.callbacks.effects import Caller
-from partition.group.calls import Continuation
-from partition.group.operations import Return, read_operation
+from partition.group.messaging.calls import Continuation
+from partition.group.messaging.operations import Return, read_operation
 from partition.objects.store import Store
 from partition.regrouping import calls_on_their_way
 

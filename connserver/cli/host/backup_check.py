@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING
 
 from connserver.cli.host.backup import open_backup
 from connserver.cli.output import ChangingText, echo, print_json
-from connserver.ids import from_bigint
-from connserver.messages import Image
+from connserver.cluster.messages import Image
+from connserver.protocol.ids import from_bigint
 
 if TYPE_CHECKING:
     from connserver.storage.backup_file import Table

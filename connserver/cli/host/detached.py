@@ -9,14 +9,14 @@ import sys
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from connserver import hangup
 from connserver.cli.host.outlook import Outlook
 from connserver.cli.output import echo, print_json
 from connserver.cli.screen import Screen, command, show_table
 from connserver.cli.waiting import until_shown
+from connserver.cluster.messages import ProcessRecord
 from connserver.errors import ClusterError
-from connserver.messages import ProcessRecord
-from connserver.records import asdict
+from connserver.protocol.records import asdict
+from connserver.runtime import hangup
 
 if TYPE_CHECKING:
     from connserver.config import ClusterConfig

@@ -39,10 +39,10 @@ def begin_from(config: ClusterConfig, file: Path, *, quiet: bool) -> None:
     from connserver.cli.host.backup import open_backup
     from connserver.cli.host.database import database_of_stopped
     from connserver.cli.host.loading import load_as
+    from connserver.cluster.feature_levels import KNOWN
     from connserver.config import Locations
-    from connserver.levels import KNOWN
-    from gossip.membership.node_folder import NodeFolder
-    from gossip.membership.placement import compute, new_cluster_id
+    from gossip.placement.node_folder import NodeFolder
+    from gossip.placement.placement import compute, new_cluster_id
 
     name, groups, file = config.cluster.name, config.cluster.partition_groups, file.absolute()
     folder = config.local.state_dir / name

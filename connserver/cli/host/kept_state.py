@@ -30,7 +30,7 @@ def state_problem(config: ClusterConfig) -> tuple[str, str]:
     names = [node.name for node in config.nodes] + _known_nodes(config, folder)
     if placement is None:
         return "", ""
-    from gossip.membership.placement import misfit
+    from gossip.placement.placement import misfit
 
     fault = misfit(placement, config.cluster.name, names, config.cluster.partition_groups)
     return fault and f"{fault} (state folder: {folder})", ""
@@ -109,7 +109,7 @@ def _known_nodes(config: ClusterConfig, folder: Path) -> list[str]:
 
 def _placement(folder: Path) -> Any:
     """The placement that a node of this host has stored; None if there is none, or it is damaged."""
-    from gossip.membership.node_folder import PLACEMENT_FILE, DamagedFile, stored_placement
+    from gossip.placement.node_folder import PLACEMENT_FILE, DamagedFile, stored_placement
 
     for path in sorted(folder.glob("*/" + PLACEMENT_FILE)):
         try:

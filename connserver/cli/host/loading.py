@@ -91,7 +91,7 @@ def _has_world(dsn: str) -> ClusterError:
 
 def _become(connection: BoundedConnection, dsn: str, *, name: str, groups: int, cluster_id: str) -> None:
     """Make the loaded world that of another cluster, all groups as of one moment."""
-    from connserver.ids import even_groups, op_before
+    from connserver.protocol.ids import even_groups, op_before
     from connserver.storage.schema import enter_groups
     from connserver.storage.world import read_world
     from partition.archive.rounds import MOVE

@@ -10,7 +10,7 @@ from collections.abc import Collection, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
 from connserver.errors import ClusterError
-from connserver.records import Record
+from connserver.protocol.records import Record
 
 if TYPE_CHECKING:
     from connserver.config import ClusterConfig, Locations

@@ -14,7 +14,7 @@ from typing import Final
 
 from connserver.config import ClusterConfig
 from connserver.errors import ClusterError, ConfigError, Fault, StorageError
-from connserver.free_space import disk_of, full_disk
+from connserver.runtime.free_space import disk_of, full_disk
 
 LOADING: Final = 4
 """Connections for workers that load their groups, and for operators."""
@@ -73,7 +73,7 @@ def certificate_problem(config: ClusterConfig) -> tuple[str, str]:
 
 def exposed_secrets(config: ClusterConfig) -> tuple[str, str]:
     """No fault, and a note about files with secrets that other users can read; it can be ""."""
-    from connserver.security import is_exposed
+    from connserver.transport.security import is_exposed
 
     found = []
     if config.auth.secret_file is not None and config.auth.provider in ("hmac", "jwt"):
@@ -91,7 +91,7 @@ def provider_problem(config: ClusterConfig) -> tuple[str, str]:
     """A fault and a note about the keys of the identity provider; each can be ""."""
     if not config.auth.jwks:
         return "", ""
-    from connserver.login_tokens import jwks
+    from connserver.auth import jwks
 
     try:
         jwks.fetch(config.auth.jwks)

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from connserver.messages import ProcessRecord
+from connserver.cluster.messages import ProcessRecord
 from connserver.supervisor.plan import CONSOLE, FORK_SERVER, METRICS, STORAGE, group_of_worker
 
 ROLES: Final = {

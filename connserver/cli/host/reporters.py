@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Any, Final
 from connserver.cli.host.outlook import Outlook
 from connserver.cli.output import echo, print_json
 from connserver.cli.screen import Screen, command, show_table
-from connserver.messages import ProcessRecord
-from connserver.records import asdict
+from connserver.cluster.messages import ProcessRecord
+from connserver.protocol.records import asdict
 
 if TYPE_CHECKING:
     from connserver.config import ClusterConfig

@@ -142,7 +142,7 @@ def _cluster_id(config: ClusterConfig, folder: Path) -> str:
 
 def stored_id(config: ClusterConfig, folder: Path) -> str:
     """The id of the cluster whose state is in this folder; "" if it was never placed."""
-    from gossip.membership.node_folder import PLACEMENT_FILE, DamagedFile, NodeFolder
+    from gossip.placement.node_folder import PLACEMENT_FILE, DamagedFile, NodeFolder
 
     damage = ""
     for path in (folder / node.name for node in config.nodes if (folder / node.name).is_dir()):

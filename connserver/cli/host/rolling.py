@@ -10,7 +10,7 @@ from connserver.cli.find import Admin
 from connserver.cli.repair.failover import hand_off
 from connserver.cli.waiting import until
 from connserver.errors import ClusterError
-from connserver.process import ENTRY_MODULES
+from connserver.runtime.process import ENTRY_MODULES
 
 if TYPE_CHECKING:
     from connserver.config import ClusterConfig, Locations

@@ -14,8 +14,8 @@ from connserver.cli.host.outlook import Outlook
 from connserver.cli.host.progress import progress
 from connserver.cli.host.reporters import CRASHES, Reporter
 from connserver.cli.output import echo
+from connserver.cluster.messages import ProcessRecord
 from connserver.config import ClusterConfig
-from connserver.messages import ProcessRecord
 
 VARIABLE = "NOTIFY_SOCKET"
 

@@ -58,7 +58,7 @@ def _endpoints(config: ClusterConfig) -> list[tuple[str, Endpoint, str]]:
 
 def why_taken(endpoint: Endpoint) -> str:
     """Why no process can listen on this address now, or ""."""
-    from connserver.resolver import RESOLVER
+    from connserver.util.resolver import RESOLVER
 
     try:
         address = RESOLVER.own_address(endpoint.host)

@@ -8,7 +8,6 @@ from pathlib import Path
 
 import click
 
-from connserver import hangup
 from connserver.cli.find import load
 from connserver.cli.host.database import is_running
 from connserver.cli.host.deletions import confirm_start, yes_option
@@ -19,6 +18,7 @@ from connserver.cli.host.reporters import PipeReporter, TerminalReporter
 from connserver.cli.host.watch import run_supervisor
 from connserver.cli.output import echo, json_option
 from connserver.errors import ConfigError, ConnServerError
+from connserver.runtime import hangup
 
 
 @click.command("up")
@@ -68,7 +68,7 @@ def up_command(
       cs-cluster up cluster.toml --from world.backup
     """
     from connserver.config import Locations, node_of_this_machine
-    from connserver.resolver import RESOLVER
+    from connserver.util.resolver import RESOLVER
 
     if not detach:
         hangup.hold()

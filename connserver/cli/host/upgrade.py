@@ -25,10 +25,10 @@ from connserver.cli.host.down import holder, stop
 from connserver.cli.host.service import install, system_unit, user_unit
 from connserver.cli.output import echo, json_option, print_json
 from connserver.cli.waiting import confirm
+from connserver.cluster.feature_levels import KNOWN
+from connserver.cluster.release import release
 from connserver.config.differences import listed
 from connserver.errors import ClusterError
-from connserver.levels import KNOWN
-from connserver.release import release
 from connserver.storage.lock import LOCK_FILE, is_locked
 
 if TYPE_CHECKING:

@@ -9,12 +9,12 @@ import sys
 from collections.abc import Callable, Coroutine, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
-from connserver import hangup
 from connserver.cli.host.outlook import SETTLED_S, Outlook, ask
 from connserver.cli.host.outside import refuse_renamed_node, remember_file
 from connserver.cli.host.reporters import TASK_FAILED, Reporter
 from connserver.cli.host.taken_ports import refuse_taken_endpoints
 from connserver.errors import ClusterError, ConnServerError
+from connserver.runtime import hangup
 
 if TYPE_CHECKING:
     from connserver.config import ClusterConfig, Locations

@@ -23,11 +23,11 @@ from msgspec.structs import asdict
 
 from connserver.cli.waiting import route_of, until
 from connserver.errors import OUTCOME_UNKNOWN, TRY_AGAIN, ClusterError, PluginLoadError
-from connserver.ids import Groups, object_id
-from connserver.invisible_fields import InvisibleField, merged
 from connserver.limits import ADMIN_PLUGIN_MS
+from connserver.plugin.invisible_fields import InvisibleField, merged
 from connserver.plugin.package import Package, pack
 from connserver.plugin.reset_fields import ResetField, distinct
+from connserver.protocol.ids import Groups, object_id
 
 if TYPE_CHECKING:
     from connserver.cli.find import Admin

@@ -12,7 +12,7 @@ import sys
 from connserver.config import ClusterConfig
 from connserver.errors import PluginLoadError
 from connserver.native.build import build_plugin, is_stale
-from connserver.process import ProcessOptions, run_spawned
+from connserver.runtime.process import ProcessOptions, run_spawned
 from partition.callbacks.loader import load_plugins
 from partition.callbacks.manifest import read_manifest
 

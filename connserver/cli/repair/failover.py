@@ -13,8 +13,8 @@ from connserver.cli.node_outlook import current_move
 from connserver.cli.output import echo, json_option, print_json
 from connserver.cli.status import shown_view
 from connserver.cli.waiting import route_of, until
+from connserver.cluster.feature_levels import Level
 from connserver.errors import ClusterError
-from connserver.levels import Level
 
 if TYPE_CHECKING:
     from connserver.cli.find import Admin

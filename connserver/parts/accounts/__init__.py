@@ -1,9 +1,9 @@
 """`Accounts`: players who have an account from the first second, and can later sign in on other devices.
 
-A device has a key, and the login name of its guest is a hash of that key (`connserver.player_keys`), so a
-guest needs nothing stored but the user object. A player who registers gets a *record* beside it, which lists
-the devices that can log in. Account names and identities are objects of their own, in any partition, so that
-each belongs to one player in the whole cluster.
+A device has a key, and the login name of its guest is a hash of that key (`connserver.auth.player_keys`), so
+a guest needs nothing stored but the user object. A player who registers gets a *record* beside it, which
+lists the devices that can log in. Account names and identities are objects of their own, in any partition, so
+that each belongs to one player in the whole cluster.
 
 `accounts` is the public class. It is composed of `records` (devices, identities and logins), `credentials`
 (password hashes), `password_sign_in`, `identities` (sign-in with a provider) and `expiry`. `kinds` defines

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from typing import Any
 
 from connserver import Context, Object, Plugin, Refused, Reply, Result
-from connserver.levels import Level
+from connserver.cluster.feature_levels import Level
 from connserver.parts import part
 from connserver.parts.accounts.credentials import Credentials
 from connserver.parts.accounts.expiry import GuestExpiry

@@ -8,14 +8,14 @@ from hmac import compare_digest
 from typing import Any, Final
 
 from connserver import Context, Object, Plugin, Ref, Refused, Result
-from connserver.levels import Level
-from connserver.names import RESET_PASSWORD, TAKE_ACCOUNT_NAME
+from connserver.cluster.feature_levels import Level
 from connserver.parts import part
 from connserver.parts.accounts import throttle
 from connserver.parts.accounts.kinds import AccountName, Decoy, with_device
 from connserver.parts.accounts.records import Records
 from connserver.parts.part import Part
 from connserver.parts.passwords import derived_scheme, hash_password, new_scheme
+from connserver.protocol.names import RESET_PASSWORD, TAKE_ACCOUNT_NAME
 
 RESET_VALID_S: Final = 7 * throttle.DAY_S
 SIGN_OUT_RETRY_S: Final = 10.0

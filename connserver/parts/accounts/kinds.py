@@ -6,9 +6,9 @@ from hashlib import blake2b
 from typing import Final, TypedDict
 
 from connserver import Object, sensitive
-from connserver.names import ACCOUNT_NAME_KIND
 from connserver.parts import part
 from connserver.parts.accounts.throttle import Failures
+from connserver.protocol.names import ACCOUNT_NAME_KIND
 
 MAX_DEVICES: Final = 20
 """Devices that can log in to one account; a further one replaces the oldest."""

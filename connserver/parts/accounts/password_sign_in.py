@@ -10,8 +10,7 @@ from collections.abc import Callable
 from typing import Annotated, Any, Final
 
 from connserver import Bounds, ClientError, Context, Object, Plugin, Refused, Reply, Result, sensitive
-from connserver.levels import Level
-from connserver.names import folded
+from connserver.cluster.feature_levels import Level
 from connserver.parts import part
 from connserver.parts.accounts.credentials import Credentials
 from connserver.parts.accounts.identities import MAX_IDENTITIES, provider_of
@@ -30,6 +29,7 @@ from connserver.parts.passwords import (
     new_scheme,
     refuse_wrong,
 )
+from connserver.protocol.names import folded
 
 WRONG: Final = "the name or the password is wrong"
 

@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Collection
 
 from connserver import Context, Login, Object, Ref, Refused
-from connserver.levels import Level
+from connserver.auth.player_keys import is_player_name, player_of
+from connserver.cluster.feature_levels import Level
 from connserver.parts import part
 from connserver.parts.accounts.kinds import (
     AccountName,
@@ -17,7 +18,6 @@ from connserver.parts.accounts.kinds import (
     with_device,
 )
 from connserver.parts.part import Part
-from connserver.player_keys import is_player_name, player_of
 
 
 class Records(Part):

@@ -11,7 +11,7 @@ from math import ceil
 from typing import Final, TypedDict
 
 from connserver import Context, Object, Plugin, Refused
-from connserver.levels import Level
+from connserver.cluster.feature_levels import Level
 from connserver.parts import part
 from connserver.parts.moderation.penalties import Penalties
 from connserver.parts.part import Part

@@ -15,8 +15,7 @@ from math import ceil, inf
 from typing import Annotated, Any, Final, Literal, TypedDict
 
 from connserver import Bounds, ClientError, Context, Object, Plugin, Ref, Refused, Reply, Result
-from connserver.levels import Level
-from connserver.names import CONDUCT, FIND_REMNANT, JUDGE, JUDGE_REMNANT, TOMBSTONE
+from connserver.cluster.feature_levels import Level
 from connserver.parts import part
 from connserver.parts.mentions import (
     PSEUDONYM_KEPT_S,
@@ -28,6 +27,7 @@ from connserver.parts.mentions import (
 )
 from connserver.parts.part import Part
 from connserver.parts.visible_text import visible_text
+from connserver.protocol.names import CONDUCT, FIND_REMNANT, JUDGE, JUDGE_REMNANT, TOMBSTONE
 
 Minutes = Annotated[float | None, Bounds(min=-1e15, max=1e15)]
 """Far beyond any real penalty, but still finite in seconds."""

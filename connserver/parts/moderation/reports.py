@@ -14,13 +14,13 @@ from collections.abc import Iterator
 from typing import Any, ClassVar, Final, TypedDict
 
 from connserver import Context, Object, Plugin, Ref, Refused, Reply, Result
-from connserver.levels import Level
-from connserver.names import DISMISS, LIST_REPORTS
+from connserver.cluster.feature_levels import Level
 from connserver.parts import part
 from connserver.parts.mentions import Holder, LoginName, Mentions, is_pseudonym, pseudonym_of
 from connserver.parts.moderation.evidence import DAY_S, LAST_LINES, Evidence, size_of
 from connserver.parts.moderation.penalties import clean_reason
 from connserver.parts.part import Part
+from connserver.protocol.names import DISMISS, LIST_REPORTS
 
 MAX_CASES: Final = 10_000
 OCCASIONAL_REPORTS: Final = 3

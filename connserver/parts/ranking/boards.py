@@ -13,7 +13,7 @@ from collections.abc import Callable
 from typing import Any, Final, Protocol
 
 from connserver import Context, Plugin, Ref, Refused
-from connserver.levels import Level
+from connserver.cluster.feature_levels import Level
 from connserver.parts import part
 from connserver.parts.board_rows import window_around
 from connserver.parts.part import Part

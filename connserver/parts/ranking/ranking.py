@@ -14,7 +14,7 @@ from collections.abc import Callable, Mapping
 from typing import Any, Final, Literal, TypedDict
 
 from connserver import Context, Object, Plugin, Ref, Reply, Result
-from connserver.levels import Level
+from connserver.cluster.feature_levels import Level
 from connserver.limits import LARGEST_INTEGER
 from connserver.parts import part
 from connserver.parts.board_rows import check_player, clamp_count, clamp_score, name_and_picture

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from connserver.plugin.references import Ref
 from connserver.plugin.rooms import Member
-from partition.group.operations import Join
+from connserver.protocol.references import Ref
+from partition.group.messaging.operations import Join
 from partition.group.rooms.room import NOT_CONNECTED, key_of
 from partition.group.rooms.room_registry import RoomRegistry
 

@@ -9,19 +9,19 @@ from msgspec.structs import replace
 
 from connserver.errors import NOT_NOW, ClientError
 from connserver.limits import WELCOME_MOST_BYTES
-from connserver.model import Message, Value
+from connserver.protocol.model import Message, Value
 from partition.callbacks.context_objects import room_object_id
 from partition.callbacks.effects import Outcome, SetView
 from partition.callbacks.plugin_table import PLAIN, RoomKind
-from partition.group.call_routing import CallRouter
-from partition.group.operations import Join, Joined, Refusal, Return
+from partition.group.messaging.call_routing import CallRouter
+from partition.group.messaging.operations import Join, Joined, Refusal, Return
 from partition.group.outcomes import Outcomes
-from partition.group.rooms.following import followed_view
 from partition.group.rooms.members import CLOSED, Members
 from partition.group.rooms.room import NOT_CONNECTED, Room, Viewer
 from partition.group.rooms.room_registry import RoomRegistry
 from partition.group.rooms.search import search_on
-from partition.group.shared_state import SharedState
+from partition.group.sync.following import followed_view
+from partition.group.sync.shared_state import SharedState
 
 DIFFERENT = "different"
 """The code with which a room refuses a join that asks for other values than it has."""

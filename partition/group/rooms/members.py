@@ -15,19 +15,21 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from connserver.cluster.messages import OutputKind
 from connserver.errors import Refused
-from connserver.ids import named_id
-from connserver.messages import OutputKind
-from connserver.model import Message
-from connserver.plugin.references import Ref
 from connserver.plugin.rooms import Member
+from connserver.protocol.ids import named_id
+from connserver.protocol.model import Message
+from connserver.protocol.references import Ref
 from partition.callbacks.context_objects import room_object_id
 from partition.callbacks.effects import SYSTEM_CALLER, Caller, RoomClose, RoomJoin, RoomStart
 from partition.callbacks.plugin_table import PLAIN, RoomKind
-from partition.group.call_routing import CallRouter
-from partition.group.calls import Calls
-from partition.group.crash_guard import CrashGuard
-from partition.group.operations import (
+from partition.group.faults.crash_guard import CrashGuard
+from partition.group.faults.suspects import key_of as guard_key
+from partition.group.inputs.runs import InputRuns
+from partition.group.messaging.call_routing import CallRouter
+from partition.group.messaging.calls import Calls
+from partition.group.messaging.operations import (
     Binding,
     Close,
     Join,
@@ -40,13 +42,11 @@ from partition.group.operations import (
     ShowProfile,
 )
 from partition.group.outcomes import Outcomes
-from partition.group.pending_requests import PendingRequest
 from partition.group.rooms.attendance import Attendance
-from partition.group.rooms.input_runs import InputRuns
 from partition.group.rooms.room import NOT_CONNECTED, Room, Viewer
 from partition.group.rooms.room_registry import RoomRegistry
 from partition.group.rooms.seats import Seats
-from partition.group.suspects import key_of as guard_key
+from partition.group.sessions.pending_requests import PendingRequest
 from partition.group.turn import ENDED_BYTES, TurnBuilder
 
 REMOVED, CLOSED = "removed", "closed"

@@ -7,14 +7,14 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from connserver.messages import OutputKind
-from connserver.model import Message
-from partition.group.call_routing import CallRouter
-from partition.group.operations import Binding, Lacks, Removed, Resume
+from connserver.cluster.messages import OutputKind
+from connserver.protocol.model import Message
+from partition.group.messaging.call_routing import CallRouter
+from partition.group.messaging.operations import Binding, Lacks, Removed, Resume
 from partition.group.rooms.members import REMOVED, Members
 from partition.group.rooms.room import NOT_CONNECTED, Room, Viewer
 from partition.group.rooms.room_registry import RoomRegistry
-from partition.group.shared_state import SharedState
+from partition.group.sync.shared_state import SharedState
 from partition.group.turn import TurnBuilder
 
 SINCE_JOIN = -1

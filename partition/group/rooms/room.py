@@ -15,23 +15,23 @@ from typing import TYPE_CHECKING
 
 from msgspec import Struct, field
 
-from connserver.ids import named_id
 from connserver.limits import BOT_ROLE
-from connserver.model import Message
-from connserver.plugin.references import Ref
 from connserver.plugin.rooms import Member, member_key
+from connserver.protocol.ids import named_id
+from connserver.protocol.model import Message
+from connserver.protocol.references import Ref
 from partition.callbacks.effects import Caller, Follow, SetView
 from partition.group.event_log import EventLog
-from partition.group.operations import Binding
-from partition.group.rooms.grid import View
-from partition.group.rooms.input_queue import InputQueue
-from partition.group.rooms.jitter_buffer import JitterBuffer
-from partition.group.rooms.rewind import RoomHistory
-from partition.group.rooms.volatile_values import VolatileValues
+from partition.group.inputs.jitter_buffer import JitterBuffer
+from partition.group.inputs.queue import InputQueue
+from partition.group.messaging.operations import Binding
+from partition.group.sync.grid import View
+from partition.group.sync.rewind import RoomHistory
+from partition.group.sync.volatile_values import VolatileValues
 
 if TYPE_CHECKING:
-    from partition.group.rooms.fast_fields import FastFields
-    from partition.group.rooms.updates import Updates
+    from partition.group.sync.fast_fields import FastFields
+    from partition.group.sync.updates import Updates
 
 NOT_CONNECTED: Binding = (0, 0)
 """The binding of a viewer without a connection: a bot, or a disconnected session."""

@@ -14,15 +14,15 @@ from math import inf
 
 from msgspec.structs import replace
 
-from connserver.ids import format_oid, named_id, partition_of
 from connserver.limits import ROOM_HISTORY
-from connserver.model import Message, pack
+from connserver.protocol.ids import format_oid, named_id, partition_of
+from connserver.protocol.model import Message, pack
 from partition.callbacks.effects import Follow
 from partition.group.event_log import EventLog
-from partition.group.rooms.grid import View
 from partition.group.rooms.room import NOT_CONNECTED, Room, Viewer
 from partition.group.rooms.stored_form import SAME, StoredRoom, StoredViewer, stored_room, stored_viewer
-from partition.group.rooms.volatile_values import VolatileValues
+from partition.group.sync.grid import View
+from partition.group.sync.volatile_values import VolatileValues
 from partition.group.system_objects import SystemObjects
 from partition.objects.erased_user import ErasedUser
 

@@ -4,21 +4,21 @@ from __future__ import annotations
 
 from bisect import bisect_right
 
+from connserver.cluster.messages import OutputKind
 from connserver.errors import ClientError
-from connserver.ids import named_id
 from connserver.limits import BOT_ROLE, ROOM_WHO_BYTES, ROOM_WHO_PAGE
-from connserver.messages import OutputKind
-from connserver.model import Message, Value, pack
+from connserver.protocol.ids import named_id
+from connserver.protocol.model import Message, Value, pack
 from partition.callbacks.batches import Step
 from partition.callbacks.effects import Caller, Outcome, RoomSend
 from partition.callbacks.plugin_table import PLAIN
-from partition.group.call_routing import CallRouter
-from partition.group.operations import CallRoom, Hear, Send, Who
+from partition.group.inputs.runs import InputRuns
+from partition.group.messaging.call_routing import CallRouter
+from partition.group.messaging.operations import CallRoom, Hear, Send, Who
 from partition.group.outcomes import Outcomes
-from partition.group.pending_requests import PendingRequest
-from partition.group.rooms.input_runs import InputRuns
 from partition.group.rooms.room import Room
 from partition.group.rooms.room_registry import RoomRegistry
+from partition.group.sessions.pending_requests import PendingRequest
 from partition.group.turn import TurnBuilder
 
 

@@ -15,10 +15,10 @@ from random import Random
 import msgspec
 from msgspec import Struct, field
 
-from connserver.ids import ObjectId, named_id, partition_of
+from connserver.protocol.ids import ObjectId, named_id, partition_of
 from partition.callbacks.dispatch import Dispatcher
-from partition.group.call_routing import CallRouter
-from partition.group.operations import Find, Join, Report
+from partition.group.messaging.call_routing import CallRouter
+from partition.group.messaging.operations import Find, Join, Report
 from partition.group.rooms.stored_form import EarlierSearch, StoredOpening
 from partition.group.system_objects import SystemObjects
 

@@ -7,8 +7,8 @@ need not be in one partition group, and one of them that is offline does not hol
 from __future__ import annotations
 
 from partition.callbacks.plugin_table import PLAIN, RoomKind
-from partition.group.call_routing import CallRouter
-from partition.group.operations import Join, Move, Report
+from partition.group.messaging.call_routing import CallRouter
+from partition.group.messaging.operations import Join, Move, Report
 from partition.group.outcomes import Outcomes
 from partition.group.rooms.room import Room
 from partition.group.rooms.room_registry import RoomRegistry

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import ClassVar
 
-from connserver.records import field
+from connserver.protocol.records import field
 from partition.callbacks.effects import Follow
-from partition.group.rooms.grid import View
 from partition.group.rooms.room import Room, Viewer
+from partition.group.sync.grid import View
 from partition.group.system_objects import Fields, StoredRecord
 
 

@@ -8,15 +8,15 @@ other for ever.
 from __future__ import annotations
 
 from connserver.errors import ClientError
-from connserver.ids import named_id
 from connserver.limits import BOT_ROLE
-from connserver.model import Message
+from connserver.protocol.ids import named_id
+from connserver.protocol.model import Message
 from partition.callbacks.effects import SYSTEM_CALLER, BotAct, BotUpdate, Caller
-from partition.group.call_routing import CallRouter
-from partition.group.operations import ActAsBot, Hear, Send, Update, UpdateAsBot
+from partition.group.messaging.call_routing import CallRouter
+from partition.group.messaging.operations import ActAsBot, Hear, Send, Update, UpdateAsBot
 from partition.group.outcomes import Outcomes
-from partition.group.pending_requests import PendingRequest
 from partition.group.sessions.memberships import Memberships
+from partition.group.sessions.pending_requests import PendingRequest
 from partition.group.sessions.session import Session, caller_of_session
 from partition.group.sessions.session_registry import SessionRegistry
 

@@ -5,21 +5,21 @@ Invariant: a connection that loses its session is closed with the reason.
 
 from __future__ import annotations
 
-from connserver.close_codes import CloseCode
+from connserver.cluster.messages import OutputKind
 from connserver.errors import ClientError
-from connserver.messages import OutputKind
-from connserver.model import Message
-from partition.group.call_routing import CallRouter
-from partition.group.operations import Binding, Lacks
-from partition.group.pending_requests import pack_reply
+from connserver.protocol.close_codes import CloseCode
+from connserver.protocol.model import Message
+from partition.group.messaging.call_routing import CallRouter
+from partition.group.messaging.operations import Binding, Lacks
 from partition.group.rooms.members import REMOVED
 from partition.group.sessions.endings import close
 from partition.group.sessions.logins import address_in, send_binding
 from partition.group.sessions.memberships import Memberships
+from partition.group.sessions.pending_requests import pack_reply
 from partition.group.sessions.presence import Presence
 from partition.group.sessions.session import Session
 from partition.group.sessions.session_registry import SessionRegistry
-from partition.group.shared_state import SharedState
+from partition.group.sync.shared_state import SharedState
 
 EVENTS_LOST = "events were lost on the way: resume the session"
 

@@ -7,21 +7,21 @@ from __future__ import annotations
 
 from functools import partial
 
-from connserver.close_codes import CloseCode
-from connserver.ids import format_oid
+from connserver.cluster.messages import OutputKind
 from connserver.limits import GUEST_ROLE
-from connserver.messages import OutputKind
+from connserver.protocol.close_codes import CloseCode
+from connserver.protocol.ids import format_oid
 from partition.callbacks.effects import SYSTEM_CALLER
-from partition.group.call_routing import CallRouter
-from partition.group.crash_guard import CrashGuard
+from partition.group.faults.crash_guard import CrashGuard
+from partition.group.faults.suspects import key_of
+from partition.group.messaging.call_routing import CallRouter
 from partition.group.outcomes import Outcomes
-from partition.group.pending_requests import PendingRequest
 from partition.group.sessions.memberships import Memberships
+from partition.group.sessions.pending_requests import PendingRequest
 from partition.group.sessions.presence import Presence
 from partition.group.sessions.roles import UserRoles
 from partition.group.sessions.session import Session
 from partition.group.sessions.session_registry import SessionRegistry
-from partition.group.suspects import key_of
 from partition.group.turn import ENDED_BYTES, TurnBuilder
 
 

@@ -5,17 +5,17 @@ from __future__ import annotations
 from math import inf, sqrt
 from typing import NamedTuple
 
-from connserver.buckets import AddressLimit
+from connserver.cluster.messages import OutputKind
 from connserver.errors import ClientError
-from connserver.ids import named_id
 from connserver.limits import NEW_USER_LIMIT, SESSIONS_PER_USER, Limits
-from connserver.messages import OutputKind
-from connserver.model import Message, Value
+from connserver.protocol.ids import named_id
+from connserver.protocol.model import Message, Value
+from connserver.runtime.rate_limits import AddressLimit
 from partition.callbacks.effects import SYSTEM_CALLER
-from partition.group.erasures import Erasures
+from partition.group.administration.erasures import Erasures
 from partition.group.outcomes import Outcomes
-from partition.group.pending_requests import PendingRequest, pack_reply
 from partition.group.sessions.endings import Endings
+from partition.group.sessions.pending_requests import PendingRequest, pack_reply
 from partition.group.sessions.presence import Presence
 from partition.group.sessions.session import Session
 from partition.group.sessions.session_registry import SessionRegistry

@@ -11,12 +11,12 @@ from __future__ import annotations
 import msgspec
 
 from connserver.errors import ClientError
-from connserver.ids import named_id
 from connserver.limits import MATCHES_PER_USER
-from connserver.model import Message, unpack
+from connserver.protocol.ids import named_id
+from connserver.protocol.model import Message, unpack
 from partition.callbacks.plugin_table import Method, RoomKind
-from partition.group.call_routing import CallRouter
-from partition.group.operations import (
+from partition.group.messaging.call_routing import CallRouter
+from partition.group.messaging.operations import (
     CallRoom,
     Join,
     Joined,
@@ -30,11 +30,11 @@ from partition.group.operations import (
     error_of,
 )
 from partition.group.outcomes import Outcomes
-from partition.group.pending_requests import PendingRequest
 from partition.group.rooms.members import REMOVED
 from partition.group.rooms.resumes import SINCE_JOIN
 from partition.group.rooms.room import NOT_CONNECTED
 from partition.group.rooms.search import search_id, search_on
+from partition.group.sessions.pending_requests import PendingRequest
 from partition.group.sessions.profiles import Profiles
 from partition.group.sessions.session import Searching, Session, caller_of_session
 from partition.group.sessions.session_registry import SessionRegistry

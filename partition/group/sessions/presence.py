@@ -11,15 +11,15 @@ from collections.abc import Callable
 from functools import partial
 from math import inf
 
-from connserver.ids import format_oid
 from connserver.plugin.declare import Presence as Hook
-from partition.group.call_routing import CallRouter
-from partition.group.crash_guard import CrashGuard, NoCrashGuard
+from connserver.protocol.ids import format_oid
+from partition.group.faults.crash_guard import CrashGuard, NoCrashGuard
+from partition.group.faults.suspects import key_of
+from partition.group.messaging.call_routing import CallRouter
 from partition.group.outcomes import Outcomes
 from partition.group.sessions.memberships import Memberships
 from partition.group.sessions.session import Session, caller_of_session
 from partition.group.sessions.session_registry import SessionRegistry
-from partition.group.suspects import key_of
 from partition.group.turn import ENDED_BYTES, TurnBuilder
 
 NO_GUARD = NoCrashGuard()

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from connserver.ids import named_id
 from connserver.limits import CLAIMS_BYTES
-from connserver.model import Message, pack
+from connserver.protocol.ids import named_id
+from connserver.protocol.model import Message, pack
 from partition.callbacks.effects import Caller, UpdateProfile
-from partition.group.call_routing import CallRouter
-from partition.group.operations import ProfileChanged, ShowProfile
+from partition.group.messaging.call_routing import CallRouter
+from partition.group.messaging.operations import ProfileChanged, ShowProfile
 from partition.group.outcomes import Outcomes
 from partition.group.sessions.session import Session, caller_of_session
 from partition.group.sessions.session_registry import SessionRegistry

@@ -8,9 +8,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import Any
 
-from connserver.ids import named_id, partition_of
 from connserver.limits import BOT_ROLE, GUEST_ROLE, NAME_CHARS, USER_ROLES
-from connserver.model import is_name
+from connserver.protocol.ids import named_id, partition_of
+from connserver.protocol.model import is_name
 from partition.group.sessions.session import NO_ROLES
 from partition.group.sessions.session_registry import SessionRegistry
 from partition.group.system_objects import SystemObjects

@@ -10,12 +10,12 @@ import msgspec
 from msgspec import Struct, field
 
 from connserver.limits import ROOM_NAME_BYTES, ROOM_NAMES_BYTES, ROOMS_PER_SESSION
-from connserver.model import Message
+from connserver.protocol.model import Message
 from partition.callbacks.effects import Caller
 from partition.group.event_log import EventLog
-from partition.group.operations import Binding, Join
-from partition.group.rooms.grid import View
+from partition.group.messaging.operations import Binding, Join
 from partition.group.sessions.kept_replies import KeptReplies, RequestSource
+from partition.group.sync.grid import View
 from partition.group.system_objects import Fields, StoredRecord
 
 NO_ROLES: frozenset[str] = frozenset()
@@ -69,7 +69,7 @@ class Session(Struct):
     name: str
     roles: frozenset[str]
     tokens: list[str]
-    """Digests of the secrets that resume it, oldest first; see `connserver.resume_tokens`."""
+    """Digests of the secrets that resume it, oldest first; see `connserver.auth.resume_tokens`."""
     binding: Binding | None
     expires: float
     replies: KeptReplies

@@ -11,14 +11,14 @@ from math import inf
 
 import msgspec
 
-from connserver.ids import format_oid, partition_of
-from connserver.messages import OutputKind
-from connserver.model import Message, pack
+from connserver.cluster.messages import OutputKind
+from connserver.protocol.ids import format_oid, partition_of
+from connserver.protocol.model import Message, pack
 from partition.group.event_log import EventLog
-from partition.group.operations import Binding, Join
-from partition.group.rooms.grid import View
+from partition.group.messaging.operations import Binding, Join
 from partition.group.sessions.kept_replies import BLOCK, KeptReplies, RequestSource, direct_events
 from partition.group.sessions.session import NO_ROLES, Searching, Session, StoredSession
+from partition.group.sync.grid import View
 from partition.group.system_objects import SystemObjects
 from partition.group.turn import TURN_BYTES
 

@@ -7,7 +7,7 @@ from heapq import heapify, heappop, heappush
 from math import inf
 
 from connserver.limits import GUEST_ROLE
-from partition.group.crash_guard import CrashGuard
+from partition.group.faults.crash_guard import CrashGuard
 from partition.group.sessions.memberships import Memberships
 from partition.group.sessions.session import Session
 from partition.group.sessions.session_registry import SessionRegistry

@@ -4,15 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from connserver.cluster.messages import OutputKind
 from connserver.errors import PluginLoadError
-from connserver.messages import OutputKind
-from connserver.model import Message, pack
+from connserver.protocol.model import Message, pack
 from partition.callbacks.dispatch import Dispatcher
 from partition.callbacks.plugin_table import PluginTable
-from partition.group.operations import Binding
-from partition.group.rooms.room_states import shared_form
+from partition.group.messaging.operations import Binding
 from partition.group.sessions.session import Session
 from partition.group.sessions.session_registry import SessionRegistry
+from partition.group.sync.room_states import shared_form
 from partition.group.turn import TurnBuilder
 from partition.objects.kinds import Kind
 from partition.objects.shared_change import SharedChange, shared_state

@@ -14,9 +14,9 @@ import sys
 import time
 from pathlib import Path
 
-from connserver.ids import format_oid, named_id, partition_of
-from connserver.model import Message
 from connserver.native.build import build_plugin
+from connserver.protocol.ids import format_oid, named_id, partition_of
+from connserver.protocol.model import Message
 from partition.callbacks.assembly import assemble
 from partition.callbacks.dispatch import Dispatcher
 from partition.callbacks.effects import SYSTEM_CALLER

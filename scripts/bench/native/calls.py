@@ -15,8 +15,8 @@ from collections.abc import Callable
 from pathlib import Path
 
 from connserver import Context, Object, Plugin
-from connserver.ids import named_id
 from connserver.native.build import build_plugin
+from connserver.protocol.ids import named_id
 from partition.callbacks.assembly import assemble
 from partition.callbacks.dispatch import Dispatcher
 from partition.callbacks.effects import Caller

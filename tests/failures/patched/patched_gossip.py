@@ -17,13 +17,13 @@ from typing import Any
 
 import zmq
 
-from connserver import sockets
 from connserver.config import Locations
-from connserver.process import ProcessOptions
+from connserver.runtime.process import ProcessOptions
+from connserver.transport import sockets
 from gossip.consensus.records import Install, Record, Staged
 from gossip.daemon import Daemon
 from gossip.daemon import main as gossip_main
-from gossip.membership.peer_links import PeerLinks
+from gossip.peers.links import PeerLinks
 from gossip.wal import writer
 from gossip.wal.encoding import encode_record
 from gossip.wal.files import WalFiles

@@ -6,7 +6,7 @@ import os
 import time
 from typing import Any
 
-from connserver.process import ProcessOptions
+from connserver.runtime.process import ProcessOptions
 from partition import worker
 from partition.archive import rounds
 from partition.group.sessions.kept_replies import KeptReplies

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from connserver.cli import main as cli_main
 from connserver.cli.host import detached
-from connserver.process import ProcessOptions
+from connserver.runtime.process import ProcessOptions
 from connserver.supervisor import shell
 
 

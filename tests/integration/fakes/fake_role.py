@@ -10,11 +10,11 @@ from __future__ import annotations
 import asyncio
 import signal
 
-from connserver import sockets
-from connserver.codec import decode, encode
-from connserver.driver import Port
-from connserver.messages import ProcessTable, RestartNode
-from connserver.process import RESTART_STATUS, Lifeline, ProcessOptions, run_spawned
+from connserver.cluster.codec import decode, encode
+from connserver.cluster.messages import ProcessTable, RestartNode
+from connserver.runtime.process import RESTART_STATUS, Lifeline, ProcessOptions, run_spawned
+from connserver.transport import sockets
+from connserver.transport.driver import Port
 
 
 def serve(loop: asyncio.AbstractEventLoop, context: sockets.Context, options: ProcessOptions) -> Port:

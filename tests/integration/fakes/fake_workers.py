@@ -14,11 +14,8 @@ from typing import Any
 
 import zmq
 
-from connserver import sockets
-from connserver.codec import decode, encode
-from connserver.config import ClusterConfig, Locations, settings_of
-from connserver.ids import even_groups, format_oid, named_id
-from connserver.messages import (
+from connserver.cluster.codec import decode, encode
+from connserver.cluster.messages import (
     GatewayAdvice,
     GatewayReport,
     GetRoutes,
@@ -35,8 +32,11 @@ from connserver.messages import (
     StreamResend,
     WrongGrant,
 )
-from connserver.model import Message, pack, unpack
-from connserver.stream import Duplex
+from connserver.cluster.stream import Duplex
+from connserver.config import ClusterConfig, Locations, settings_of
+from connserver.protocol.ids import even_groups, format_oid, named_id
+from connserver.protocol.model import Message, pack, unpack
+from connserver.transport import sockets
 
 TICK_S = 0.02
 

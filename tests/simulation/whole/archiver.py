@@ -14,9 +14,9 @@ from typing import TYPE_CHECKING, Any
 
 import msgpack
 
+from connserver.cluster.messages import Cause, Image
 from connserver.errors import StorageError
-from connserver.ids import DIVIDED_ERA, even_groups, op_before
-from connserver.messages import Cause, Image
+from connserver.protocol.ids import DIVIDED_ERA, even_groups, op_before
 from connserver.storage.kept_calls import CURSOR, OUTBOX, PARCEL, cut_calls
 from connserver.storage.ownership import ArchiveAccess
 from partition.archive import rounds

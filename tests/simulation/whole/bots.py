@@ -10,7 +10,7 @@ import json
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
-from connserver.shared_changes import apply
+from connserver.protocol.shared_changes import apply
 from tests.simulation.whole.allocations import REPEATED
 from tests.simulation.whole.tcp import Connection
 

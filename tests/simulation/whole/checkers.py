@@ -12,9 +12,9 @@ from typing import TYPE_CHECKING, Any
 
 import msgpack
 
-from connserver.ids import GroupId, Groups, even_groups, named_id
-from connserver.messages import Entry, Image, Outputs, Parcels, ParcelsDone, Role
-from connserver.model import unpack
+from connserver.cluster.messages import Entry, Image, Outputs, Parcels, ParcelsDone, Role
+from connserver.protocol.ids import GroupId, Groups, even_groups, named_id
+from connserver.protocol.model import unpack
 from gossip.consensus.replica_log import ReplicaLog
 from partition.objects.groups import GROUPS, groups_in
 from partition.serving.entry_encoding import decode_entry

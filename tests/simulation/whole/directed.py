@@ -8,8 +8,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from math import inf
 
-from connserver.ids import even_groups, named_id
-from connserver.messages import AdminReply, RequestKind
+from connserver.cluster.messages import AdminReply, RequestKind
+from connserver.protocol.ids import even_groups, named_id
 from partition.callbacks.plugin_table import PluginTable
 from partition.group.turn import Turn
 from partition.serving.commit_queue import CommitQueue

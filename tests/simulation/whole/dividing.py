@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from functools import partial
 
-from connserver.ids import GroupId, Groups, even_groups, op_before
-from connserver.messages import AdminRequest
+from connserver.cluster.messages import AdminRequest
+from connserver.protocol.ids import GroupId, Groups, even_groups, op_before
 from gossip.consensus.replica import Replica
 from tests.simulation.whole.bots import Bot
 from tests.simulation.whole.environment import surroundings

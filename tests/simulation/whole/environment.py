@@ -22,10 +22,11 @@ from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 from unittest.mock import patch
 
-from connserver import driver, running, sockets
-from connserver.clock import SteadyClock
+from connserver.cluster import activity_page as running
 from connserver.config import ClusterConfig
 from connserver.plugin.package import Package, digest_of, pack, unpack
+from connserver.runtime.clock import SteadyClock
+from connserver.transport import driver, sockets
 from partition import gossip_link, half_done, promotion, state_loading, worker, worker_state
 from partition.callbacks import deadline
 from partition.callbacks.loader import load_plugins

@@ -17,9 +17,9 @@ from typing import Any
 from unittest.mock import patch
 
 import partition
-from connserver.stream import Duplex
+from connserver.cluster.stream import Duplex
 from partition.gossip_link import GrantedLog
-from partition.group.outbox import Outbox
+from partition.group.messaging.outbox import Outbox
 from partition.serving.backup import Backup
 from partition.serving.commit_queue import CommitQueue
 from partition.serving.inbound_streams import InboundStreams

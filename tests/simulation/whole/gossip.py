@@ -11,14 +11,14 @@ from contextlib import suppress
 from math import inf
 from typing import TYPE_CHECKING, Any
 
-from connserver import sockets
-from connserver.codec import decode, encode
-from connserver.driver import Port
-from connserver.messages import Attach, ProcessRecord
-from connserver.sockets import Sent
+from connserver.cluster.codec import decode, encode
+from connserver.cluster.messages import Attach, ProcessRecord
+from connserver.transport import sockets
+from connserver.transport.driver import Port
+from connserver.transport.sockets import Sent
 from gossip.beginning import Beginning
 from gossip.consensus.replica import ReplicaStatus
-from gossip.membership.effects import (
+from gossip.effects import (
     LogNote,
     NodeEffect,
     Publish,
@@ -27,10 +27,10 @@ from gossip.membership.effects import (
     StoreIncarnation,
 )
 from gossip.membership.membership import MembershipTiming
-from gossip.membership.peering import NodeIdentity
-from gossip.membership.placement import compute
-from gossip.membership.publisher import GOSSIP_TOPIC
 from gossip.node import GossipNode
+from gossip.peers.admission import NodeIdentity
+from gossip.placement.placement import compute
+from gossip.publisher import GOSSIP_TOPIC
 from gossip.workers.replication import WORKER_MESSAGES, GroupsChanged, Replication
 from gossip.workers.worker_processes import WorkerProcesses
 from tests.simulation.whole.pipes import SimulatedPipeServer

@@ -10,17 +10,17 @@ from typing import Any
 from gateway.binding import Binding
 from gateway.distribution import Distribution
 from gateway.worker_link import WorkerLink
-from gossip.membership.links import Links
+from gossip.routing.partial_outages import Links
 from partition import half_done
-from partition.group.calls import Calls, Continuation
 from partition.group.event_log import EventLog
-from partition.group.missed_outputs import MissedOutputs
-from partition.group.outbox import Outbox
-from partition.group.replies import ReplySender
+from partition.group.messaging.calls import Calls, Continuation
+from partition.group.messaging.outbox import Outbox
 from partition.group.rooms.room_registry import HISTORY, RoomRegistry
+from partition.group.scheduling.timers import Timers
 from partition.group.sessions.kept_replies import EVENT, REPLY, KeptReplies
+from partition.group.sessions.missed_outputs import MissedOutputs
+from partition.group.sessions.replies import ReplySender
 from partition.group.sessions.session_registry import SessionRegistry
-from partition.group.timers import Timers
 from partition.serving.commit_queue import CommitQueue
 from partition.serving.inbound_streams import InboundStreams
 from partition.serving.primary import Primary

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from connserver.messages import Parcels
-from connserver.records import replace
+from connserver.cluster.messages import Parcels
+from connserver.protocol.records import replace
 from partition.archive.machine import ArchiveMachine
 from partition.group.rounds import Rounds
 from partition.objects.rounds import ROUND

@@ -1,4 +1,4 @@
-"""Pipes between the processes of the whole world, in place of `connserver.pipes`.
+"""Pipes between the processes of the whole world, in place of `connserver.transport.pipes`.
 
 They use the world's connections, so they stall, break and lose what is in flight like these.
 """
@@ -8,13 +8,13 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 
-from connserver import sockets
-from connserver.driver import Port
-from connserver.sockets import Sent
+from connserver.transport import sockets
+from connserver.transport.driver import Port
+from connserver.transport.sockets import Sent
 
 
 class SimulatedPipe:
-    """The end that connects; see `connserver.pipes.Pipe`."""
+    """The end that connects; see `connserver.transport.pipes.Pipe`."""
 
     def __init__(
         self,
@@ -38,7 +38,7 @@ class SimulatedPipe:
 
 
 class SimulatedPipeServer:
-    """The end that listens; see `connserver.pipes.PipeServer`."""
+    """The end that listens; see `connserver.transport.pipes.PipeServer`."""
 
     def __init__(
         self, loop: asyncio.AbstractEventLoop, path: str, on_message: Callable[[bytes, bytes], None]

@@ -14,12 +14,12 @@ from typing import Any
 from unittest.mock import patch
 
 from partition.group.event_log import EventLog
-from partition.group.outbox import Outbox
-from partition.group.replies import ReplySender
+from partition.group.messaging.outbox import Outbox
 from partition.group.rooms.resumes import Resumes
+from partition.group.scheduling.timers import Timers
 from partition.group.sessions.kept_replies import EVENT
+from partition.group.sessions.replies import ReplySender
 from partition.group.sessions.session_registry import SessionRegistry
-from partition.group.timers import Timers
 from partition.serving.parcel_streams import ParcelStream
 from partition.serving.retained_outputs import RetainedOutputs
 

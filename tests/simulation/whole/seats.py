@@ -9,9 +9,9 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
-from connserver.ids import GroupId
-from connserver.process import RESTART_STATUS
-from connserver.running import NoteReader, Source, note_path
+from connserver.cluster.activity_page import NoteReader, Source, note_path
+from connserver.protocol.ids import GroupId
+from connserver.runtime.process import RESTART_STATUS
 from gateway.connection.client_protocol import ClientProtocol
 from gateway.server import Gateway
 from partition.half_done import end_after_exceptions

@@ -16,8 +16,8 @@ from connserver.config.schema import (
     PluginConfig,
     StorageConfig,
 )
-from connserver.ids import even_groups, named_id
-from connserver.process import ProcessOptions
+from connserver.protocol.ids import even_groups, named_id
+from connserver.runtime.process import ProcessOptions
 
 GROUPS = 2
 NODES = ("n1", "n2", "n3")

@@ -18,8 +18,8 @@ from uuid import UUID
 import msgpack
 
 from connserver.cli.history.reading import Change
-from connserver.ids import format_oid, named_id
-from connserver.messages import Image
+from connserver.cluster.messages import Image
+from connserver.protocol.ids import format_oid, named_id
 from gossip.consensus.replica_state import ReplicaTiming
 from partition.objects.kinds import NAME, SYSTEM
 from partition.objects.patches import apply_patch

@@ -11,11 +11,11 @@ from connserver.cli.history.declarations import Declarations
 from connserver.cli.history.payments import Payments
 from connserver.cli.history.plan import Options, plan_undo
 from connserver.cli.history.reversals import reversal_of
-from connserver.ids import GroupId, named_id
-from connserver.messages import AdminRequest
-from connserver.records import asdict
+from connserver.cluster.messages import AdminRequest
+from connserver.protocol.ids import GroupId, named_id
+from connserver.protocol.records import asdict
 from partition.callbacks.causes import new_action
-from partition.group.undos import UndoRecord
+from partition.group.administration.undos import UndoRecord
 from tests.simulation.whole.failpoints import Failpoints
 from tests.simulation.whole.trade import GOLD, THINGS, Kill, Trade
 

@@ -1,10 +1,10 @@
 """ZeroMQ between the processes of the whole world, including its losses.
 
-The real `connserver.sockets` and `connserver.driver.Port` use these sockets, so they behave as libzmq 4.3.5
-was found to: the descriptor is edge-triggered, and a send consumes the edge; a ROUTER refuses an unknown
-peer and gives an identity to the newest connection; a DEALER without a connection accepts nothing; what is
-in flight when a connection breaks is lost; PUB drops messages silently. A message arrives whole and in
-order, or not at all.
+The real `connserver.transport.sockets` and `connserver.transport.driver.Port` use these sockets, so they
+behave as libzmq 4.3.5 was found to: the descriptor is edge-triggered, and a send consumes the edge; a ROUTER
+refuses an unknown peer and gives an identity to the newest connection; a DEALER without a connection accepts
+nothing; what is in flight when a connection breaks is lost; PUB drops messages silently. A message arrives
+whole and in order, or not at all.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any
 
 import zmq
 
-from connserver.backoff import Backoff
+from connserver.util.backoff import Backoff
 
 if TYPE_CHECKING:
     import asyncio
@@ -177,7 +177,7 @@ class Pipe:
 
 
 class Socket:
-    """`zmq.Socket`, as far as `connserver.sockets` and `Port` use it."""
+    """`zmq.Socket`, as far as `connserver.transport.sockets` and `Port` use it."""
 
     def __init__(self, wires: Wires, process: Process, kind: int) -> None:
         self.process, self.kind = process, kind

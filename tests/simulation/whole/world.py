@@ -15,11 +15,11 @@ from pathlib import Path
 from random import Random
 from typing import Any, cast
 
-from connserver.codec import decode
-from connserver.ids import GroupId
-from connserver.levels import KNOWN
-from connserver.messages import Committed, Role
-from connserver.pieces import MARK, Joiner
+from connserver.cluster.codec import decode
+from connserver.cluster.feature_levels import KNOWN
+from connserver.cluster.messages import Committed, Role
+from connserver.protocol.ids import GroupId
+from connserver.transport.chunks import MARK, Joiner
 from gossip.consensus.protocol import Publish, ReplicaEffect, SendTo, Status, Write
 from gossip.consensus.records import DurableNode
 from gossip.consensus.replica_state import ReplicaTiming

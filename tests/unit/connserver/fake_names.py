@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from connserver.resolver import RESOLVER
+from connserver.util.resolver import RESOLVER
 
 
 class FakeNames:

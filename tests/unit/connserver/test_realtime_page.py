@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from partition.testing import TestWorld
-from tests.unit.connserver.test_parts_pages import blocks
+from tests.unit.connserver.parts.test_parts_pages import blocks
 
 
 def start_arena() -> tuple[TestWorld, Any, Any, str]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from partition.testing import TestWorld
-from tests.unit.connserver.test_parts_pages import blocks
+from tests.unit.connserver.parts.test_parts_pages import blocks
 
 
 def page() -> TestWorld:

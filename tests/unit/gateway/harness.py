@@ -13,10 +13,8 @@ from unittest.mock import MagicMock, patch
 
 import msgpack
 
-from connserver.codec import decode, encode
-from connserver.config import Locations
-from connserver.ids import named_id
-from connserver.messages import (
+from connserver.cluster.codec import decode, encode
+from connserver.cluster.messages import (
     OpenStream,
     OutputKind,
     Outputs,
@@ -25,9 +23,11 @@ from connserver.messages import (
     RouteEntry,
     StreamOpened,
 )
-from connserver.messages.streams import StreamAck
-from connserver.process import ProcessOptions
-from connserver.sockets import Sent
+from connserver.cluster.messages.streams import StreamAck
+from connserver.config import Locations
+from connserver.protocol.ids import named_id
+from connserver.runtime.process import ProcessOptions
+from connserver.transport.sockets import Sent
 from gateway.connection.client_protocol import ClientProtocol
 from gateway.routing import home_of_user
 from gateway.server import Gateway

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from connserver.addresses import is_limited
 from connserver.limits import Limits
+from connserver.util.addresses import is_limited
 from gateway.admission import (
     REFUSED_CONNECTIONS,
     Admission,

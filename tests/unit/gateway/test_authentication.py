@@ -9,9 +9,9 @@ import pytest
 from joserfc import jwt
 from joserfc.jwk import ECKey, OctKey, RSAKey
 
+from connserver.auth.identity import UserIdentity
 from connserver.config import AuthConfig
 from connserver.errors import ClientError, ConfigError
-from connserver.login_tokens.identity import UserIdentity
 from gateway.authentication import GUEST, Authenticator, authenticator
 
 NOW = 1_800_000_000.0

@@ -7,13 +7,13 @@ from typing import Any
 
 import pytest
 
-from connserver.encodings import Encoding
+from connserver.auth.resume_tokens import hashed
+from connserver.cluster.messages import OutputKind, Outputs, RequestKind, RouteEntry, StreamOpened
 from connserver.errors import ClientError
-from connserver.ids import even_groups
 from connserver.limits import Limits
-from connserver.messages import OutputKind, Outputs, RequestKind, RouteEntry, StreamOpened
-from connserver.model import Message, pack, unpack
-from connserver.resume_tokens import hashed
+from connserver.protocol.encodings import Encoding
+from connserver.protocol.ids import even_groups
+from connserver.protocol.model import Message, pack, unpack
 from gateway.authentication import Anonymous
 from gateway.binding import Binding
 from gateway.connection.before_login import Rules

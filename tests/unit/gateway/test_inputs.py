@@ -11,10 +11,10 @@ import msgpack
 import pytest
 from websockets.frames import Frame, Opcode
 
-from connserver.clock import CATCH_UP
-from connserver.ids import Groups, named_id
-from connserver.levels import Level
-from connserver.messages import GatewayAdvice, RequestKind
+from connserver.cluster.feature_levels import Level
+from connserver.cluster.messages import GatewayAdvice, RequestKind
+from connserver.protocol.ids import Groups, named_id
+from connserver.runtime.clock import CATCH_UP
 from connserver.system import HAS_RECEIVE_LOW_WATER
 from gateway import input_router, worker_link
 from gateway.connection.input_frames import MAX_INPUT_BYTES, WAKE_BYTES

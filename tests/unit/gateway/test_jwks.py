@@ -13,12 +13,12 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric import ec
 from joserfc.jwk import ECKey
 
+from connserver.auth import jwks
+from connserver.auth import keys as keys_module
+from connserver.auth.identity import Undecided
+from connserver.auth.keys import fitting
 from connserver.config import AuthConfig
 from connserver.errors import ClientError
-from connserver.login_tokens import jwks
-from connserver.login_tokens import keys as keys_module
-from connserver.login_tokens.identity import Undecided
-from connserver.login_tokens.keys import fitting
 from gateway.authentication import Authenticator, authenticator
 from tests.identity_provider import IdentityProvider
 from tests.unit.connserver.fake_names import FakeNames

@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 
-from connserver.login_tokens import jwks
+from connserver.auth import jwks
 from tests.identity_provider import IdentityProvider
 
 NAME = "login.test"

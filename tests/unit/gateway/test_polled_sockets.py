@@ -21,9 +21,9 @@ from typing import Any
 
 import pytest
 
-from connserver.driver import new_loop
-from connserver.messages import RequestKind
+from connserver.cluster.messages import RequestKind
 from connserver.system import HAS_RECEIVE_LOW_WATER
+from connserver.transport.driver import new_loop
 from gateway import input_schedule
 from gateway.connection.client_protocol import ClientProtocol
 from gateway.connection.framer import ListenerSettings

@@ -8,7 +8,7 @@ from typing import Any
 import msgpack
 import pytest
 
-from connserver.messages import OutputKind, RequestKind
+from connserver.cluster.messages import OutputKind, RequestKind
 from gateway.input_router import SETTLING_S
 from gateway.receipts import HOLD_S, TIMEOUT_S
 from tests.unit.gateway.harness import PERIOD_S, Harness, line

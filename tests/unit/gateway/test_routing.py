@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from connserver.codec import decode
-from connserver.ids import Groups, even_groups, format_oid, named_id, partition_of
-from connserver.messages import RequestKind, RouteEntry, StreamOpened
-from connserver.model import pack
+from connserver.cluster.codec import decode
+from connserver.cluster.messages import RequestKind, RouteEntry, StreamOpened
+from connserver.protocol.ids import Groups, even_groups, format_oid, named_id, partition_of
+from connserver.protocol.model import pack
 from gateway.binding import Binding
 from gateway.link_effects import Transmit
 from gateway.routing import distribute, home_of_connection, home_of_token, home_of_user

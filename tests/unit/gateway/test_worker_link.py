@@ -6,9 +6,8 @@ from typing import Any
 
 import pytest
 
-from connserver.codec import decode
-from connserver.limits import BATCH_ITEMS, STREAM_PROBE_MS, STREAM_RETAINED_MESSAGES
-from connserver.messages import (
+from connserver.cluster.codec import decode
+from connserver.cluster.messages import (
     OpenStream,
     Outputs,
     RequestKind,
@@ -20,8 +19,9 @@ from connserver.messages import (
     StreamResend,
     WrongGrant,
 )
-from connserver.model import pack, unpack
-from connserver.records import replace
+from connserver.limits import BATCH_ITEMS, STREAM_PROBE_MS, STREAM_RETAINED_MESSAGES
+from connserver.protocol.model import pack, unpack
+from connserver.protocol.records import replace
 from gateway.binding import BATCH_BYTES, Binding, RequestBatch
 from gateway.link_effects import Connect, DeliverOutputs, Disconnect, LinkEffect, LinkOpened, Transmit
 from gateway.worker_link import (

@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from connserver.codec import decode
-from connserver.messages import (
+from connserver.cluster.codec import decode
+from connserver.cluster.messages import (
     OpenStream,
     OutputKind,
     Outputs,
@@ -18,8 +18,8 @@ from connserver.messages import (
     StreamOpened,
     WrongGrant,
 )
-from connserver.model import pack, unpack
-from connserver.stream import Duplex
+from connserver.cluster.stream import Duplex
+from connserver.protocol.model import pack, unpack
 from gateway.binding import Binding
 from gateway.link_effects import Connect, DeliverOutputs, Disconnect, LinkEffect, LinkOpened, Transmit
 from gateway.worker_link import WorkerLink

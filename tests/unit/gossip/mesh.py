@@ -11,14 +11,22 @@ from functools import partial
 from random import Random
 from typing import Any
 
-from connserver.codec import decode, encode
+from connserver.cluster.codec import decode, encode
+from connserver.cluster.messages import (
+    AdminReply,
+    AdminRequest,
+    Entry,
+    Heartbeat,
+    Role,
+    RouteEntry,
+    WorkerReport,
+)
 from connserver.config import settings_of
-from connserver.messages import AdminReply, AdminRequest, Entry, Heartbeat, Role, RouteEntry, WorkerReport
 from gossip.beginning import Beginning
 from gossip.consensus import protocol, replica_state
 from gossip.consensus.records import Boot, replay
 from gossip.consensus.wire import Decoder, Encoder
-from gossip.membership.effects import (
+from gossip.effects import (
     ForgetCrash,
     LogNote,
     NodeEffect,
@@ -33,10 +41,10 @@ from gossip.membership.effects import (
     StoreSettings,
 )
 from gossip.membership.membership import MembershipTiming
-from gossip.membership.peering import NodeIdentity
-from gossip.membership.publisher import GOSSIP_TOPIC
 from gossip.membership.settings_book import StartedWith
 from gossip.node import GossipNode
+from gossip.peers.admission import NodeIdentity
+from gossip.publisher import GOSSIP_TOPIC
 from gossip.workers.replication import (
     WORKER_MESSAGES,
     GroupsChanged,

@@ -7,15 +7,15 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from typing import Any
 
+from connserver.cluster.activity_page import Source, WorkerCrash
+from connserver.cluster.messages import ProcessRecord, Routes
 from connserver.config.in_force import NodeSettings
-from connserver.messages import ProcessRecord, Routes
-from connserver.running import Source, WorkerCrash
 from gossip.consensus.records import Record
 from gossip.consensus.replica import ReplicaStatus
 from gossip.consensus.wire import Decoder, Encoder
-from gossip.membership.effects import LogNote
-from gossip.membership.placement import Placement
+from gossip.effects import LogNote
 from gossip.node import GossipNode
+from gossip.placement.placement import Placement
 from gossip.workers.replication import Replication
 from gossip.workers.worker_processes import WorkerProcesses
 from tests.unit.gossip.model_worker import ModelWorker

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from connserver.messages import (
+from connserver.cluster.messages import (
     NO_STATE,
     STALE_GRANT,
     Attach,

@@ -6,11 +6,11 @@ from dataclasses import replace
 from functools import cache
 from typing import Any
 
+from connserver.cluster.messages import ProcessRecord, ProcessTable, RestartNode
 from connserver.config import ClusterConfig, NodeConfig
 from connserver.config.in_force import begin
 from connserver.config.shared import shared_text, with_shared
 from connserver.limits import Limits
-from connserver.messages import ProcessRecord, ProcessTable, RestartNode
 from gossip.membership.settings_book import StartedWith
 from gossip.rollout import AWAY
 from tests.unit.gossip.mesh import Mesh

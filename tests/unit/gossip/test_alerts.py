@@ -6,11 +6,11 @@ from pathlib import Path
 
 import pytest
 
-from connserver.free_space import DISK_FULL
-from connserver.messages import ProcessRecord, ProcessTable
+from connserver.cluster.messages import ProcessRecord, ProcessTable
+from connserver.runtime.free_space import DISK_FULL
 from connserver.supervisor import shortages
-from gossip.membership.alert_book import AFTER_S, Alert, AlertBook
-from gossip.membership.alerts import BEHIND_ENTRIES
+from gossip.alerts.detection import BEHIND_ENTRIES
+from gossip.alerts.registry import AFTER_S, Alert, AlertBook
 from tests.unit.gossip.mesh import Mesh
 
 

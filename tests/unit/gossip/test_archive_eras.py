@@ -9,11 +9,11 @@ from functools import partial
 
 import pytest
 
-from connserver.backoff import Backoff
+from connserver.cluster.messages import GroupPosition
 from connserver.errors import StorageError
-from connserver.messages import GroupPosition
 from connserver.storage.eras import ArchivedGroup
 from connserver.storage.ownership import ArchiveAccess, Owner
+from connserver.util.backoff import Backoff
 from gossip import archive_eras
 from gossip.archive_eras import CHECK_S, RETRY_S, ArchiveEras, EraUpdates
 

@@ -11,22 +11,22 @@ from unittest.mock import Mock, patch
 import pytest
 import zmq
 
-from connserver import sockets
-from connserver.codec import decode, encode
+from connserver.cluster.codec import decode, encode
+from connserver.cluster.feature_levels import KNOWN
+from connserver.cluster.messages import AdminReply, ForwardReply, GetRecords
 from connserver.config import Locations, load_cluster
 from connserver.config.schema import ReplicationConfig
 from connserver.errors import ClusterError
-from connserver.ids import GroupId
-from connserver.levels import KNOWN
 from connserver.limits import GOSSIP_MESSAGE_BYTES
-from connserver.messages import AdminReply, ForwardReply, GetRecords
-from connserver.process import ProcessOptions
+from connserver.protocol.ids import GroupId
+from connserver.runtime.process import ProcessOptions
+from connserver.runtime.timers import JoinedTimers
 from connserver.system import boot_id
-from connserver.timers import JoinedTimers
+from connserver.transport import sockets
 from gossip import daemon
 from gossip.consensus.records import Boot, Formed, NodeGeneration, Opened
-from gossip.membership.node_folder import PLACEMENT_FILE, NodeFolder
-from gossip.membership.placement import compute
+from gossip.placement.node_folder import PLACEMENT_FILE, NodeFolder
+from gossip.placement.placement import compute
 from gossip.wal.files import MARKER, WalFiles
 from gossip.workers.log_shell import LOG_FOLDER, LogShell
 from tests.ports import free_ports

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
-from connserver.messages import GatewayAdvice, GatewayReport
+from connserver.cluster.messages import GatewayAdvice, GatewayReport
 from tests.unit.gossip.mesh import Mesh, serving
 
 ALL = (0, 1, 2, 3)

@@ -6,8 +6,8 @@ import random
 
 import pytest
 
-from connserver.ids import GroupId
-from connserver.messages import Role
+from connserver.cluster.messages import Role
+from connserver.protocol.ids import GroupId
 from gossip.consensus.replica import Replica
 from tests.unit.gossip.mesh import Mesh
 from tests.unit.gossip.model_worker import ModelWorker

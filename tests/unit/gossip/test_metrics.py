@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from connserver.telemetry.measuring import Value
+from connserver.runtime.metrics import Value
 from gossip.metrics import cluster_samples, problem
 from tests.unit.gossip.mesh import Mesh
 

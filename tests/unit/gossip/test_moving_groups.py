@@ -9,13 +9,13 @@ from itertools import count
 
 import pytest
 
+from connserver.cluster.feature_levels import KNOWN
 from connserver.config import ClusterConfig, NodeConfig
 from connserver.config.shared import shared_text
 from connserver.errors import TRY_AGAIN
-from connserver.ids import GroupId
-from connserver.levels import KNOWN
+from connserver.protocol.ids import GroupId
+from gossip.alerts.registry import AFTER_S
 from gossip.consensus.wire import Bundle
-from gossip.membership.alert_book import AFTER_S
 from gossip.membership.settings_book import StartedWith
 from gossip.workers.replication import Replication
 from tests.unit.gossip.mesh import Mesh

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from connserver.messages import GetRoutes, ProcessRecord, ProcessTable, Role, Routes
-from connserver.records import asdict
-from gossip.membership.publisher import ROUTES_REPEAT_S
+from connserver.cluster.messages import GetRoutes, ProcessRecord, ProcessTable, Role, Routes
+from connserver.protocol.records import asdict
+from gossip.publisher import ROUTES_REPEAT_S
 from gossip.update_schedule import GRANTS_S
 from gossip.workers.replication import GroupsChanged
 from gossip.workers.worker_processes import Urgency

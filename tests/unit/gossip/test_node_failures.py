@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from connserver.ids import GroupId
-from connserver.messages import (
+from connserver.cluster.messages import (
     AdminReply,
     AdminRequest,
     Attach,
@@ -17,14 +16,15 @@ from connserver.messages import (
     Records,
     Sighting,
 )
-from connserver.records import replace
+from connserver.protocol.ids import GroupId
+from connserver.protocol.records import replace
 from gossip.consensus.protocol import ExitView, SendTo
 from gossip.consensus.records import Formed
 from gossip.consensus.replica_state import ReplicaTiming
 from gossip.consensus.wire import Encoder
-from gossip.membership.effects import Publish, SendPeer
+from gossip.effects import Publish, SendPeer
 from gossip.membership.node_records import empty_record
-from gossip.membership.placement import compute
+from gossip.placement.placement import compute
 from tests.unit.gossip.mesh import Mesh, heartbeat, serving
 
 STAGING = compute("demo", "f" * 16, ("n1", "n2", "n3"), 4)

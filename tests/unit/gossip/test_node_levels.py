@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from connserver.messages import GatewayAdvice, GatewayReport
+from connserver.cluster.messages import GatewayAdvice, GatewayReport
 from tests.unit.gossip.mesh import Mesh, serving
 
 OLD, NEWER = 1, 2

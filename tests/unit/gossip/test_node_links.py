@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from gossip.membership.links import CUT_S, MOVE_AGAIN_S
+from gossip.routing.partial_outages import CUT_S, MOVE_AGAIN_S
 from tests.unit.gossip.mesh import Mesh, serving
 
 MOVED_S = CUT_S + 1.5

@@ -6,11 +6,8 @@ from typing import Any
 
 import pytest
 
-from connserver.codec import decode, encode
-from connserver.errors import WireError
-from connserver.ids import MOST_GROUPS
-from connserver.limits import INCARNATION_LIMIT, RECORD_ROWS
-from connserver.messages import (
+from connserver.cluster.codec import decode, encode
+from connserver.cluster.messages import (
     AdminReply,
     Archived,
     Attach,
@@ -29,8 +26,11 @@ from connserver.messages import (
     WorkerCrash,
     WorkerReport,
 )
-from connserver.records import replace
-from gossip.membership.effects import SendPeer
+from connserver.errors import WireError
+from connserver.limits import INCARNATION_LIMIT, RECORD_ROWS
+from connserver.protocol.ids import MOST_GROUPS
+from connserver.protocol.records import replace
+from gossip.effects import SendPeer
 from tests.unit.gossip.mesh import Mesh, heartbeat, serving
 
 POSITION = GroupPosition(0, 1, 0, "normal", 0, 0, 0, 0, True, "")

@@ -7,11 +7,11 @@ from collections import deque
 from collections.abc import Iterable
 from typing import Any
 
-from connserver.ids import Groups, even_groups, named_id
-from connserver.messages import Image, OutputKind, RequestKind
-from connserver.messages.updates import message_for
-from connserver.model import pack, unpack
-from connserver.shared_changes import apply
+from connserver.cluster.messages import Image, OutputKind, RequestKind
+from connserver.cluster.messages.updates import message_for
+from connserver.protocol.ids import Groups, even_groups, named_id
+from connserver.protocol.model import pack, unpack
+from connserver.protocol.shared_changes import apply
 from partition.callbacks.plugin_table import PluginTable
 from partition.objects.store import Store
 from partition.regrouping import KINDS, regrouped

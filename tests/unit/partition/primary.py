@@ -9,9 +9,9 @@ from itertools import count
 from pathlib import Path
 from typing import Any
 
-from connserver.codec import decode
-from connserver.ids import even_groups, named_id
-from connserver.messages import (
+from connserver.cluster.activity_page import RunningNote
+from connserver.cluster.codec import decode
+from connserver.cluster.messages import (
     AdminReply,
     Cause,
     Entry,
@@ -23,15 +23,15 @@ from connserver.messages import (
     Requests,
     StreamAck,
 )
-from connserver.model import unpack
 from connserver.plugin import Context, Object, Plugin
-from connserver.running import RunningNote
+from connserver.protocol.ids import even_groups, named_id
+from connserver.protocol.model import unpack
 from partition.callbacks.assembly import assemble
 from partition.callbacks.deadline import Deadline
 from partition.callbacks.dispatch import Dispatcher
+from partition.group.faults.quarantine import Quarantine
+from partition.group.faults.suspects import Suspects
 from partition.group.group import Group
-from partition.group.quarantine import Quarantine
-from partition.group.suspects import Suspects
 from partition.objects.groups import known_groups
 from partition.objects.store import Store
 from partition.serving.backup import Backup

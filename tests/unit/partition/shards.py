@@ -6,10 +6,10 @@ import random
 from itertools import count
 from typing import Any
 
-from connserver.ids import even_groups, named_id
-from connserver.messages import OutputKind, RequestKind
-from connserver.messages.updates import message_for
-from connserver.model import pack
+from connserver.cluster.messages import OutputKind, RequestKind
+from connserver.cluster.messages.updates import message_for
+from connserver.protocol.ids import even_groups, named_id
+from connserver.protocol.model import pack
 from partition.callbacks.dispatch import Dispatcher
 from partition.callbacks.plugin_table import PluginTable
 from partition.group.group import Group

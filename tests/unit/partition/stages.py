@@ -5,9 +5,9 @@ from __future__ import annotations
 import random
 from typing import Any
 
-from connserver.ids import named_id, object_id, partition_of
-from connserver.messages import Image
+from connserver.cluster.messages import Image
 from connserver.plugin import Plugin, Result
+from connserver.protocol.ids import named_id, object_id, partition_of
 from partition.callbacks.assembly import assemble
 from partition.callbacks.dispatch import Dispatcher
 from partition.callbacks.effects import Caller, Outcome

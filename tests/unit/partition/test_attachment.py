@@ -2,7 +2,7 @@
 
 import pytest
 
-from connserver.messages import NO_STATE, Attach
+from connserver.cluster.messages import NO_STATE, Attach
 from partition.attachment import ATTEMPTS_APART_S, Attachment
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from connserver import Context, Object, Plugin, Ref, Refused, Reply, Result
-from connserver.messages import RequestKind
+from connserver.cluster.messages import RequestKind
 from partition.testing import TestWorld
 
 plugin = Plugin("game", "1.0")

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from connserver import telemetry
-from connserver.process import RESTART_STATUS
+from connserver.runtime.process import RESTART_STATUS
 from partition import half_done
 
 

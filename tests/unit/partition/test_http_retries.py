@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from connserver import Context, HttpRequest, HttpResponse, Object, Plugin, Refused, Reply, Result, RoomObject
-from connserver.ids import named_id, parse_oid
-from partition.group.http_requests import KEY_S
+from connserver.protocol.ids import named_id, parse_oid
+from partition.group.http.requests import KEY_S
 from partition.testing import TestWorld
 
 

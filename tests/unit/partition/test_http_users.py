@@ -5,9 +5,9 @@ from typing import Any
 import pytest
 
 from connserver import Context, Login, Object, Plugin, Refused
-from connserver.messages import HttpCall, RequestKind
-from connserver.model import unpack
-from connserver.records import pack_record
+from connserver.cluster.messages import HttpCall, RequestKind
+from connserver.protocol.model import unpack
+from connserver.protocol.records import pack_record
 from partition.testing import TestWorld
 
 KEY = {"Idempotency-Key": "monday"}

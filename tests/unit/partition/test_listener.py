@@ -10,9 +10,9 @@ from typing import Any
 
 import pytest
 
-from connserver import sockets
-from connserver.codec import encode
-from connserver.messages import OpenStream
+from connserver.cluster.codec import encode
+from connserver.cluster.messages import OpenStream
+from connserver.transport import sockets
 from partition.listener import WorkerListener
 
 

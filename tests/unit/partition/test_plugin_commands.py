@@ -8,8 +8,8 @@ from pathlib import Path
 from typing import Any
 from unittest.mock import Mock
 
+from connserver.cluster.messages import AdminReply, AdminRequest, Image
 from connserver.config import load_cluster
-from connserver.messages import AdminReply, AdminRequest, Image
 from connserver.plugin.package import pack
 from partition.objects.store import Store
 from partition.plugin_commands import PLUGIN_CHECK, PLUGIN_SET, PluginCommands

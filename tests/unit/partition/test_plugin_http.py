@@ -10,11 +10,11 @@ from typing import Any
 import pytest
 
 from connserver import Context, HttpRequest, HttpResponse, Object, Plugin, Ref, Refused, Reply, Result
+from connserver.cluster.messages import HttpCall, RequestKind
 from connserver.errors import PluginLoadError
-from connserver.messages import HttpCall, RequestKind
-from connserver.records import pack_record
-from partition.group.http_answers import PLACES
-from partition.group.http_requests import KEY_S
+from connserver.protocol.records import pack_record
+from partition.group.http.answers import PLACES
+from partition.group.http.requests import KEY_S
 from partition.testing import HttpAnswer, TestWorld
 
 SECRET = b"sesame"
@@ -139,7 +139,7 @@ def test_a_request_without_a_key_runs_once_although_the_gateway_repeats_it() -> 
 
 
 def test_keys_with_the_same_hash_harm_only_each_other(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("partition.group.http_answers.FIRST_NAMED_LOCAL", PLACES)  # all have the same places
+    monkeypatch.setattr("partition.group.http.answers.FIRST_NAMED_LOCAL", PLACES)  # all have the same places
     world = TestWorld([shop()], partitions=1)
     world.login("ann")
     assert [pay(world, "ann", f"p{number}").status for number in range(PLACES + 2)] == [201] * (PLACES + 2)

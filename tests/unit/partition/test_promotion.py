@@ -11,20 +11,20 @@ from typing import Any
 import pytest
 
 from connserver import Context, Object, Plugin
-from connserver.codec import encode
+from connserver.cluster.activity_page import NoteReader, RunningNote
+from connserver.cluster.codec import encode
+from connserver.cluster.messages import PRIMARY, Deliver, OpenStream, RequestKind, Requests, Role, RouteEntry
 from connserver.config import AuthConfig
 from connserver.config.schema import ReplicationConfig, StorageConfig
-from connserver.ids import even_groups, named_id
 from connserver.limits import Limits
-from connserver.messages import PRIMARY, Deliver, OpenStream, RequestKind, Requests, Role, RouteEntry
-from connserver.model import pack
 from connserver.plugin import Result
-from connserver.running import NoteReader, RunningNote
+from connserver.protocol.ids import even_groups, named_id
+from connserver.protocol.model import pack
 from partition.callbacks.assembly import assemble
 from partition.callbacks.deadline import TimeLimits
 from partition.callbacks.plugin_table import PluginTable
-from partition.group.call_routing import HOPS_PER_TURN
-from partition.group.operations import Send
+from partition.group.messaging.call_routing import HOPS_PER_TURN
+from partition.group.messaging.operations import Send
 from partition.objects.store import Store
 from partition.promotion import ActivePrimary, WorkerServices, promote
 from partition.serving.backup import Backup

@@ -7,14 +7,14 @@ from collections import Counter
 import pytest
 
 from connserver import Context, Object, Plugin, Ref, Reply, Result
+from connserver.cluster.messages import Image
 from connserver.errors import ClusterError
-from connserver.ids import even_groups, format_oid, named_id, parse_oid
-from connserver.messages import Image
+from connserver.protocol.ids import even_groups, format_oid, named_id, parse_oid
 from partition.callbacks.assembly import assemble
-from partition.group.call_routing import CallRouter
-from partition.group.operations import Operation
-from partition.group.receivers import receiver_of
-from partition.group.suspects import SUSPECT, Suspects, count_crashes
+from partition.group.faults.suspects import SUSPECT, Suspects, count_crashes
+from partition.group.messaging.call_routing import CallRouter
+from partition.group.messaging.operations import Operation
+from partition.group.messaging.receivers import receiver_of
 from partition.objects.store import Store
 from partition.objects.stored_form import readable
 from partition.regrouping import regrouped

@@ -2,8 +2,8 @@
 
 import pytest
 
-from connserver.messages import BACKUP, DRAINING, PRIMARY, Role
-from connserver.records import replace
+from connserver.cluster.messages import BACKUP, DRAINING, PRIMARY, Role
+from connserver.protocol.records import replace
 from partition.role_rules import Action, WorkerStatus, next_action
 
 BACKUP_STATUS = WorkerStatus(era=2, applied=40, received=40)

@@ -8,9 +8,9 @@ from collections.abc import Callable
 
 import pytest
 
-from connserver import sockets
 from connserver.errors import StorageError
 from connserver.storage.ownership import ArchiveAccess, ForeignArchive
+from connserver.transport import sockets
 from partition import state_loading
 from partition.objects.store import Store
 from partition.state_loading import LoadedState, StateLoader

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from connserver import ClientError, Context, Object, Plugin, Ref, Refused, Reply, Result, transient
-from connserver.ids import named_id
+from connserver.protocol.ids import named_id
 from partition.testing import Client, TestWorld
 
 plugin = Plugin("game", version="1")

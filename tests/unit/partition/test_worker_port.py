@@ -10,7 +10,6 @@ from pathlib import Path
 
 import pytest
 
-from connserver import resolver
 from connserver.config import (
     ClusterConfig,
     ClusterSection,
@@ -18,7 +17,8 @@ from connserver.config import (
     Locations,
     NodeConfig,
 )
-from connserver.process import Lifeline, ProcessOptions
+from connserver.runtime.process import Lifeline, ProcessOptions
+from connserver.util import resolver
 from partition.worker import Worker
 from tests.ports import free_port
 from tests.unit.connserver.fake_names import FakeNames

@@ -9,7 +9,6 @@ import psycopg
 import pytest
 
 from connserver.errors import StorageError
-from connserver.resolver import RESOLVER
 from connserver.storage.connection import (
     ERROR_CHARS,
     PATH_OPTIONS,
@@ -20,6 +19,7 @@ from connserver.storage.connection import (
     use_system_authorities,
     whereabouts,
 )
+from connserver.util.resolver import RESOLVER
 
 SECRET = "tops3cret"
 KNOWN = {"db.test": ("10.0.0.1", "fd00::1"), "10.0.0.2": ("10.0.0.2",)}

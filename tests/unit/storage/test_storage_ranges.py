@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from connserver.ids import PARTITIONS, even_groups, object_id, partition_of, to_bigint
+from connserver.protocol.ids import PARTITIONS, even_groups, object_id, partition_of, to_bigint
 from connserver.storage.ranges import bigint_ranges
 
 ids = st.integers(0, 2**64 - 1)

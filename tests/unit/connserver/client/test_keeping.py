@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
+from connserver.auth.player_keys import player_of
 from connserver.client.keeping import Kept
-from connserver.player_keys import player_of
 
 
 def test_the_file_has_one_key_and_later_its_user(tmp_path: Path) -> None:

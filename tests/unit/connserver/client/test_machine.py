@@ -32,7 +32,7 @@ from connserver.errors import (
     SessionReplaced,
 )
 from connserver.limits import CLIENT_CONNECTIONS, CLIENT_ENTER_S, CLIENT_SILENCE_S, KEPT_REPLIES
-from connserver.model import Message
+from connserver.protocol.model import Message
 
 LIMITS: Message = {"message_bytes": 1000, "fields": 8, "nesting_levels": 4}
 

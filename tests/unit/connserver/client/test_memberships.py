@@ -19,7 +19,7 @@ from connserver.client.machine import Machine
 from connserver.client.room import Room
 from connserver.client.session import Session
 from connserver.client.shares import Shares
-from connserver.model import Message
+from connserver.protocol.model import Message
 from tests.unit.connserver.client.test_machine import no_program
 
 PLAIN, TABLE, MATCH = "hall", "table", "match"

@@ -17,9 +17,9 @@ from connserver.client.events import RoomChange, RoomGap, RoomMessage
 from connserver.client.machine import Machine
 from connserver.client.session import Session
 from connserver.client.shares import Shares
-from connserver.ids import even_groups, named_id
-from connserver.messages import OutputKind, RequestKind
-from connserver.model import Message
+from connserver.cluster.messages import OutputKind, RequestKind
+from connserver.protocol.ids import even_groups, named_id
+from connserver.protocol.model import Message
 from partition.callbacks.assembly import assemble
 from tests.unit.connserver.client.test_machine import no_program
 from tests.unit.partition.group.test_group import user_in

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from connserver.client import Client, ClientError, RoomMessage, shell, transports
-from connserver.model import Message
+from connserver.protocol.model import Message
 
 PATIENCE_S = 20.0
 

@@ -12,7 +12,7 @@ import pytest
 
 from connserver.client.clock import Clock
 from connserver.client.shares import Shares
-from connserver.model import Message
+from connserver.protocol.model import Message
 
 SPEED = 10.0
 FRAME_S = 1 / 60

@@ -16,12 +16,12 @@ from typing import Any
 
 import pytest
 
-from connserver.close_codes import CloseCode
-from connserver.driver import new_loop
-from connserver.encodings import Encoding, encode
-from connserver.ids import even_groups
 from connserver.limits import Limits
-from connserver.model import Value, pack
+from connserver.protocol.close_codes import CloseCode
+from connserver.protocol.encodings import Encoding, encode
+from connserver.protocol.ids import even_groups
+from connserver.protocol.model import Value, pack
+from connserver.transport.driver import new_loop
 from gateway.admission import REFUSED_CONNECTIONS, ConnectionCounts
 from gateway.authentication import Anonymous
 from gateway.binding import Binding

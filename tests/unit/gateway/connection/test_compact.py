@@ -11,14 +11,14 @@ from typing import Any
 import msgpack
 import pytest
 
-from connserver.messages import OutputKind, Outputs, RequestKind
-from connserver.messages.updates import StateUpdate
-from connserver.model import pack
-from connserver.records import pack_record
-from connserver.shared_changes import apply, difference
+from connserver.cluster.messages import OutputKind, Outputs, RequestKind
+from connserver.cluster.messages.updates import StateUpdate
+from connserver.protocol.model import pack
+from connserver.protocol.records import pack_record
+from connserver.protocol.shared_changes import apply, difference
 from gateway.connection.compact import MAX_ROOMS
 from gateway.distribution import Distribution
-from partition.group.rooms.compact_form import SPARE_NAMES, CompactForm
+from partition.group.sync.compact_form import SPARE_NAMES, CompactForm
 from tests.unit.gateway.connection.test_client_protocol import Clock, Wire, connected, played
 
 UPGRADE = (

@@ -8,14 +8,14 @@ from typing import Any
 import orjson
 import pytest
 
-from connserver.encodings import Encoding
+from connserver.auth.identity import Undecided, UserIdentity
+from connserver.auth.resume_tokens import hashed
+from connserver.cluster.messages import RequestKind
 from connserver.errors import ClientError
-from connserver.ids import even_groups
 from connserver.limits import KEPT_REPLIES, Limits
-from connserver.login_tokens.identity import Undecided, UserIdentity
-from connserver.messages import RequestKind
-from connserver.model import Message, unpack
-from connserver.resume_tokens import hashed
+from connserver.protocol.encodings import Encoding
+from connserver.protocol.ids import even_groups
+from connserver.protocol.model import Message, unpack
 from gateway.authentication import Anonymous, Authenticator
 from gateway.connection.before_login import Rules
 from gateway.connection.connection_deadlines import LEAVING_S, REPLY_TIMEOUT_S

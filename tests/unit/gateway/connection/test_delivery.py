@@ -8,11 +8,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from connserver import encodings
-from connserver.encodings import Encoding, decode
 from connserver.errors import WireError
 from connserver.limits import ROOM_STATE_BYTES, Limits
-from connserver.model import Message, Siblings, Value, pack
+from connserver.protocol import encodings
+from connserver.protocol.encodings import Encoding, decode
+from connserver.protocol.model import Message, Siblings, Value, pack
 from gateway.connection import delivery
 from gateway.connection.delivery import BURST_BYTES, Broadcast, LatestChanges
 

@@ -8,8 +8,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from connserver.client.machine import CLIENT
-from connserver.encodings import Encoding
-from connserver.model import is_name, pack
+from connserver.protocol.encodings import Encoding
+from connserver.protocol.model import is_name, pack
 from gateway.connection.delivery import Broadcast
 from gateway.connection.earlier_clients import NAMES_ONLY, with_names
 

@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from connserver.encodings import Encoding, encode
+from connserver.protocol.encodings import Encoding, encode
 from gateway.connection.frames import Splitter, terminator
 
 CLASSIC, XML, JSON, MSGPACK = Encoding

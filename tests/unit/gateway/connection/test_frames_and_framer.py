@@ -10,8 +10,8 @@ from typing import Any
 import msgpack
 import pytest
 
-from connserver.encodings import Encoding
 from connserver.limits import Limits
+from connserver.protocol.encodings import Encoding
 from gateway.connection.detection import DetectedProtocol, detect
 from gateway.connection.framer import Framer, ListenerSettings
 from gateway.connection.frames import (

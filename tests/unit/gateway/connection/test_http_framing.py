@@ -9,8 +9,8 @@ from pathlib import Path
 import psutil
 import pytest
 
-from connserver.web_files import variants
-from connserver.web_files.content import CHUNK_BYTES
+from connserver.runtime.web_files import variants
+from connserver.runtime.web_files.content import CHUNK_BYTES
 from gateway.connection.connection_deadlines import HTTP_IDLE_S
 from gateway.file_threads import MAX_READS
 from gateway.server import STOPPING

@@ -13,12 +13,12 @@ from typing import Any
 import h11
 import pytest
 
+from connserver.cluster.feature_levels import KNOWN
+from connserver.cluster.messages import HttpCall
 from connserver.config import ClusterConfig, Endpoint, GatewayConfig, NodeConfig
 from connserver.errors import ClientError
-from connserver.levels import KNOWN
 from connserver.limits import Limits
-from connserver.messages import HttpCall
-from connserver.records import record_reader
+from connserver.protocol.records import record_reader
 from gateway.connection.client_protocol import ClientProtocol
 from gateway.connection.connection_deadlines import HTTP_IDLE_S
 from gateway.connection.framer import ListenerSettings

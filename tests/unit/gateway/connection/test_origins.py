@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from connserver.addresses import is_origin
 from connserver.limits import Limits
+from connserver.util.addresses import is_origin
 from gateway.connection.framer import Framer, ListenerSettings
 from gateway.connection.frames import Close, Misconfigured, Send
 from gateway.connection.origins import Pages, advice

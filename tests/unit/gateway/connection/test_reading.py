@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import pytest
 
-from connserver.encodings import Encoding, encode
 from connserver.errors import ClientError
 from connserver.limits import Limits
+from connserver.protocol.encodings import Encoding, encode
 from gateway.connection import replies
 from gateway.connection.reading import read_message
-from partition.group.pending_requests import request_key
+from partition.group.sessions.pending_requests import request_key
 
 LIMITS = Limits()
 

@@ -15,8 +15,8 @@ from websockets.protocol import OPEN
 from websockets.typing import Subprotocol
 from websockets.uri import parse_uri
 
-from connserver.encodings import Encoding
 from connserver.limits import Limits
+from connserver.protocol.encodings import Encoding
 from gateway.connection.framer import Framer, ListenerSettings
 from gateway.connection.frames import Asked, Asking, Close, Detected, FrameEvent, Frames, Pong, Send
 from gateway.connection.websocket import SUBPROTOCOLS

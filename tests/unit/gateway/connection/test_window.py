@@ -7,8 +7,8 @@ import random
 
 import pytest
 
-from connserver.encodings import Encoding, encode
-from connserver.model import unpack_checked
+from connserver.protocol.encodings import Encoding, encode
+from connserver.protocol.model import unpack_checked
 from gateway.connection.window import LAST, MORE, READ, SMALLEST_WINDOW, Window, numbered
 
 

@@ -7,9 +7,9 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
+from connserver.cluster.messages import GroupPosition
 from connserver.errors import ClusterError
-from connserver.ids import GroupId
-from connserver.messages import GroupPosition
+from connserver.protocol.ids import GroupId
 from gossip.admin.replica_commands import replica_commands
 from gossip.consensus.protocol import Since, Status
 from gossip.consensus.replica import ReplicaStatus

@@ -6,11 +6,11 @@ from collections.abc import Sequence
 
 import pytest
 
-from connserver.ids import even_groups
-from connserver.messages import GroupPosition, NodeRecord, RouteEntry
+from connserver.cluster.messages import GroupPosition, NodeRecord, RouteEntry
+from connserver.protocol.ids import even_groups
 from gossip.admin.replica_status import group_commit, members, positions, why
 from gossip.membership.cluster_state import ClusterState
-from gossip.membership.placement import from_rows
+from gossip.placement.placement import from_rows
 
 NAMES = ("n1", "n2", "n3")
 

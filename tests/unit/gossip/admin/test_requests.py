@@ -6,10 +6,10 @@ from typing import Any
 
 import pytest
 
+from connserver.cluster.messages import RouteEntry
 from connserver.errors import ClusterError
-from connserver.ids import even_groups
 from connserver.limits import ADMIN_PENDING
-from connserver.messages import RouteEntry
+from connserver.protocol.ids import even_groups
 from gossip.admin.pending_requests import AdminAnswer, Origin, ToWorker
 from gossip.admin.requests import AdminOutcome, AdminRequests
 

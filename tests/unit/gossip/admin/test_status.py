@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
+from connserver.cluster.messages import AlertRecord, GatewayReport, ProcessRecord, ProcessTable
 from connserver.limits import REPORTER_SILENT_MS
-from connserver.messages import AlertRecord, GatewayReport, ProcessRecord, ProcessTable
 from gossip.admin.status import merged_alerts, timestamp
 from tests.unit.gossip.mesh import WALL_MS, Mesh
 

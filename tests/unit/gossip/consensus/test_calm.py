@@ -7,8 +7,8 @@ from dataclasses import replace
 
 import pytest
 
-from connserver.ids import GroupId
-from connserver.messages import BarrierPassed
+from connserver.cluster.messages import BarrierPassed
+from connserver.protocol.ids import GroupId
 from gossip.consensus.leases import NO_LEASE
 from gossip.consensus.replica_state import LONGEST_CALM_SILENCE_S, ReplicaTiming
 from tests.simulation.stage import GROUP, NAMES, Stage

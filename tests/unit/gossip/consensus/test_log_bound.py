@@ -6,8 +6,8 @@ from random import Random
 
 import pytest
 
-from connserver.ids import GroupId
-from connserver.messages import OVERLOADED, Refused
+from connserver.cluster.messages import OVERLOADED, Refused
+from connserver.protocol.ids import GroupId
 from gossip.consensus.protocol import SendToWorker, Write
 from gossip.consensus.records import DurableNode
 from gossip.consensus.replica_set import ReplicaSet

@@ -1,6 +1,6 @@
 """Which generation of a peer is current, held back or outdated."""
 
-from connserver.ids import GroupId
+from connserver.protocol.ids import GroupId
 from gossip.consensus.peer_generations import HELD_BUNDLES, PeerGenerations
 from gossip.consensus.protocol import Higher, ReplicaMessage
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from random import Random
 
-from connserver.ids import GroupId
+from connserver.protocol.ids import GroupId
 from gossip.consensus.protocol import Entries, Entry, Fetch, Outline, SendTo, View, entry_crc
 from gossip.consensus.records import DurableGroup, DurableNode, Phase
 from gossip.consensus.replica_set import ReplicaSet

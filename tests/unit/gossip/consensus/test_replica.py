@@ -5,8 +5,7 @@ from __future__ import annotations
 import pytest
 
 from connserver.cli.repair.recovery import Archive
-from connserver.ids import GroupId
-from connserver.messages import (
+from connserver.cluster.messages import (
     BACKUP,
     DRAINING,
     OVERLOADED,
@@ -18,7 +17,8 @@ from connserver.messages import (
     Refused,
     Role,
 )
-from connserver.records import replace
+from connserver.protocol.ids import GroupId
+from connserver.protocol.records import replace
 from gossip.consensus.peer_generations import HELD_BUNDLES
 from gossip.consensus.protocol import NO_GRANT, ReplicaAlert, Status
 from gossip.consensus.records import KEEP_LOG, Formed

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from connserver.ids import GroupId
-from connserver.records import replace
+from connserver.protocol.ids import GroupId
+from connserver.protocol.records import replace
 from gossip.consensus.protocol import (
     Entries,
     Entry,

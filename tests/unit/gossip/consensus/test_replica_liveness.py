@@ -2,7 +2,15 @@
 
 from __future__ import annotations
 
-from connserver.messages import DRAINING, OVERLOADED, PRIMARY, STALE_GRANT, BarrierPassed, Refused, Role
+from connserver.cluster.messages import (
+    DRAINING,
+    OVERLOADED,
+    PRIMARY,
+    STALE_GRANT,
+    BarrierPassed,
+    Refused,
+    Role,
+)
 from gossip.consensus.protocol import (
     ExitView,
     Fetch,

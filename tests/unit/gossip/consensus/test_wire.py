@@ -8,8 +8,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from connserver.errors import WireError
-from connserver.ids import GroupId
-from connserver.records import replace
+from connserver.protocol.ids import GroupId
+from connserver.protocol.records import replace
 from gossip.consensus import protocol as p
 from gossip.consensus.wire import BUNDLE, Bundle, Decoder, Encoder
 

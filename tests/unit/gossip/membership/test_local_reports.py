@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
+from connserver.cluster.messages import GatewayReport, ProcessRecord, ProcessTable
 from connserver.limits import REPORTER_SILENT_MS
-from connserver.messages import GatewayReport, ProcessRecord, ProcessTable
-from connserver.records import replace
+from connserver.protocol.records import replace
 from gossip.membership.local_reports import LocalReports
 from gossip.workers.worker_processes import Urgency
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
+from connserver.cluster.messages import Heartbeat, Sighting
 from connserver.limits import INCARNATION_LIMIT
-from connserver.messages import Heartbeat, Sighting
-from connserver.records import replace
+from connserver.protocol.records import replace
 from gossip.membership.membership import (
     Membership,
     MembershipTiming,

@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 
+from connserver.cluster.messages import GatewayReport, GroupPosition, NodeRecord, RecordVersion
 from connserver.limits import GOSSIP_ASK_MS, GOSSIP_RECORD_MS
-from connserver.messages import GatewayReport, GroupPosition, NodeRecord, RecordVersion
-from connserver.records import replace
+from connserver.protocol.records import replace
 from gossip.membership.node_records import OwnRecord, RecordBook, empty_record
 from tests.unit.gossip.mesh import Mesh
 

@@ -11,7 +11,7 @@ from zlib import crc32
 import pytest
 
 from connserver.errors import ClusterError
-from connserver.ids import GroupId
+from connserver.protocol.ids import GroupId
 from gossip.consensus.protocol import Entry, Write, entry_crc
 from gossip.consensus.records import Append, Boot, Formed, NodeGeneration, Opened, Phase, Record
 from gossip.wal.diagnostics import PROBLEM_CHARS, describe_damage

@@ -10,7 +10,7 @@ from unittest.mock import patch
 import pytest
 
 from connserver.errors import ClusterError
-from connserver.ids import GroupId
+from connserver.protocol.ids import GroupId
 from gossip.consensus.protocol import Entry, entry_crc
 from gossip.consensus.records import Append, Base, Boot, Formed, NodeGeneration, Opened, Phase, Record
 from gossip.wal import files as wal_files

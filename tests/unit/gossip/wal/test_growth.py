@@ -10,8 +10,8 @@ from random import Random
 
 import pytest
 
-from connserver.ids import GroupId
-from connserver.levels import Level
+from connserver.cluster.feature_levels import Level
+from connserver.protocol.ids import GroupId
 from gossip.consensus.protocol import Closing, Entry, Status, closing_payload, entry_crc
 from gossip.consensus.records import Append, Base, Boot, Entered, Formed, Opened
 from gossip.consensus.replica_set import ReplicaSet

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from connserver.ids import GroupId
-from connserver.messages import (
+from connserver.cluster.messages import (
     BACKUP,
     NO_STATE,
     Archived,
@@ -16,9 +15,10 @@ from connserver.messages import (
     Role,
     Submit,
 )
-from connserver.records import replace
+from connserver.protocol.ids import GroupId
+from connserver.protocol.records import replace
 from gossip.consensus.replica_state import ReplicaTiming
-from gossip.membership.effects import LogNote
+from gossip.effects import LogNote
 from gossip.update_schedule import SETTLE_S
 from tests.unit.gossip.mesh import Mesh, everywhere, received, serving
 from tests.unit.gossip.model_worker import ModelWorker

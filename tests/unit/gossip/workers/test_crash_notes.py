@@ -8,14 +8,14 @@ from pathlib import Path
 
 import pytest
 
-from connserver import running
-from connserver.running import NoteReader, RunningNote, note_path
+from connserver.cluster import activity_page as running
+from connserver.cluster.activity_page import NoteReader, RunningNote, note_path
 from gossip.workers.crash_notes import forget, unreported_crashes
 
 WORKER = """
 import os, signal, sys
 from pathlib import Path
-from connserver.running import RunningNote
+from connserver.cluster.activity_page import RunningNote
 note = RunningNote(Path(sys.argv[1]))
 note.enter(7, 8, int(sys.argv[2]))
 if sys.argv[3] == "idle":

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from connserver.messages import Committed, Deliver
+from connserver.cluster.messages import Committed, Deliver
 from gossip.workers.entry_batches import BATCH_BYTES, BATCH_ENTRIES, BATCH_S, EntryBatches
 
 A, B = b"worker:0:1", b"worker:1:2"

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from connserver.ids import GroupId
-from connserver.messages import (
+from connserver.cluster.messages import (
     Archived,
     Attach,
     Deliver,
@@ -15,6 +14,7 @@ from connserver.messages import (
     Role,
     Submit,
 )
+from connserver.protocol.ids import GroupId
 from tests.unit.gossip.mesh import Mesh, everywhere, received, serving
 from tests.unit.gossip.model_worker import ModelWorker
 

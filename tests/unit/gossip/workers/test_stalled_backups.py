@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from connserver.ids import GroupId
+from connserver.cluster.messages import WorkerReport
 from connserver.limits import REPORTER_SILENT_MS
-from connserver.messages import WorkerReport
+from connserver.protocol.ids import GroupId
 from gossip.workers.hang_detection import CHECK_S
 from tests.unit.gossip.mesh import serving
 

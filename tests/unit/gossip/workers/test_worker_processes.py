@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 
+from connserver.cluster.messages import NO_STATE, Attach, ProcessRecord, WorkerRecord, WorkerReport
 from connserver.limits import WORKER_RECORD_BYTES
-from connserver.messages import NO_STATE, Attach, ProcessRecord, WorkerRecord, WorkerReport
-from connserver.records import replace
+from connserver.protocol.records import replace
 from gossip.workers.worker_processes import Urgency, WorkerProcess, WorkerProcesses
 
 

@@ -8,8 +8,8 @@ from math import inf
 import msgpack
 import pytest
 
+from connserver.cluster.messages import Cause, Image
 from connserver.limits import ARCHIVE_LAGGING_MS, ARCHIVE_RETRY_MS, ARCHIVE_ROW_BYTES
-from connserver.messages import Cause, Image
 from partition.archive.machine import DEFER_S, ArchiveMachine, Phase
 from partition.archive.outcomes import (
     Action,

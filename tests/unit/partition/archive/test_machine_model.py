@@ -12,8 +12,8 @@ from random import Random
 
 import msgpack
 
+from connserver.cluster.messages import Image
 from connserver.limits import ARCHIVE_ROW_BYTES
-from connserver.messages import Image
 from partition.archive.machine import ArchiveMachine
 from partition.archive.outcomes import Close, Finish, GroupRow, Open, Overflowed, WentBack, Write
 from partition.objects.rounds import ROUND, ROUND_LOCAL

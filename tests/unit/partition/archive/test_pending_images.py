@@ -6,8 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from connserver.cluster.messages import Image
 from connserver.limits import ARCHIVE_ROW_BYTES, ARCHIVE_STATEMENT_BYTES, ARCHIVE_STATEMENT_ROWS, NAME_CHARS
-from connserver.messages import Image
 from partition.archive.pending_images import PendingImages, check_image
 from partition.archive.sql import statements
 

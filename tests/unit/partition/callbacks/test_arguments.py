@@ -8,8 +8,8 @@ import pytest
 
 from connserver import Bounds, Context, Object, Ref, Result
 from connserver.errors import ClientError
-from connserver.ids import format_oid, named_id
 from connserver.plugin.source_lines import SourceLine
+from connserver.protocol.ids import format_oid, named_id
 from partition.callbacks.arguments import argument, read_signature
 
 OID = named_id("user", "bob")

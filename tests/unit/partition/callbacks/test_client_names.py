@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from connserver import ClientError, Context, Object, Plugin, names
+from connserver import ClientError, Context, Object, Plugin
 from connserver.limits import ROOM_NAME_CHARS, USER_NAME_CHARS
+from connserver.protocol import names
 from partition.testing import TestWorld
 
 GROWING = "\ufb2c"

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from connserver import Context, Object, Plugin, Ref, Reply, Result
-from connserver.ids import format_oid, named_id
+from connserver.protocol.ids import format_oid, named_id
 from partition.callbacks.effects import (
     Background,
     Call,

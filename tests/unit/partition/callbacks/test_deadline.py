@@ -13,7 +13,7 @@ import pytest
 
 from connserver.config import load_cluster
 from connserver.plugin import Context, Object, Plugin
-from connserver.process import RESTART_STATUS
+from connserver.runtime.process import RESTART_STATUS
 from partition.callbacks.assembly import assemble
 from partition.callbacks.deadline import Deadline, TimeLimits, Watchdog
 from partition.callbacks.dispatch import Dispatcher

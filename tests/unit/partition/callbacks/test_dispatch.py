@@ -7,10 +7,10 @@ from typing import Any
 import pytest
 
 from connserver import ClientError, Context, Object, Plugin, Refused, Result
+from connserver.cluster.messages import Image
 from connserver.errors import PluginLoadError
-from connserver.ids import format_oid, named_id, object_id, partition_of
 from connserver.limits import ID_RANGE
-from connserver.messages import Image
+from connserver.protocol.ids import format_oid, named_id, object_id, partition_of
 from partition.callbacks.assembly import assemble
 from partition.callbacks.deadline import HandlerTimeout, TimeLimits
 from partition.objects.store import Store

@@ -7,12 +7,12 @@ from collections import Counter
 import pytest
 
 from connserver import ClientError, Context, Member, Object, Plugin, RoomObject, method
-from connserver.ids import even_groups, named_id
+from connserver.cluster.messages import RequestKind
 from connserver.limits import BUCKETS_KEPT, Limits
-from connserver.messages import RequestKind
-from connserver.model import pack, unpack
+from connserver.protocol.ids import even_groups, named_id
+from connserver.protocol.model import pack, unpack
 from partition.callbacks.rate_limits import MethodRates
-from partition.group import builtins
+from partition.group.sessions import builtins
 from partition.group.sessions.logins import new_user_limit
 from partition.testing import TestWorld
 

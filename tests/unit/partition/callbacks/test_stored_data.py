@@ -6,9 +6,9 @@ import msgpack
 import pytest
 
 from connserver import Object, Plugin, transient
+from connserver.cluster.messages import Image
 from connserver.errors import PluginLoadError
-from connserver.invisible_fields import InvisibleField, merged
-from connserver.messages import Image
+from connserver.plugin.invisible_fields import InvisibleField, merged
 from partition.callbacks.assembly import assemble
 from partition.callbacks.plugin_table import PluginTable
 from partition.callbacks.stored_data import examine, stored_data

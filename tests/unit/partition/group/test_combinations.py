@@ -5,8 +5,8 @@ from __future__ import annotations
 
 from connserver import Context, Object, Plugin, transient
 from connserver.limits import CALLBACK_SENDS_BYTES
-from partition.group.call_routing import HOPS_PER_TURN
-from partition.group.timers import SLACK
+from partition.group.messaging.call_routing import HOPS_PER_TURN
+from partition.group.scheduling.timers import SLACK
 from partition.group.turn import TURN_BYTES
 from partition.testing import Client, TestWorld
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from connserver import Context, Object, Plugin, Reply
-from connserver.ids import even_groups, named_id
-from connserver.messages import Image, RequestKind
+from connserver.cluster.messages import Image, RequestKind
+from connserver.protocol.ids import even_groups, named_id
 from partition.callbacks.assembly import assemble
 from partition.objects.kinds import SYSTEM
 from tests.unit.partition.shards import Shards

@@ -6,18 +6,18 @@ from typing import Any
 import pytest
 
 from connserver import Context, Object, Plugin
-from connserver.close_codes import CloseCode
-from connserver.ids import even_groups, format_oid, named_id
+from connserver.cluster.messages import OutputKind, RequestKind
 from connserver.limits import KEPT_REPLIES, SESSIONS_PER_USER
-from connserver.messages import OutputKind, RequestKind
-from connserver.model import pack
-from connserver.names import forms_of
+from connserver.protocol.close_codes import CloseCode
+from connserver.protocol.ids import even_groups, format_oid, named_id
+from connserver.protocol.model import pack
+from connserver.protocol.names import forms_of
 from partition.callbacks import dispatch
 from partition.callbacks.assembly import assemble
 from partition.callbacks.plugin_table import PluginTable
-from partition.group.builtins import BUILTINS
-from partition.group.call_routing import HOPS_PER_TURN
-from partition.group.operations import Send
+from partition.group.messaging.call_routing import HOPS_PER_TURN
+from partition.group.messaging.operations import Send
+from partition.group.sessions.builtins import BUILTINS
 from tests.unit.partition.primary import PrimaryHarness
 from tests.unit.partition.shards import Shards
 

@@ -9,13 +9,13 @@ from typing import Any, TypedDict
 import pytest
 
 from connserver import Context, Member, Object, Plugin, RoomObject, every, method, shared
-from connserver.ids import named_id
-from connserver.messages import OutputKind, RequestKind
-from connserver.messages.updates import message_for
-from connserver.shared_changes import apply
+from connserver.cluster.messages import OutputKind, RequestKind
+from connserver.cluster.messages.updates import message_for
+from connserver.protocol.ids import named_id
+from connserver.protocol.shared_changes import apply
 from partition.callbacks.assembly import assemble
 from partition.callbacks.context_objects import room_object_id
-from partition.group.rooms import sight
+from partition.group.sync import sight
 from tests.unit.partition.shards import Shards, as_gateway
 
 plugin = Plugin("order", "1.0")

@@ -21,7 +21,7 @@ from connserver import (
     shared,
     transient,
 )
-from connserver.levels import Level
+from connserver.cluster.feature_levels import Level
 from partition.testing import TestWorld
 
 plugin = Plugin("coins", version="1.0.0")

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from connserver import Context, Object, Plugin, Ref, transient
-from connserver.levels import Level
+from connserver.cluster.feature_levels import Level
 from partition.group import transient_pages, transients
 from partition.group.turn import Turn
 from partition.objects.kinds import TRANSIENT, TRANSIENT_PART

@@ -2,7 +2,7 @@
 
 import pytest
 
-from connserver.messages import AdminReply, Image, OutputBatch, OutputKind
+from connserver.cluster.messages import AdminReply, Image, OutputBatch, OutputKind
 from partition.group.turn import Turn, TurnBuilder, without_volatile
 
 IMAGE = Image(5, "thing", 1, b"\x80")

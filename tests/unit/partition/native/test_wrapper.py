@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from connserver.ids import named_id
+from connserver.protocol.ids import named_id
 from partition.callbacks.loader import load_plugin
 from partition.testing import TestWorld
 from tests.native import KEPT_APART, folder, library

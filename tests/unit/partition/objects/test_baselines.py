@@ -18,7 +18,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from connserver import Context, Object, Plugin, Ref, transient
-from connserver.plugin.objects import copied
+from connserver.protocol.objects import copied
 from partition.objects import fields
 from partition.objects.fields import field_type
 from partition.objects.large_maps import MAX_BLIND_COPIES

@@ -7,9 +7,9 @@ import msgpack
 import pytest
 
 from connserver import Context, Member, Object, Plugin, Ref, RoomObject, method, shared
+from connserver.cluster.messages import Entry, Image
 from connserver.errors import PluginLoadError
-from connserver.messages import Entry, Image
-from connserver.shared_changes import apply
+from connserver.protocol.shared_changes import apply
 from partition.callbacks.assembly import assemble
 from partition.objects.store import Store
 from partition.serving.entry_encoding import EntryEncoder, decode_entry

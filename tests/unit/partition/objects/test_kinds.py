@@ -9,11 +9,11 @@ import msgpack
 import pytest
 
 from connserver import Object, Plugin, Ref, transient
+from connserver.cluster.messages import Image
 from connserver.errors import PluginLoadError
-from connserver.ids import format_oid, object_id
-from connserver.messages import Image
-from connserver.model import Value
 from connserver.plugin.values import outgoing
+from connserver.protocol.ids import format_oid, object_id
+from connserver.protocol.model import Value
 from partition.callbacks.arguments import argument
 from partition.callbacks.assembly import assemble
 from partition.objects.fields import field_type

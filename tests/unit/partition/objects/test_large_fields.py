@@ -20,14 +20,14 @@ from hypothesis import strategies as st
 
 from connserver import Context, Object, Plugin, Ref, Refused, transient
 from connserver.plugin import shared
-from connserver.plugin.objects import copied
-from connserver.shared_changes import apply
+from connserver.protocol.objects import copied
+from connserver.protocol.shared_changes import apply
 from partition.objects import large_lists, large_maps, small_values, stored_entries, storing
 from partition.objects.large_lists import BLOCK_ITEMS
 from partition.objects.shared_change import SharedChange, combined, shared_state
 from partition.objects.small_values import LARGE_LIST_ITEMS
 from partition.objects.watched_maps import WatchedMap
-from tests.unit.connserver.test_shared_changes import exactly
+from tests.unit.connserver.protocol.test_shared_changes import exactly
 from tests.unit.partition.stages import ANN, Stage, caller
 
 FOLDER = str(Path(storing.__file__).parent)

@@ -8,7 +8,7 @@ import msgpack
 import pytest
 
 from connserver import Context, Object, Plugin, Reply, Result, sensitive
-from connserver.messages import Image
+from connserver.cluster.messages import Image
 from partition.objects.masking import CALL, MASK, Masking
 from partition.objects.text_search import TextSearch
 from partition.serving.operator_requests import operate

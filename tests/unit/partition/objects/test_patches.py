@@ -7,8 +7,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from connserver.messages import Image
-from connserver.records import replace
+from connserver.cluster.messages import Image
+from connserver.protocol.records import replace
 from partition.objects.patches import apply_patch, make_patch
 
 PIECES = st.lists(st.sampled_from([b"a", b"ab" * 20, b"\x00" * 70, bytes(range(64)), b"xyz"]), max_size=12)

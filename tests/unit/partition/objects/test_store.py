@@ -11,8 +11,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from connserver import Object, Plugin, transient
-from connserver.ids import object_id
-from connserver.messages import Image
+from connserver.cluster.messages import Image
+from connserver.protocol.ids import object_id
 from partition.callbacks.assembly import assemble
 from partition.objects.indexes import MARKED_OBJECTS
 from partition.objects.kinds import Kinds

@@ -8,9 +8,9 @@ import msgpack
 import pytest
 
 from connserver import Context, Object, Plugin
-from connserver.ids import FIRST_NAMED_LOCAL, format_oid, object_id
+from connserver.cluster.messages import Image
 from connserver.limits import ID_RANGE
-from connserver.messages import Image
+from connserver.protocol.ids import FIRST_NAMED_LOCAL, format_oid, object_id
 from partition.callbacks.assembly import assemble
 from partition.callbacks.object_administration import delete, get
 from partition.callbacks.plugin_table import PluginTable

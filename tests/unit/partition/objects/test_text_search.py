@@ -7,7 +7,7 @@ from typing import Any
 import msgpack
 import pytest
 
-from connserver.messages import Image
+from connserver.cluster.messages import Image
 from partition.objects.kinds import NAME
 from partition.objects.masking import Masking
 from partition.objects.text_search import READ_COST, TextSearch

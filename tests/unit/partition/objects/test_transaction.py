@@ -10,8 +10,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from connserver import Context, Object, Plugin, Ref, Refused, WrongPartition, transient
-from connserver.ids import format_oid
-from connserver.plugin.objects import copied
+from connserver.protocol.ids import format_oid
+from connserver.protocol.objects import copied
 from tests.unit.partition.stages import ANN, ELSEWHERE, HERE, Stage
 
 plugin = Plugin("stage", version="1")

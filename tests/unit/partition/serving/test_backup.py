@@ -6,13 +6,13 @@ from collections.abc import Sequence
 import pytest
 
 from connserver import Context, Object, Plugin
-from connserver.codec import encode
-from connserver.ids import object_id
-from connserver.messages import Attach, Cause, Deliver, Entry, Image, OutputBatch
-from connserver.model import pack
+from connserver.cluster.codec import encode
+from connserver.cluster.messages import Attach, Cause, Deliver, Entry, Image, OutputBatch
+from connserver.protocol.ids import object_id
+from connserver.protocol.model import pack
 from partition.callbacks.assembly import assemble
 from partition.callbacks.dispatch import Dispatcher
-from partition.group.suspects import SUSPECT, Suspects
+from partition.group.faults.suspects import SUSPECT, Suspects
 from partition.objects.store import Store
 from partition.serving.backup import STEP_ENTRIES, Backup
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from connserver.messages import (
+from connserver.cluster.messages import (
     GAP,
     OVERLOADED,
     AdminReply,

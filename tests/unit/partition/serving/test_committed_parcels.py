@@ -1,6 +1,6 @@
 """Parcels are sent only after their number has committed."""
 
-from partition.group.outbox import Outbox
+from partition.group.messaging.outbox import Outbox
 from partition.serving.committed_parcels import CommittedParcels, ParcelsByGroup
 from tests.unit.partition.worlds import Kept
 

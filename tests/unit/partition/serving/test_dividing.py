@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from connserver.ids import Groups, even_groups
-from connserver.messages import OpenStream, Parcels, StreamAck, StreamOpened, StreamProbe
+from connserver.cluster.messages import OpenStream, Parcels, StreamAck, StreamOpened, StreamProbe
+from connserver.protocol.ids import Groups, even_groups
 from partition.serving.dividing import PATIENCE_S
 from tests.unit.partition.primary import GRANT, PrimaryHarness, name_in
 

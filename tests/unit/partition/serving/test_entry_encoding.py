@@ -6,8 +6,8 @@ import os
 
 import pytest
 
-from connserver.codec import decode, encode
-from connserver.messages import Cause, Deliver, Entry, GetSnapshot, Image, PatchedEntry, RecordedEntry
+from connserver.cluster.codec import decode, encode
+from connserver.cluster.messages import Cause, Deliver, Entry, GetSnapshot, Image, PatchedEntry, RecordedEntry
 from partition.objects.store import Store
 from partition.serving.backup import Backup
 from partition.serving.entry_encoding import EntryEncoder

@@ -2,8 +2,8 @@
 
 import pytest
 
-from connserver.codec import decode, encode
-from connserver.messages import (
+from connserver.cluster.codec import decode, encode
+from connserver.cluster.messages import (
     OpenStream,
     OutputBatch,
     Outputs,

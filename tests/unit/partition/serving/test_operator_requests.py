@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from connserver import Context, Member, Object, Plugin, Reply, Result, RoomObject
-from connserver.ids import format_oid, named_id
+from connserver.protocol.ids import format_oid, named_id
 from partition.callbacks.assembly import assemble
 from partition.serving.operator_requests import operate
 from tests.unit.partition.group.test_group import user_in

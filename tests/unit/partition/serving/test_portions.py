@@ -7,12 +7,12 @@ from pathlib import Path
 
 import pytest
 
-from connserver.codec import encode
-from connserver.messages import Image, OutputKind, RequestKind, Requests
-from connserver.model import pack
-from connserver.running import NoteReader
-from partition.group import call_routing
+from connserver.cluster.activity_page import NoteReader
+from connserver.cluster.codec import encode
+from connserver.cluster.messages import Image, OutputKind, RequestKind, Requests
+from connserver.protocol.model import pack
 from partition.group.event_log import last_within
+from partition.group.messaging import call_routing
 from partition.group.turn import TurnBuilder
 from partition.serving import intake
 from partition.serving import primary as serving

@@ -5,10 +5,9 @@ from typing import Any
 
 import pytest
 
-from connserver.codec import encode
-from connserver.errors import TRY_AGAIN
-from connserver.ids import named_id
-from connserver.messages import (
+from connserver.cluster.activity_page import CRASHED, NoteReader
+from connserver.cluster.codec import encode
+from connserver.cluster.messages import (
     OVERLOADED,
     AdminReply,
     AdminRequest,
@@ -26,11 +25,12 @@ from connserver.messages import (
     StreamProbe,
     StreamResend,
 )
-from connserver.model import unpack
-from connserver.running import CRASHED, NoteReader
-from partition.group.missed_outputs import MISSED
-from partition.group.operations import Send, Update
-from partition.group.suspects import Suspects
+from connserver.errors import TRY_AGAIN
+from connserver.protocol.ids import named_id
+from connserver.protocol.model import unpack
+from partition.group.faults.suspects import Suspects
+from partition.group.messaging.operations import Send, Update
+from partition.group.sessions.missed_outputs import MISSED
 from partition.objects.store import Store
 from partition.serving import retained_outputs
 from partition.serving.backup import Backup

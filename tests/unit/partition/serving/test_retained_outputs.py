@@ -2,7 +2,7 @@
 
 import pytest
 
-from connserver.messages import OutputBatch
+from connserver.cluster.messages import OutputBatch
 from partition.serving import retained_outputs
 from partition.serving.retained_outputs import Receipts, RetainedOutputs
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from connserver.messages import GetSnapshot, Image, SnapshotPart
+from connserver.cluster.messages import GetSnapshot, Image, SnapshotPart
 from partition.serving import snapshots
 from partition.serving.snapshots import (
     RETRY_S,

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from connserver import Context, Member, Plugin, RoomObject, every, method, shared
-from partition.group.rooms.updates import Updates
+from partition.group.sync.updates import Updates
 from tests.unit.partition import primary as primary_module
 from tests.unit.partition.primary import PrimaryHarness
 

@@ -6,8 +6,8 @@ from typing import Any
 import pytest
 
 from connserver import Context, Object, Plugin, Refused, Reply, Result
-from connserver.ids import even_groups, named_id
-from connserver.messages import RequestKind
+from connserver.cluster.messages import RequestKind
+from connserver.protocol.ids import even_groups, named_id
 from partition.callbacks.assembly import assemble
 from tests.unit.partition.shards import Shards
 

@@ -13,13 +13,13 @@ from typing import Any
 import msgpack
 import pytest
 
+from connserver.cluster.messages import Image
 from connserver.config import ClusterConfig, load_cluster
 from connserver.errors import TRY_AGAIN, PluginLoadError
-from connserver.messages import Image
 from connserver.plugin.package import pack
 from partition.callbacks.loader import PACKAGE
 from partition.callbacks.manifest import Manifest
-from partition.group.http_answers import StoredAnswer
+from partition.group.http.answers import StoredAnswer
 from partition.group.system_objects import SystemObjects
 from partition.group.turn import TurnBuilder
 from partition.objects.masking import MASK, Masking

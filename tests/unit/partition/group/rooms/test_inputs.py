@@ -22,16 +22,16 @@ from connserver import (
     shared,
     transient,
 )
+from connserver.cluster.feature_levels import Level
+from connserver.cluster.messages import OutputKind, RequestKind
 from connserver.errors import ClientError
-from connserver.levels import Level
 from connserver.limits import Limits
-from connserver.messages import OutputKind, RequestKind
-from connserver.model import check_message
+from connserver.protocol.model import check_message
 from partition.callbacks.deadline import HandlerTimeout
 from partition.callbacks.input_arguments import InputArguments
-from partition.group.rooms.input_budgets import InputBudgets
-from partition.group.rooms.input_queue import INPUTS_PER_MEMBER
-from partition.group.rooms.input_requests import input_methods
+from partition.group.inputs.budgets import InputBudgets
+from partition.group.inputs.queue import INPUTS_PER_MEMBER
+from partition.group.inputs.requests import input_methods
 from partition.testing import TestWorld
 
 game = Plugin("game", "1")

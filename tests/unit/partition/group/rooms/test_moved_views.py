@@ -7,11 +7,11 @@ from typing import TypedDict
 import pytest
 
 from connserver import Context, Member, Object, Plugin, RoomObject, every, method, shared, transient
-from connserver.ids import named_id
-from connserver.messages import RequestKind
-from connserver.model import pack
-from connserver.records import pack_record
-from partition.group.operations import LookAround
+from connserver.cluster.messages import RequestKind
+from connserver.protocol.ids import named_id
+from connserver.protocol.model import pack
+from connserver.protocol.records import pack_record
+from partition.group.messaging.operations import LookAround
 from partition.testing import TestWorld
 from partition.testing.client import Client
 

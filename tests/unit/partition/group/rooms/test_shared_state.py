@@ -9,10 +9,10 @@ import pytest
 
 from connserver import Context, Object, Plugin
 from connserver.plugin import Member, RoomObject, method, shared
-from connserver.shared_changes import apply
+from connserver.protocol.shared_changes import apply
 from partition.objects import small_values, storing
 from partition.testing import Client, TestWorld
-from tests.unit.connserver.test_shared_changes import exactly
+from tests.unit.connserver.protocol.test_shared_changes import exactly
 
 KEYS = ["ann", "bob", "eve", "joe"]
 

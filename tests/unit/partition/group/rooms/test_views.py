@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from connserver import Context, Object, Plugin
-from connserver.messages import RequestKind
+from connserver.cluster.messages import RequestKind
 from partition.callbacks.assembly import assemble
 from tests.unit.partition.group.test_group import user_in
 from tests.unit.partition.shards import Shards

@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from connserver import Context, Login, Object, Plugin
-from connserver.close_codes import CloseCode
-from connserver.messages import RequestKind
+from connserver.cluster.messages import RequestKind
+from connserver.protocol.close_codes import CloseCode
 from partition.callbacks.assembly import assemble
 from partition.group.sessions.session import StoredSession
 from partition.group.system_objects import Fields

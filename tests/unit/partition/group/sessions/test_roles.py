@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from connserver import Context, Object, Plugin
+from connserver.cluster.messages import RequestKind
 from connserver.limits import USER_ROLES
-from connserver.messages import RequestKind
 from partition.callbacks.assembly import assemble
 from partition.serving.operator_requests import operate
 from tests.unit.partition.group.test_group import user_in

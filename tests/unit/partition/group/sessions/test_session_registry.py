@@ -5,10 +5,10 @@ from math import inf
 
 import pytest
 
-from connserver.ids import named_id
+from connserver.cluster.messages import Image, OutputKind
 from connserver.limits import KEPT_REPLIES, ROOM_NAMES_BYTES, ROOMS_PER_SESSION
-from connserver.messages import Image, OutputKind
-from connserver.model import unpack
+from connserver.protocol.ids import named_id
+from connserver.protocol.model import unpack
 from partition.group.sessions.kept_replies import KEPT_EVENTS
 from partition.group.sessions.session import Session
 from partition.group.sessions.session_registry import TOKENS_KEPT, SessionRegistry

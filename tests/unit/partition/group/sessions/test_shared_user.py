@@ -6,7 +6,7 @@ from typing import Any
 
 from connserver import Object, Plugin
 from connserver.plugin import shared
-from connserver.shared_changes import apply
+from connserver.protocol.shared_changes import apply
 from partition.testing import TestWorld
 from partition.testing.client import Client
 

@@ -1,0 +1,35 @@
+"""The user that a login is for."""
+
+from __future__ import annotations
+
+from msgspec import Struct, field
+
+from connserver.errors import ClientError
+from connserver.protocol.model import Message
+from connserver.protocol.names import user_name_problem
+
+
+class UserIdentity(Struct, frozen=True):
+    """The user whom a login provider has determined."""
+
+    user: str
+    roles: tuple[str, ...] = ()
+    until: float | None = None
+    """When the token expires that has the roles, in Unix seconds; None if there is no such time."""
+    proof: Message | None = None
+    """The client's credentials, where a plugin has to check them."""
+    claims: Message = field(default_factory=dict)
+    """What the token says about the user, for plugins."""
+
+
+class Undecided(Exception):
+    """The keys for this login are being fetched: ask again in a moment."""
+
+
+def user_name(value: object, error: str) -> str:
+    """Check a user name; ClientError with the code `error` if it cannot be one."""
+    if type(value) is int or (type(value) is float and value.is_integer()):
+        value = str(int(value))  # many sites number their users
+    if problem := user_name_problem(value if isinstance(value, str) else ""):
+        raise ClientError(error, problem)
+    return str(value)

@@ -1,0 +1,221 @@
+"""The keys that login tokens are verified with: a shared secret, a public key, or a JWKS (RFC 7517).
+
+Invariant: a key is used only for algorithms of its own kind. A public key is no secret, so a gateway that
+accepted it as a shared one would accept tokens that anyone has signed.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Iterable
+from typing import Any, Final, Protocol, TypeAlias
+
+from joserfc.errors import JoseError
+from joserfc.jwk import ECKey, JWKRegistry, OctKey, OKPKey, RSAKey
+from joserfc.jws import JWSRegistry
+
+from connserver import telemetry
+from connserver.config import AuthConfig
+from connserver.errors import ConfigError, Fault
+from connserver.transport.security import is_exposed
+from connserver.util.text_file import decode_text, secret_forms, versions
+
+SECRET_BYTES: Final = 32
+"""Shortest HMAC secret: RFC 7518 requires as many bytes as the hash has."""
+
+MOST_KEYS: Final = 100
+"""Keys of a JWKS; providers have two to four."""
+
+MOST_TRIED: Final = 20
+"""Keys that are tried with one token: each takes up to half a millisecond."""
+
+EXPOSED: Final = "other users can read the secret for logins, which the next release refuses"
+
+Key: TypeAlias = OctKey | RSAKey | ECKey | OKPKey
+
+_READERS: Final[dict[str, Callable[[bytes], Key]]] = {
+    "HS": OctKey.import_key,
+    "RS": RSAKey.import_key,
+    "PS": RSAKey.import_key,
+    "ES": ECKey.import_key,
+    "Ed": OKPKey.import_key,
+}
+"""The function that reads a single key, by the first two letters of an algorithm of RFC 7518 or RFC 8037."""
+
+UNREADABLE: Final = (JoseError, ValueError, TypeError, KeyError, AttributeError, RecursionError)
+"""What joserfc raises for keys and tokens that are not what they should be."""
+
+log = telemetry.get_logger(__name__)
+
+
+class KeySource(Protocol):
+    """Where a gateway has its keys from. `wall` is in Unix seconds."""
+
+    @property
+    def problem(self) -> str:
+        """Why the newest keys are not used, in a sentence; or ""."""
+
+    def find(self, algorithm: str, kid: str | None) -> list[Key]:
+        """The keys that can have signed a token with this header."""
+
+    def renew(self, algorithm: str, kid: str | None, has_signed: Callable[[Key], bool], wall: float) -> None:
+        """None of the keys from `find` has signed a token: get newer ones, unless that has just been done.
+        Undecided while it goes on."""
+
+    def refresh(self, wall: float) -> None:
+        """Read the keys again if they may have changed. Called at intervals, and after SIGHUP."""
+
+    def wait(self) -> None:
+        """Block until the keys are there that are being fetched. For threads, not for a gateway."""
+
+
+def fitting(keys: Iterable[Key], algorithm: str, kid: str | None) -> list[Key]:
+    """The keys for this algorithm that have this `kid`, then those without one. Without `kid`, all for the
+    algorithm."""
+    found, model = [], JWSRegistry.algorithms[algorithm]
+    for key in keys:
+        try:
+            model.check_key(key)
+        except JoseError:
+            continue
+        if kid is None or key.kid in (None, kid):
+            found.append(key)
+    return sorted(found, key=lambda key: key.kid != kid)[:MOST_TRIED]
+
+
+class FileKeys:
+    """The keys in `secret_file`. ConfigError at the start if they cannot be used; if that happens to a
+    changed file, the former keys stay."""
+
+    def __init__(self, config: AuthConfig, algorithms: tuple[str, ...]) -> None:
+        if config.secret_file is None:
+            raise _fault("cluster.toml", f"[auth]: provider {config.provider!r} needs `secret_file`")
+        self._file, self._algorithms = config.secret_file, algorithms
+        self._may_be_set = config.provider == "jwt"
+        self._version = versions([self._file])
+        self._keys = self._read()
+        self.problem = self._exposure()
+
+    def find(self, algorithm: str, kid: str | None) -> list[Key]:
+        """See KeySource."""
+        return fitting(self._keys, algorithm, kid)
+
+    def renew(self, algorithm: str, kid: str | None, has_signed: Callable[[Key], bool], wall: float) -> None:
+        """See KeySource. The file is read again at intervals only."""
+
+    def refresh(self, wall: float) -> None:
+        """See KeySource."""
+        found = versions([self._file])
+        if found == self._version:
+            self.problem = self._exposure()
+            return
+        try:
+            self._keys = self._read()
+        except ConfigError as error:
+            problem = f"Logins are still verified with the former key: {error}"
+            if problem != self.problem:  # it is read again every second
+                log.warning("auth.keys_not_changed", reason=str(error))
+            self.problem = problem
+            return
+        self._version, self.problem = found, self._exposure()
+        log.info("auth.keys_changed", file=str(self._file))
+
+    def wait(self) -> None:
+        """See KeySource. They are always there."""
+
+    def _exposure(self) -> str:
+        """What is wrong if others can read a shared secret: with it, one can log in as any user."""
+        if not any(isinstance(key, OctKey) for key in self._keys):
+            return ""
+        try:
+            with self._file.open("rb") as stream:
+                exposed = is_exposed(stream.fileno())
+        except OSError:
+            return ""
+        return f"{self._file}: {EXPOSED}: run `chmod 600 {self._file}`" if exposed else ""
+
+    def _read(self) -> tuple[Key, ...]:
+        try:
+            content = self._file.read_bytes()
+            if self._may_be_set and isinstance(_json(content), dict):
+                keys = read_set(content)
+                if not any(fitting(keys, name, None) for name in self._algorithms):
+                    raise ValueError(f"none of its keys fits jwt_algorithms {list(self._algorithms)}")
+                return keys
+            return _single(content, self._algorithms)
+        except (OSError, *UNREADABLE) as error:
+            what = str(error) if isinstance(error, (OSError, ValueError)) else type(error).__name__
+            raise _fault(str(self._file), f"cannot be used as the key for logins: {what}") from None
+
+
+def read_set(content: bytes) -> tuple[Key, ...]:
+    """The usable keys of a JWKS; ValueError says why there is none.
+
+    Google also publishes its keys as a map of `kid` to certificate, which is read, too.
+    """
+    document = _json(content)
+    if not isinstance(document, dict):
+        raise ValueError("it is not a JWKS but " + ("other JSON" if document is not None else "no JSON"))
+    entries = document.get("keys")
+    if isinstance(entries, list):
+        keys = [_imported(JWKRegistry.import_key, entry) for entry in entries[:MOST_KEYS]]
+    elif str(next(iter(document.values()), "")).startswith("-----BEGIN CERTIFICATE-----"):
+        pairs = list(document.items())[:MOST_KEYS]
+        keys = [_imported(RSAKey.import_key, pem, {"kid": kid}) for kid, pem in pairs]
+    elif isinstance(address := document.get("jwks_uri"), str):
+        raise ValueError(f"it describes the provider; write the address in its jwks_uri: {address[:200]!a}")
+    else:
+        raise ValueError('it is not a JWKS, which has the form {"keys": [...]}')
+    found = tuple(key for key in keys if key is not None and not _is_short(key))
+    if not found:
+        raise ValueError("it is a JWKS without a usable key")
+    return found
+
+
+def _is_short(key: Key) -> bool:
+    return isinstance(key, OctKey) and len(key.raw_value) < SECRET_BYTES
+
+
+def _json(content: bytes) -> Any:
+    """The value of a JSON text; None if it is none."""
+    try:
+        return json.loads(decode_text(content))
+    except (ValueError, RecursionError):
+        return None
+
+
+def _imported(read: Callable[..., Key], *arguments: Any) -> Key | None:
+    """A key of a set; None if it is of an unknown kind, which RFC 7517 says to ignore."""
+    try:
+        return read(*arguments)
+    except UNREADABLE:
+        return None
+
+
+def _single(content: bytes, algorithms: tuple[str, ...]) -> tuple[Key, ...]:
+    """The key in a file that is no JWKS: a public key, or a shared secret.
+
+    A secret gives a key for each form in which other programs may have read it from its file."""
+    kinds = {name[:2] for name in algorithms}
+    if not kinds or not kinds <= _READERS.keys() or ("HS" in kinds and len(kinds) > 1):
+        raise ValueError(f"jwt_algorithms {list(algorithms)} need different kinds of keys, or an unknown one")
+    forms = secret_forms(content)
+    if "HS" not in kinds:
+        pem = next((form for form in forms if form.startswith(b"-----BEGIN")), forms[0])
+        read = [_imported(reader, pem) for reader in {_READERS[kind] for kind in kinds}]
+        found = [key for key in read if key is not None]
+        if not any(fitting(found, name, None) for name in algorithms):
+            raise ValueError(f"it has no public key for jwt_algorithms {list(algorithms)}")
+        return tuple(found)
+    if len(forms[0]) < SECRET_BYTES:
+        raise ValueError(f"the secret must have at least {SECRET_BYTES} bytes")
+    if any(form.startswith(b"-----BEGIN") for form in forms):
+        raise ValueError(
+            'the file holds a PEM key, but HS… needs a shared secret; write jwt_algorithms = ["RS256"] or '
+            "what the tokens are signed with"
+        )
+    return tuple(OctKey.import_key(form) for form in forms if len(form) >= SECRET_BYTES)
+
+
+def _fault(file: str, message: str) -> ConfigError:
+    return ConfigError([Fault(file, 0, message)])

@@ -1,0 +1,224 @@
+"""Logins with signed tokens: JWTs (RFC 7519), checked by joserfc.
+
+`exp` is required. Provider `hmac` accepts HS256 only. Header fields that a gateway does not know are ignored,
+except `crit`, which forbids that.
+
+This module is imported only if one of these providers is configured, because joserfc is slow to import.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from base64 import urlsafe_b64decode
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any, Final
+
+from joserfc import jws
+from joserfc.errors import ClaimError, ExpiredTokenError, MissingClaimError
+from joserfc.jwt import ClaimsOption, JWTClaimsRegistry
+from joserfc.registry import HeaderParameter
+
+from connserver.auth.identity import UserIdentity, user_name
+from connserver.auth.jwks import FetchedKeys
+from connserver.auth.keys import UNREADABLE, FileKeys, Key, KeySource
+from connserver.config import AuthConfig
+from connserver.errors import ClientError
+from connserver.limits import BOT_ROLE, GUEST_ROLE, LARGEST_INTEGER, SESSION_ROLES
+from connserver.protocol.model import Message, is_name
+from connserver.protocol.names import forms_of
+
+HEADER_BYTES: Final = 8_192
+"""Longest header of a token, encoded: some have the certificates of the key."""
+
+SIGNATURE_BYTES: Final = 2_048
+"""Longest signature, encoded: that of an RSA key with 12,288 bits."""
+
+SHOWN_CHARS: Final = 200
+"""Longest value of a claim in an error message."""
+
+_SHOWN_CLAIMS: Final = {"name": 256, "picture": 2_048}
+"""The claims that plugins get, with their greatest length; see OpenID Connect Core, 5.1."""
+
+_AROUND_TOKEN: Final = "\ufeff\"' \t\r\n"
+"""What can surround a token that was read from a file: no token contains it."""
+
+
+class _Registry(jws.JWSRegistry):
+    """Accepts all header fields: those that matter are checked by `Tokens`."""
+
+    max_header_length = HEADER_BYTES
+    max_signature_length = SIGNATURE_BYTES
+
+    def __init__(self, algorithms: tuple[str, ...]) -> None:
+        super().__init__(algorithms=algorithms, strict_check_header=False)
+        self.header_registry = {"alg": HeaderParameter("Algorithm", "str", required=True)}
+
+
+class Tokens:
+    """Accepts signed tokens."""
+
+    __slots__ = ("_config", "_expected", "_keys", "_registry", "implicit")
+
+    def __init__(self, config: AuthConfig, algorithms: tuple[str, ...], keys: KeySource) -> None:
+        self.implicit = False
+        self._config = config
+        self._keys = keys
+        self._registry = _Registry(algorithms)
+        expected = {"iss": config.jwt_issuer, "aud": config.jwt_audience}
+        self._expected = {claim: value for claim, value in expected.items() if value}
+
+    @property
+    def problem(self) -> str:
+        """See Authenticator."""
+        return self._keys.problem
+
+    def refresh(self, wall: float) -> None:
+        """See Authenticator."""
+        self._keys.refresh(wall)
+
+    def wait(self) -> None:
+        """Block until the keys are there for which `identify` has raised Undecided."""
+        self._keys.wait()
+
+    def identify(self, message: Message, wall: float) -> UserIdentity:
+        """The user of a valid `token`. A `user` beside it must be the same."""
+        token = message.get("token")
+        if type(token) is not str or not token:
+            raise ClientError("unauthorized", "login: missing field `token`")
+        try:
+            claims = self._claims(token.strip(_AROUND_TOKEN).removeprefix("Bearer "), wall)
+        except UNREADABLE as error:
+            # joserfc's `error` names what is wrong with the form, never the key or the token
+            what = getattr(error, "error", "") or "unreadable"
+            raise _refused(f"it is not a signed JWT ({what})") from None
+        self._check(claims, wall)
+        config = self._config
+        subject = claim(claims, config.jwt_user_claim)
+        if subject is None or subject == "":
+            raise _refused(f"it has no `{config.jwt_user_claim}`, which is the user's name")
+        try:
+            user = user_name(subject, "unauthorized")
+        except ClientError as error:
+            raise _refused(f"`{config.jwt_user_claim}` is {_shown(subject)}, and {error.reason}") from None
+        named = message.get("user")
+        if named not in (None, "") and forms_of(user_name(named, "unauthorized"))[-1] != forms_of(user)[-1]:
+            raise ClientError("unauthorized", "login: `user` is not the user of the token; leave `user` out")
+        roles = roles_in(claim(claims, config.jwt_roles_claim))
+        # Providers use these names without knowing what they do here.
+        owned = (GUEST_ROLE, BOT_ROLE) if config.provider == "jwt" else (BOT_ROLE,)
+        roles = tuple(role for role in roles if role not in owned)
+        until = float(min(claims["exp"], LARGEST_INTEGER) + config.jwt_leeway_s)
+        shown = {
+            name: claims[name] for name, most in _SHOWN_CLAIMS.items() if _is_text(claims.get(name), most)
+        }
+        return UserIdentity(user, roles, until if config.jwt_roles_expire else None, claims=shown)
+
+    def _claims(self, token: str, wall: float) -> dict[str, Any]:
+        """The claims of a token that one of the keys has signed."""
+        signed = jws.extract_compact(token.encode(), registry=self._registry)
+        header = signed.headers()
+        if "crit" in header:
+            raise _refused(f"its header requires extensions: `crit` is {_shown(header['crit'])}")
+        algorithm, kid = header["alg"], header.get("kid")
+        allowed = self._registry.allowed or ()
+        if algorithm not in allowed:
+            raise _refused(f"it is signed with {_shown(algorithm)}, and {' and '.join(allowed)} are accepted")
+        name = kid if isinstance(kid, str) else None
+        keys = self._keys.find(algorithm, name)
+
+        def has_signed(key: Key) -> bool:
+            return jws.validate_compact(signed, key, registry=self._registry)
+
+        if not any(map(has_signed, keys)):
+            self._keys.renew(algorithm, name, has_signed, wall)
+            if not keys:
+                raise _refused(f"its key (`kid` is {_shown(kid)}) is not among the keys for {algorithm}")
+            raise _refused("its signature is wrong: it was made with another key, or the token was changed")
+        claims = json.loads(signed.payload)
+        if not isinstance(claims, dict):
+            raise ValueError
+        return claims
+
+    def _check(self, claims: Mapping[str, Any], wall: float) -> None:
+        """Check when and for whom the token is valid. Other claims can be anything."""
+        options: dict[str, ClaimsOption] = {
+            name: {"essential": True, "value": value} for name, value in self._expected.items()
+        }
+        registry = JWTClaimsRegistry(
+            now=int(wall), leeway=self._config.jwt_leeway_s, exp={"essential": True}, **options
+        )
+        try:
+            registry.validate({name: claims[name] for name in ("exp", "nbf", *options) if name in claims})
+        except ClaimError as error:
+            raise _refused(self._what_is_wrong(error, claims, int(wall))) from None
+
+    def _what_is_wrong(self, error: ClaimError, claims: Mapping[str, Any], now: int) -> str:
+        name, value = error.claim, claims.get(error.claim)
+        if isinstance(error, MissingClaimError):
+            return f"it has no `{name.replace(',', '` and no `')}`"
+        if isinstance(error, ExpiredTokenError):
+            return f"it has expired: `exp` was {now - int(claims['exp'])} s ago"
+        if name in self._expected:
+            return f"`{name}` is {_shown(value)}, expected {_shown(self._expected[name])}"
+        if isinstance(value, (int, float)) and name == "nbf":
+            return f"`{name}` is {_shown(value)}, which is {value - now:.0f} s from now; compare the clocks"
+        return f"`{name}` is {_shown(value)}, expected seconds since 1970"
+
+
+def tokens(config: AuthConfig, folder: Path | None = None) -> Tokens:
+    """The login provider `hmac` or `jwt`; ConfigError if its key cannot be used.
+
+    `folder`: where the gateways of this host share keys that they have fetched.
+    """
+    algorithms = ("HS256",) if config.provider == "hmac" else config.jwt_algorithms
+    if config.provider == "jwt" and config.jwks:
+        return Tokens(config, algorithms, FetchedKeys(config.jwks, folder))
+    return Tokens(config, algorithms, FileKeys(config, algorithms))
+
+
+def unverified_claim(token: str, name: str) -> list[str]:
+    """The strings in a claim such as `iss` or `aud`, without checking the signature; [] if unreadable."""
+    try:
+        value = json.loads(urlsafe_b64decode(token.split(".")[1] + "=="))[name]
+    except (ValueError, LookupError, TypeError, RecursionError):
+        return []
+    return [item for item in (value if isinstance(value, list) else [value]) if isinstance(item, str)]
+
+
+def claim(claims: Mapping[str, Any], name: str) -> Any:
+    """The value of a claim; `realm_access.roles` is `roles` in `realm_access`, if no claim has the whole
+    name."""
+    if name in claims:
+        return claims[name]
+    value: Any = claims
+    for part in name.split("."):
+        value = value.get(part) if isinstance(value, dict) else None
+    return value
+
+
+def roles_in(value: object) -> tuple[str, ...]:
+    """The roles in a claim: a list, names in one text, or a map with them as keys. Other values are ignored,
+    because providers have roles that mean nothing here."""
+    if isinstance(value, str):
+        value = re.split(r"[\s,]+", value)
+    elif isinstance(value, dict):
+        value = [name for name, given in value.items() if given]
+    names = value if isinstance(value, list) else []
+    roles = dict.fromkeys(name for name in names if type(name) is str and is_name(name))
+    return tuple(roles)[:SESSION_ROLES]
+
+
+def _is_text(value: object, most: int) -> bool:
+    return isinstance(value, str) and 0 < len(value) <= most and value.isprintable()
+
+
+def _shown(value: object) -> str:
+    """A value of a token as JSON, in printable ASCII."""
+    text = json.dumps(value)
+    return text if len(text) <= SHOWN_CHARS else text[:SHOWN_CHARS] + "…"
+
+
+def _refused(reason: str) -> ClientError:
+    return ClientError("unauthorized", f"login: the token was not accepted: {reason}")

@@ -1,0 +1,168 @@
+"""Keeps a process's routing table up to date, from the gossip processes of all nodes.
+
+It subscribes to all of them, so that routes stay current if the local one crashes. Routes published before a
+subscription was complete would be missed, so the tables are also requested, at growing intervals, until the
+gossip processes of this host have published something. Most processes are backups that need no routes; they
+do not subscribe, or each failover would wake them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Callable, Iterable
+from functools import partial
+from typing import TYPE_CHECKING
+
+from connserver.cluster.codec import decode, encode
+from connserver.cluster.messages import GetRoutes, RouteEntry, Routes
+from connserver.cluster.routes import RouteTable
+from connserver.errors import WireError
+from connserver.transport import sockets
+from connserver.transport.driver import Port
+from connserver.util.backoff import Backoff
+
+if TYPE_CHECKING:
+    from connserver.config import ClusterConfig, Locations
+
+QUERY_DELAYS_S = Backoff(0.004, 1.0)
+"""Time between two queries. The first one is sent before the connection is ready, so the second follows
+soon."""
+ROUTES_TOPIC = b"routes"
+
+
+class RouteReader:
+    """Decodes routing tables. Gossip processes repeat theirs regularly, so the last ones are cached."""
+
+    def __init__(self, senders: int) -> None:
+        self._senders = senders
+        self._recent: dict[bytes, Routes] = {}
+
+    def read(self, data: bytes) -> Routes | None:
+        """The table in these bytes; None if they hold something else."""
+        routes = self._recent.get(data)
+        if routes is not None:
+            return routes
+        try:
+            routes = decode(data)
+        except WireError:
+            return None
+        if not isinstance(routes, Routes):
+            return None
+        if len(self._recent) >= self._senders:
+            del self._recent[next(iter(self._recent))]
+        self._recent[data] = routes
+        return routes
+
+
+class TableQueries:
+    """Decides how long tables are queried. `nodes`: the nodes on this host, to which there is no subscription
+    yet."""
+
+    def __init__(self, nodes: Iterable[str]) -> None:
+        self._missing = set(nodes)
+        self._sent = 0
+
+    def subscribed(self, node: str) -> None:
+        """A message from the node's gossip process has arrived, so the subscription works."""
+        self._missing.discard(node)
+
+    def are_complete(self, table: RouteTable) -> bool:
+        """Whether the table is complete, and all later changes arrive through subscriptions."""
+        return table.complete and not self._missing
+
+    def next_delay_s(self) -> float:
+        """Seconds until the next query."""
+        self._sent += 1
+        return QUERY_DELAYS_S.delay(self._sent)
+
+
+class RouteFeed:
+    """The routing table of a process; calls `on_change(entries)` when it changes.
+
+    It subscribes at `listen`, or at the first call of `entry`, until `close`.
+    """
+
+    def __init__(
+        self,
+        loop: asyncio.AbstractEventLoop,
+        context: sockets.Context,
+        config: ClusterConfig,
+        locations: Locations,
+        process: str,
+        identity: bytes,
+        on_change: Callable[[list[RouteEntry]], None],
+    ) -> None:
+        self._loop = loop
+        self._context = context
+        self._config = config
+        self._locations = locations
+        self._process = process
+        self._identity = identity
+        self._on_change = on_change
+        self._digest = config.digest
+        self._ports: list[Port] = []
+        self._query_ports: list[Port] = []
+        self._timer: asyncio.Handle | None = None
+        self._reset()
+
+    def _reset(self) -> None:
+        self._table = RouteTable(self._digest, self._config.cluster.partition_groups)
+        self._reader = RouteReader(2 * len(self._config.nodes))
+        self._queries = TableQueries(node.name for node in self._config.host_nodes)
+
+    def listen(self) -> None:
+        """Subscribe, unless it has done so."""
+        if self._ports:
+            return
+        for node in self._config.nodes:
+            endpoint = self._locations.publish_endpoint(node.name)
+            socket = sockets.subscriber(self._context, endpoint, [ROUTES_TOPIC])
+            self._ports.append(Port(self._loop, socket, partial(self._published, node.name)))
+        for node in self._config.host_nodes:
+            endpoint = self._locations.gossip_endpoint(node.name)
+            socket = sockets.dealer(self._context, self._identity, endpoint)
+            self._query_ports.append(Port(self._loop, socket, self._received_table))
+        self._timer = self._loop.call_soon(self._send_queries)
+
+    def entry(self, group: int) -> RouteEntry | None:
+        """The route of a group; None if it is not known yet. Then `on_change` will report it."""
+        self.listen()
+        return self._table.entry(group)
+
+    def ask(self) -> None:
+        """Request the table once. A change is published by one node only, and so is missed while the
+        subscription to that one does not work, for example just after its restart."""
+        for port in self._query_ports:
+            port.send([encode(GetRoutes(self._process))])
+
+    def close(self) -> None:
+        """Unsubscribe and forget the table."""
+        if self._timer is not None:
+            self._timer.cancel()
+        for port in [*self._ports, *self._query_ports]:
+            port.close()
+        self._ports.clear()
+        self._query_ports.clear()
+        self._reset()
+
+    def _send_queries(self) -> None:
+        if self._queries.are_complete(self._table):
+            return
+        self.ask()
+        self._timer = self._loop.call_later(self._queries.next_delay_s(), self._send_queries)
+
+    def _published(self, node: str, frames: list[bytes]) -> None:
+        if len(frames) == 2:
+            self._queries.subscribed(node)
+            self._merge(frames[1])
+
+    def _received_table(self, frames: list[bytes]) -> None:
+        self._merge(frames[-1])
+
+    def _merge(self, data: bytes) -> None:
+        routes = self._reader.read(data)
+        if routes is not None:
+            changed = self._table.merge(routes, time.monotonic())
+            if changed:
+                self._on_change(changed)

@@ -1,0 +1,100 @@
+"""Turns the reply of a worker into the answer to an HTTP request."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from http import HTTPStatus
+from typing import Any, Final
+
+from connserver.errors import NOT_NOW
+from connserver.plugin.http import JSON, RESPONSE
+from connserver.plugin.http import TEXT as TEXT
+from connserver.protocol.encodings import Encoding, encode
+from connserver.protocol.model import Message, Value
+
+STATUSES: Final = {
+    "bad_message": HTTPStatus.BAD_REQUEST,
+    "bad_argument": HTTPStatus.BAD_REQUEST,
+    "unauthorized": HTTPStatus.UNAUTHORIZED,
+    "forbidden": HTTPStatus.FORBIDDEN,
+    "refused": HTTPStatus.FORBIDDEN,
+    "not_found": HTTPStatus.NOT_FOUND,
+    "unknown_method": HTTPStatus.NOT_FOUND,
+    "conflict": HTTPStatus.CONFLICT,
+    "too_large": HTTPStatus.REQUEST_ENTITY_TOO_LARGE,
+    "rate_limited": HTTPStatus.TOO_MANY_REQUESTS,
+    "overloaded": HTTPStatus.SERVICE_UNAVAILABLE,
+    "unavailable": HTTPStatus.SERVICE_UNAVAILABLE,
+    "timeout": HTTPStatus.SERVICE_UNAVAILABLE,
+}
+"""The status for each error of the client protocol; 500 for others."""
+AGAIN: Final = frozenset({*NOT_NOW, "unavailable", "timeout"})
+"""Errors after which the same request can come again, in a moment."""
+
+BYTES: Final = "application/octet-stream"
+
+
+@dataclass(frozen=True, slots=True)
+class HttpAnswer:
+    """An HTTP response as the client receives it, returned by `TestWorld.http`.
+
+    The names in `headers` are lowercase.
+
+    Example:
+
+        answer = world.http("GET", "/nothing")
+        assert answer.status == 404 and "/nothing" in answer.json()["reason"]
+    """
+
+    status: int
+    headers: Mapping[str, str] = field(default_factory=dict, hash=False)
+    body: bytes = b""
+
+    def json(self) -> Any:
+        """Parse the body as JSON. Raises `ValueError` if it is not valid JSON."""
+        return json.loads(self.body)
+
+
+def answer_of(reply: Message) -> HttpAnswer:
+    """The answer for the reply to an HTTP request."""
+    fields = {name: value for name, value in reply.items() if name not in ("msg", "id")}
+    if fields.get("status") != 0:
+        return _refusal(fields)
+    del fields["status"]
+    given = fields.get(RESPONSE)
+    if len(fields) == 1 and isinstance(given, dict):
+        headers, status = given.get("headers"), given.get("status")
+        own = headers if isinstance(headers, dict) else {}
+        return _made(
+            status if isinstance(status, int) else HTTPStatus.OK,
+            given.get("body"),
+            {name.lower(): str(value) for name, value in own.items()},
+        )
+    if not fields:
+        return HttpAnswer(HTTPStatus.NO_CONTENT)
+    return _made(HTTPStatus.OK, fields["result"] if fields.keys() == {"result"} else fields, {})
+
+
+def _refusal(fields: Message) -> HttpAnswer:
+    error, headers = str(fields.get("error", "")), dict[str, str]()
+    if error in AGAIN:
+        after_ms = fields.get("retry_after_ms")
+        headers["retry-after"] = str(-(-after_ms // 1000) if isinstance(after_ms, int) else 1)
+    if error == "unauthorized":
+        headers["www-authenticate"] = "Bearer"
+    status = STATUSES.get(error, HTTPStatus.INTERNAL_SERVER_ERROR)
+    return _made(status, {name: value for name, value in fields.items() if name != "status"}, headers)
+
+
+def _made(status: int, value: Value, headers: dict[str, str]) -> HttpAnswer:
+    if value is None:
+        return HttpAnswer(status, headers)
+    if isinstance(value, str):
+        kind, body = TEXT, value.encode()
+    elif isinstance(value, bytes):
+        kind, body = BYTES, value
+    else:
+        kind, body = JSON, encode(Encoding.JSON, value)  # type: ignore[arg-type]  # it encodes any value
+    return HttpAnswer(status, {"content-type": kind, **headers}, body)

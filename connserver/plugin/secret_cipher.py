@@ -1,0 +1,63 @@
+"""Encrypts plugin secrets with keys that are derived from the cluster secret
+(`connserver.transport.security`).
+
+The command line encrypts a value, and only the primary worker that runs a plugin decrypts it. The log, the
+archive and backups have only the ciphertext, and never the key: that stays in `cluster.secret`, which every
+machine of a cluster has anyway.
+"""
+
+from __future__ import annotations
+
+import os
+from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from cryptography.exceptions import InvalidTag
+from cryptography.hazmat.primitives.ciphers.aead import AESGCM
+
+from connserver.config import find_secret_file
+from connserver.errors import ConfigError
+from connserver.plugin.secrets import SecretUnavailable
+from connserver.transport.security import read_secrets, retired_keys, storage_key
+
+if TYPE_CHECKING:
+    from connserver.config import ClusterConfig
+
+NONCE_BYTES: Final = 12
+
+
+def key_file(config: ClusterConfig) -> Path:
+    """The path of the cluster secret. On a single machine it does not exist until a plugin secret is set."""
+    return config.cluster_secret_file or find_secret_file(config.file)
+
+
+def encrypt(file: Path, name: str, value: str) -> bytes:
+    """Encrypt a secret, bound to its name. ConfigError if the key file cannot be used."""
+    # The oldest line: during a rotation, other machines may not have the new one yet.
+    cipher, nonce = AESGCM(storage_key(read_secrets(file)[-1])), os.urandom(NONCE_BYTES)
+    return nonce + cipher.encrypt(nonce, value.encode(), name.encode())
+
+
+def decrypt(file: Path, name: str, ciphertext: bytes) -> str:
+    """The value of a secret. SecretUnavailable says what to do if the key file does not have its key."""
+    try:
+        keys = [*map(storage_key, read_secrets(file)), *retired_keys(file)]
+    except ConfigError as error:
+        if isinstance(error.__cause__, FileNotFoundError):
+            raise _missing_key(name, file, "there is no key file") from None
+        raise SecretUnavailable(f"the secret {name} cannot be decrypted: {error}") from None
+    for key in keys:
+        with suppress(InvalidTag, ValueError):
+            nonce, data = ciphertext[:NONCE_BYTES], ciphertext[NONCE_BYTES:]
+            return AESGCM(key).decrypt(nonce, data, name.encode()).decode()
+    raise _missing_key(name, file, "it was encrypted with another cluster secret")
+
+
+def _missing_key(name: str, file: Path, cause: str) -> SecretUnavailable:
+    # A missing file may exist when this advice is followed, because `secret set` creates one.
+    return SecretUnavailable(
+        f"the secret {name} cannot be decrypted ({cause}). Append the lines of the original cluster.secret "
+        f"to {file}, or copy it there if that file does not exist; overwriting it would lose its key. "
+        f"Without the original, run `cs-cluster secret set {name}` again"
+    )

@@ -1,0 +1,257 @@
+"""Reads the annotations of plugins, which say what a value can be.
+
+Fields of objects, arguments and results have the same types, so only this module reads them. Others make of
+them what they need: `conversion` converts what clients send, `partition/objects/fields.py` checks what is
+stored, and `cli/game_types` writes types for clients.
+"""
+
+from __future__ import annotations
+
+import inspect
+import types
+import typing
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
+from typing import Any, Final, TypeAlias
+
+from msgspec import Struct
+
+from connserver.protocol.ids import ObjectId
+from connserver.protocol.model import Value
+from connserver.protocol.typed_dicts import NO_DEFAULT, members_of
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Bounds:
+    """Limits for an argument, which are checked before the handler runs. Use it with `typing.Annotated`.
+
+    A call that violates them is rejected with the error `bad_argument`. They can also annotate the items of
+    a list or dict, and the members of a `TypedDict` argument. They have no effect on the fields of objects.
+
+    * `min_length`, `max_length`: the number of characters, bytes, items or keys.
+    * `min`, `max`: the smallest and the largest allowed number.
+
+    Example:
+
+        from typing import Annotated
+
+        @plugin.method("shop.order")
+        def order(
+            ctx: Context,
+            me: Object,
+            count: Annotated[int, Bounds(min=1, max=99)] = 1,
+            note: Annotated[str, Bounds(max_length=200)] = "",
+        ) -> None:
+            ctx.log.info("ordered", note=note, count=count)
+    """
+
+    min_length: int | None = None
+    max_length: int | None = None
+    min: float | None = None
+    max: float | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Boundable:
+    """A type that can have `Bounds`. They restrict what callers send, but do not make it another type."""
+
+    bounds: Bounds | None = field(default=None, compare=False, kw_only=True, repr=False)
+
+
+@dataclass(frozen=True, slots=True)
+class Word(Boundable):
+    """A simple type: text, integer, number, boolean, bytes, null or any; reference: `Ref`; id: `ObjectId`."""
+
+    name: str
+
+
+@dataclass(frozen=True, slots=True)
+class ListOf(Boundable):
+    item: Type
+
+
+@dataclass(frozen=True, slots=True)
+class TupleOf(Boundable):
+    """A tuple, which messages carry as a list: with a type for each position, or one for all (`repeats`)."""
+
+    items: tuple[Type, ...]
+    repeats: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class MapOf(Boundable):
+    """A map with any keys."""
+
+    item: Type
+
+
+class OneOf(Struct, frozen=True):
+    """One of several types."""
+
+    options: tuple[Type, ...]
+
+
+class Choice(Struct, frozen=True):
+    """One of these values."""
+
+    values: tuple[Any, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class Member:
+    """A member of a record. `is_optional`: it can be missing. A value without it gets the `default`."""
+
+    name: str
+    type: Type
+    is_optional: bool = False
+    default: Any = field(default=NO_DEFAULT, compare=False)
+
+    @property
+    def is_required(self) -> bool:
+        """Whether a value must have it."""
+        return not self.is_optional and self.default is NO_DEFAULT
+
+
+class Record(Struct, frozen=True):
+    """A map with known members: a TypedDict."""
+
+    name: str
+    members: tuple[Member, ...]
+
+
+class Unknown(Struct, frozen=True):
+    """What no value of the model can be. `advice`: what to write instead."""
+
+    annotation: Any
+    advice: str
+
+    def __str__(self) -> str:
+        return shown_annotation(self.annotation)
+
+
+Type: TypeAlias = Word | ListOf | TupleOf | MapOf | OneOf | Choice | Record | Unknown
+
+_WORDS: Final[dict[Any, Word]] = {
+    str: Word("text"),
+    int: Word("integer"),
+    float: Word("number"),
+    bool: Word("boolean"),
+    bytes: Word("bytes"),
+    None: Word("null"),
+    type(None): Word("null"),
+    Any: Word("any"),
+    object: Word("any"),
+    inspect.Parameter.empty: Word("any"),
+    "Value": Word("any"),
+    typing.ForwardRef("Value"): Word("any"),
+    ObjectId: Word("id"),
+}
+_ANY: Final = Word("any")
+_MEMBER_QUALIFIERS: Final = ("Required", "NotRequired", "ReadOnly")
+"""By name, because `typing.ReadOnly` needs Python 3.13."""
+ALIAS_DEPTH: Final = 4
+"""A generic alias can occur in its own arguments, as in `Pair[Pair[int]]`; deeper, it is recursive."""
+
+
+def read_annotation(annotation: Any, inside: tuple[Any, ...] = ()) -> Type:
+    """The type that an annotation means. `inside`: the TypedDicts and type aliases around it."""
+    with suppress(KeyError, TypeError):  # the metadata of `Annotated` need not be hashable
+        return _WORDS[annotation]
+    if annotation == Value:
+        return _ANY
+    if isinstance(annotation, typing.NewType):
+        return read_annotation(annotation.__supertype__, inside)
+    if typing.is_typeddict(annotation):
+        return _record(annotation, inside)
+    origin, arguments = typing.get_origin(annotation), typing.get_args(annotation)
+    if type(origin or annotation).__name__ == "TypeAliasType":  # Python 3.11 lacks the class
+        return _alias(origin or annotation, arguments, inside)
+    if origin is typing.Annotated:
+        inner_type = read_annotation(arguments[0], inside)
+        bounds = [mark for mark in arguments[1:] if isinstance(mark, Bounds)]
+        return _bounded(inner_type, bounds[-1], annotation) if bounds else inner_type
+    if getattr(origin, "_name", "") in _MEMBER_QUALIFIERS:
+        return read_annotation(arguments[0], inside)
+    if origin is typing.Literal:
+        return Choice(arguments)
+    inner = tuple(read_annotation(one, inside) for one in arguments if one is not Ellipsis)
+    if origin is typing.Union or origin is types.UnionType:
+        return OneOf(inner)
+    if annotation is list or origin is list:
+        return ListOf(inner[0] if inner else _ANY)
+    if annotation is dict or (origin is dict and arguments[0] is str):
+        return MapOf(inner[1] if inner else _ANY)
+    if origin is tuple:
+        return TupleOf(inner, repeats=Ellipsis in arguments)
+    return _reference(annotation, origin)
+
+
+def shown_annotation(annotation: Any) -> str:
+    """An annotation as an error message shows it."""
+    return annotation.__name__ if isinstance(annotation, type) else str(annotation).replace("typing.", "")
+
+
+def _bounded(type_: Type, bounds: Bounds, annotation: Any) -> Type:
+    """The type with these bounds. In a union they apply to each option that has a length or is a number."""
+    if isinstance(type_, Unknown):
+        return type_
+    options = type_.options if isinstance(type_, OneOf) else (type_,)
+    has_length = any(
+        isinstance(option, ListOf | TupleOf | MapOf) or option in (_WORDS[str], _WORDS[bytes], _ANY)
+        for option in options
+    )
+    if not has_length and (bounds.min_length, bounds.max_length) != (None, None):
+        return Unknown(annotation, "`min_length` and `max_length` are for str, bytes, lists and dicts")
+    is_number = any(option in (_WORDS[int], _WORDS[float], _ANY) for option in options)
+    if not is_number and (bounds.min, bounds.max) != (None, None):
+        return Unknown(annotation, "`min` and `max` are for int and float")
+    limited = tuple(
+        replace(option, bounds=bounds) if isinstance(option, Boundable) else option for option in options
+    )
+    return OneOf(limited) if isinstance(type_, OneOf) else limited[0]
+
+
+def _reference(annotation: Any, origin: Any) -> Type:
+    """A reference, or what no value can be."""
+    # Imported only for plugins: gateways convert numbers, and need nothing of the API for plugins.
+    from connserver.protocol.objects import Object
+    from connserver.protocol.references import Ref
+
+    if annotation is Ref or origin is Ref:
+        return Word("reference")
+    advice = (
+        "use str, int, float, bool, bytes, None, Ref, list[…], dict[str, …], TypedDict, Literal or a union"
+    )
+    if typing.is_typeddict(origin):
+        advice = "a TypedDict cannot be generic: declare one for each type"
+    elif origin is dict:
+        advice = "the keys of a map must be str"
+    elif annotation in (tuple, set, frozenset) or origin in (set, frozenset):
+        advice = "write list[…]"
+    elif isinstance(annotation, type) and issubclass(annotation, Object):
+        advice = f"write Ref[{annotation.__name__}], a reference to the object"
+    return Unknown(annotation, advice)
+
+
+def _alias(alias: Any, arguments: tuple[Any, ...], inside: tuple[Any, ...]) -> Type:
+    """The type that a `type` statement names, with the arguments of a generic alias filled in."""
+    if inside.count(alias) > (ALIAS_DEPTH if arguments else 0):
+        return Unknown(alias, "it contains itself: write Any for the inner one")
+    value = alias.__value__
+    given = dict(zip(alias.__type_params__, arguments, strict=False))
+    if isinstance(value, typing.TypeVar):
+        return read_annotation(given.get(value, Any), inside)
+    if parameters := getattr(value, "__parameters__", ()):
+        value = value[tuple(given.get(parameter, Any) for parameter in parameters)]
+    return read_annotation(value, (*inside, alias))
+
+
+def _record(record: Any, inside: tuple[Any, ...]) -> Type:
+    if record in inside:
+        return Unknown(record, "it contains itself: write Any for the inner one")
+    inside = (*inside, record)
+    members = [
+        Member(one.name, read_annotation(one.annotation, inside), one.is_optional, one.default)
+        for one in members_of(record)
+    ]
+    return Record(record.__name__, tuple(members))

@@ -1,0 +1,413 @@
+"""Converts the values that a client sent to the types that a callback's annotations require.
+
+JSON and msgpack have types, so their values are only checked. Classic and XML have none: their values arrive
+as text, and the annotation decides what the text means:
+
+* Boolean: `true` or `1`, `false` or `0`. Integer and float: decimal, with an optional sign and exponent.
+  Bytes: base64 with padding. Object id: 16 hex digits or `partition:local`.
+* Empty text is an empty list, map or bytes where the annotation requires one, and null where only null fits.
+  Classic and XML also have marks for null and empty values, which arrive as such.
+* A single value is accepted as a list of one, and repeated XML elements only as a list. So a client that
+  repeats elements also works if there is just one.
+* A float without a fraction is accepted as an integer, because some client languages have only one type of
+  number; an integer is accepted as a float. Numbers are never rounded.
+* For `A | B` a value that already has one of the types is kept; otherwise the types are tried in order.
+
+A value that does not fit raises ValueError; its message continues the name of the argument.
+"""
+
+from __future__ import annotations
+
+import re
+import typing
+from base64 import b64decode, b64encode
+from collections.abc import Callable, Iterable
+from copy import deepcopy
+from dataclasses import dataclass
+from functools import lru_cache
+from itertools import repeat
+from math import isfinite
+from typing import Any, Final, TypeAlias, assert_never
+
+from connserver.limits import LARGEST_INTEGER
+from connserver.protocol.annotations import (
+    Boundable,
+    Bounds,
+    Choice,
+    ListOf,
+    MapOf,
+    OneOf,
+    Record,
+    TupleOf,
+    Type,
+    Unknown,
+    Word,
+    read_annotation,
+)
+from connserver.protocol.ids import named_id, parse_oid
+from connserver.protocol.model import Siblings, Value, shown
+from connserver.protocol.typed_dicts import NO_DEFAULT
+
+Converter: TypeAlias = Callable[[Value], Value]
+
+_INTEGER = re.compile(r"[+-]?[0-9]{1,20}\Z")
+_FLOAT = re.compile(r"[+-]?([0-9]+(\.[0-9]*)?|\.[0-9]+)([eE][+-]?[0-9]{1,4})?\Z")
+_BOOLEANS: Final = {"true": True, "1": True, "false": False, "0": False}
+
+
+def convert(value: Value, annotation: Any) -> Value:
+    """Convert a value to the type of `annotation`; ValueError says what is wrong.
+
+    Possible annotations: all that fields of objects can have, ObjectId, and tuple[A, B], for which the result
+    is a list, since the model has no tuples. TypeError for any other.
+    """
+    return _kind(annotation).convert(value)
+
+
+def converter(annotation: Any) -> Converter:
+    """`convert` for one annotation, prepared once."""
+    return _prepared(read_annotation(annotation)).convert
+
+
+def type_name(annotation: Any) -> str:
+    """The name of the type in messages to client authors, such as "list of integer"."""
+    return _prepared(read_annotation(annotation)).name
+
+
+def to_text(value: Value) -> str:
+    """A value as classic and XML write it. Null is empty text; lists and maps have no text form."""
+    write = _WRITERS.get(type(value))
+    if write is None:
+        raise TypeError(f"{shown(value)} has no text form")
+    return write(value)
+
+
+_WRITERS: Final[dict[type, Callable[[Any], str]]] = {
+    str: lambda text: text,
+    bool: lambda truth: "true" if truth else "false",
+    int: int.__repr__,
+    float: float.__repr__,
+    bytes: lambda data: b64encode(data).decode(),
+    type(None): lambda null: "",
+}
+
+
+@dataclass(frozen=True, slots=True)
+class _Kind:
+    """A prepared annotation. `native`: the types whose values need no conversion."""
+
+    name: str
+    convert: Converter
+    native: frozenset[type]
+
+
+def _mismatch(what: str, value: Value) -> ValueError:
+    return ValueError(f"must be {what}, not {shown(value)}")
+
+
+def _text(value: Value) -> Value:
+    if type(value) is str:
+        return value
+    raise _mismatch("text", value)
+
+
+def _integer(value: Value) -> Value:
+    kind = type(value)
+    if kind is int:
+        return value
+    number: int | None = None
+    if kind is str:
+        text = typing.cast(str, value)
+        if _INTEGER.match(text):
+            number = int(text)
+        elif _FLOAT.match(text) and float(text).is_integer():
+            number = int(float(text))
+    elif kind is float and typing.cast(float, value).is_integer():
+        number = int(typing.cast(float, value))
+    if number is None:
+        raise _mismatch("an integer", value)
+    if not -LARGEST_INTEGER <= number <= LARGEST_INTEGER:
+        raise ValueError("must be an integer within ±(2^53-1)")
+    return number
+
+
+def _float(value: Value) -> Value:
+    kind = type(value)
+    if kind is float:
+        return value
+    if kind is int:
+        return float(typing.cast(int, value))
+    if kind is str and _FLOAT.match(typing.cast(str, value)):
+        number = float(typing.cast(str, value))
+        if isfinite(number):
+            return number
+    raise _mismatch("a number", value)
+
+
+def _boolean(value: Value) -> Value:
+    if type(value) is bool:
+        return value
+    if type(value) is str and value in _BOOLEANS:
+        return _BOOLEANS[value]
+    raise _mismatch("true or false", value)
+
+
+def _bytes(value: Value) -> Value:
+    if type(value) is bytes:
+        return value
+    if type(value) is str:
+        try:
+            return b64decode(value, validate=True)
+        except ValueError:
+            pass
+    raise _mismatch("base64", value)
+
+
+def _null(value: Value) -> Value:
+    if value is None or (type(value) is str and not value):
+        return None
+    raise _mismatch("null", value)
+
+
+def _object_id(value: Value) -> Value:
+    if type(value) is str:
+        return parse_oid(value)
+    raise _mismatch("an object id (16 hex digits)", value)
+
+
+def _anything(value: Value) -> Value:
+    _refuse_siblings(value)
+    return value
+
+
+def _refuse_siblings(value: Value) -> None:
+    if isinstance(value, dict):
+        for name, member in value.items():
+            if type(member) is Siblings:
+                raise ValueError(f"the element {name!r} occurs {len(member)} times")
+            _refuse_siblings(member)
+    elif isinstance(value, list):
+        if type(value) is Siblings:
+            raise ValueError(f"an element occurs {len(value)} times")
+        for item in value:
+            _refuse_siblings(item)
+
+
+def _reference_kind() -> _Kind:
+    """References are ids of objects as text; "user:NAME" is the object of a user."""
+    from connserver.protocol.references import Ref  # as in `annotations`: only for plugins
+
+    def to_reference(value: Value) -> Value:
+        if isinstance(value, Ref):
+            return value
+        if type(value) is not str:
+            raise _mismatch("an object id (16 hex digits)", value)
+        if value.startswith("user:"):
+            return Ref(named_id("user", value[5:]), value[5:])
+        return Ref(value)
+
+    return _Kind("object id", to_reference, frozenset({str, Ref}))
+
+
+_WORDS: Final = {
+    "text": _Kind("text", _text, frozenset({str})),
+    "integer": _Kind("integer", _integer, frozenset({int})),
+    "number": _Kind("number", _float, frozenset({float})),
+    "boolean": _Kind("boolean", _boolean, frozenset({bool})),
+    "bytes": _Kind("base64", _bytes, frozenset({bytes})),
+    "null": _Kind("null", _null, frozenset({type(None)})),
+    "any": _Kind("anything", _anything, frozenset({type(None), bool, int, float, str, bytes, list, dict})),
+    "id": _Kind("object id", _object_id, frozenset()),
+}
+
+
+@lru_cache(maxsize=4096, typed=True)
+def _kind(annotation: Any) -> _Kind:
+    """Prepare one of the server's own annotations. Those of plugins are not cached, because `A | B` equals
+    `B | A` although their order decides the conversion."""
+    return _prepared(read_annotation(annotation))
+
+
+def _prepared(type_: Type) -> _Kind:
+    kind = _unbounded(type_)
+    bounds = type_.bounds if isinstance(type_, Boundable) else None
+    return kind if bounds is None or type_ == Word("reference") else _bounded_kind(kind, bounds)
+
+
+def _bounded_kind(kind: _Kind, bounds: Bounds) -> _Kind:
+    def to_bounded(value: Value) -> Value:
+        value = kind.convert(value)  # linear in the size of the value
+        if isinstance(value, str | bytes | list | dict):
+            if limit := _violated(len(value), bounds.min_length, bounds.max_length):
+                raise ValueError(f"its length must be {limit}, not {len(value)}")
+        elif isinstance(value, int | float) and (limit := _violated(value, bounds.min, bounds.max)):
+            raise ValueError(f"must be {limit}, not {value}")
+        return value
+
+    return _Kind(kind.name, to_bounded, kind.native)
+
+
+def _violated(number: float, lowest: float | None, highest: float | None) -> str:
+    """The limit that a number violates, in words, or ""."""
+    if lowest is not None and number < lowest:
+        return f"at least {lowest}"
+    return f"at most {highest}" if highest is not None and number > highest else ""
+
+
+def _unbounded(type_: Type) -> _Kind:
+    match type_:
+        case Word("reference"):
+            return _reference_kind()
+        case Word(name):
+            return _WORDS[name]
+        case OneOf(options):
+            return _union_kind([_prepared(option) for option in options])
+        case Choice(values):
+            return _literal_kind(values)
+        case ListOf(item) | TupleOf((item,), repeats=True):
+            return _list_kind(_prepared(item))
+        case TupleOf(items):
+            return _tuple_kind([_prepared(item) for item in items])
+        case MapOf(item):
+            return _map_kind(_prepared(item))
+        case Record():
+            return _record_kind(type_)
+        case Unknown():
+            raise TypeError(f"values of the type {type_} cannot be sent in messages; {type_.advice}")
+        case _:
+            assert_never(type_)
+
+
+def _items(value: Value) -> list[Value] | None:
+    """The items of a value that must be a list; None if it cannot be one."""
+    kind = type(value)
+    if kind is list or kind is Siblings:
+        return typing.cast("list[Value]", value)
+    if kind is str:
+        return [value] if value else []
+    return [value] if kind is dict else None
+
+
+def _converted(kinds: Iterable[_Kind], items: list[Value]) -> list[Value]:
+    """Each item as its kind; the error names the item."""
+    out: list[Value] = []
+    for kind, item in zip(kinds, items, strict=False):
+        try:
+            out.append(kind.convert(item))
+        except ValueError as error:
+            raise ValueError(f"item {len(out)}: {error}") from None
+    return out
+
+
+def _list_kind(item: _Kind) -> _Kind:
+    name = f"list of {item.name}"
+
+    def to_list(value: Value) -> Value:
+        items = _items(value)
+        if items is None:
+            raise _mismatch(f"a {name}", value)
+        return _converted(repeat(item), items)
+
+    return _Kind(name, to_list, frozenset({list}))
+
+
+def _tuple_kind(kinds: list[_Kind]) -> _Kind:
+    name = f"list of ({', '.join(kind.name for kind in kinds)})"
+
+    def to_list(value: Value) -> Value:
+        items = _items(value)
+        if items is None or len(items) != len(kinds):
+            raise _mismatch(f"a {name}", value)
+        return _converted(kinds, items)
+
+    return _Kind(name, to_list, frozenset({list}))
+
+
+def _members(value: Value, name: str) -> dict[str, Value]:
+    """The members of a value that must be a map."""
+    if isinstance(value, dict):
+        return value
+    if type(value) is str and not value:
+        return {}
+    raise _mismatch(f"a {name}", value)
+
+
+def _map_kind(item: _Kind) -> _Kind:
+    name = f"map of {item.name}"
+
+    def to_map(value: Value) -> Value:
+        out: dict[str, Value] = {}
+        for key, one in _members(value, name).items():
+            try:
+                out[key] = item.convert(one)
+            except ValueError as error:
+                raise ValueError(f"{key!r}: {error}") from None
+        return out
+
+    return _Kind(name, to_map, frozenset({dict}))
+
+
+def _record_kind(record: Record) -> _Kind:
+    kinds = {member.name: _prepared(member.type) for member in record.members}
+    required = {member.name for member in record.members if member.is_required}
+    defaults = {member.name: member.default for member in record.members if member.default is not NO_DEFAULT}
+    name = "map of " + ", ".join(f"{key}: {kind.name}" for key, kind in kinds.items())
+
+    def to_map(value: Value) -> Value:
+        members = _members(value, name)
+        missing = required - members.keys()
+        if missing:
+            raise ValueError(f"{min(missing)!r} is missing (must be a {name})")
+        out: dict[str, Value] = {}
+        for key, one in members.items():
+            if key not in kinds:
+                raise ValueError(f"{key!r} is unknown (must be a {name})")
+            try:
+                out[key] = kinds[key].convert(one)
+            except ValueError as error:
+                raise ValueError(f"{key!r}: {error}") from None
+        for key, default in defaults.items():
+            if key not in out:
+                out[key] = deepcopy(default)
+        return out
+
+    return _Kind(name, to_map, frozenset({dict}))
+
+
+def _union_kind(kinds: list[_Kind]) -> _Kind:
+    # null last, so that empty text becomes the empty value of another type first
+    kinds.sort(key=lambda kind: kind.convert is _null)
+    name = " or ".join(kind.name for kind in kinds)
+    native = frozenset[type]().union(*(kind.native for kind in kinds))
+
+    def to_first(value: Value) -> Value:
+        first = [kind for kind in kinds if type(value) in kind.native]
+        failure: ValueError | None = None
+        for kind in first + [kind for kind in kinds if kind not in first]:
+            try:
+                return kind.convert(value)
+            except ValueError as error:
+                failure = failure or error
+        if first and failure:
+            raise failure
+        raise _mismatch(name, value)
+
+    return _Kind(name, to_first, native)
+
+
+def _literal_kind(options: tuple[Any, ...]) -> _Kind:
+    name = "one of " + ", ".join(repr(option) for option in options)
+    option_types: list[Any] = [type(option) for option in options]
+    kinds = [_kind(option_type) for option_type in option_types]
+
+    def to_option(value: Value) -> Value:
+        for option, kind in zip(options, kinds, strict=True):
+            try:
+                found = kind.convert(value)
+            except ValueError:
+                continue
+            if type(found) is type(option) and found == option:
+                return found
+        raise _mismatch(name, value)
+
+    return _Kind(name, to_option, frozenset(option_types))

@@ -1,0 +1,106 @@
+"""JSON: one object per message. Bytes are base64 text; all other values have a type of their own.
+
+Duplicate names are refused, although the fast parser (orjson) silently keeps the last one. Each member needs
+one colon, so the number of members is compared with the number of colons. If they are equal there can be no
+duplicate; otherwise the text is parsed again with the standard library.
+
+orjson also reads an integer beyond 64 bits as a float. Therefore every message with such a large float is
+parsed again, and integers out of range are refused.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from itertools import islice
+from typing import Any, NoReturn
+
+import orjson
+
+from connserver.errors import ClientError
+from connserver.limits import LARGEST_INTEGER, Limits
+from connserver.protocol.conversion import to_text
+from connserver.protocol.model import Message, Value, check_message, unique_map
+
+_separator = re.compile(rb'"[ \t\r\n]*:').findall
+
+_TEXT = rb'"[^"\\]*+(?:\\.[^"\\]*+)*+(?:"|\\?\Z)'
+_parts = re.compile(
+    rb'[^][{}"]*+(?:([][{}])|(%b)(?:[ \t\r\n]*+:[ \t\r\n]*+(%b|[^][{},": \t\r\n]++(?!\Z))?+)?+|\Z)'
+    % (_TEXT, _TEXT),
+    re.DOTALL,
+).finditer
+"""The brackets and the texts of a message; a text that is the name of a scalar value is found with it."""
+HEAD_PARTS = 1_024
+"""Parts that are searched for the head of an invalid message, which may be made to have many."""
+
+
+def decode(data: bytes, limits: Limits, require_msg: bool = True) -> Message:
+    """Decode a message; ClientError says where it is invalid."""
+    try:
+        message = orjson.loads(data)
+    except ValueError as error:
+        too_deep = "depth" in str(error) or "recursion" in str(error).lower()
+        raise ClientError(
+            "too_large" if too_deep else "bad_message", f"invalid JSON message: {error}"
+        ) from None
+    members = check_message(message, limits, require_msg)
+    if members != data.count(b":") and members != len(_separator(data)):
+        _look_closely(data)
+    return message  # type: ignore[no-any-return]  # checked above
+
+
+def is_whole(data: bytes) -> bool:
+    """Whether all brackets are closed."""
+    levels = 0
+    for part in _parts(data):
+        if part[1] is not None:
+            levels += 1 if part[1] in b"[{" else -1
+    return levels <= 0
+
+
+def head(data: bytes) -> list[tuple[str, Value]]:
+    """The fields `msg` and `id` of an invalid message, as often as they occur."""
+    found: list[tuple[str, Value]] = []
+    levels = 0
+    for part in islice(_parts(data), HEAD_PARTS):
+        bracket, name, value = part.groups()
+        if bracket is not None:
+            levels += 1 if bracket in b"[{" else -1
+        elif levels == 1 and value is not None and name in (b'"msg"', b'"id"'):
+            try:
+                found.append((name[1:-1].decode(), json.loads(value.decode(), strict=False)))
+            except ValueError:
+                pass
+    return found
+
+
+def encode(message: Message) -> bytes:
+    """Encode a message on one line. Values must be of the model: a float that is not finite would become
+    null."""
+    return orjson.dumps(message, default=_base64)
+
+
+def _base64(value: object) -> str:
+    if type(value) is not bytes:
+        raise TypeError(f"{type(value).__name__} cannot be part of a message")
+    return to_text(value)
+
+
+def _look_closely(data: bytes) -> None:
+    """Parse again exactly. The text is known to be JSON with few levels, so recursion is shallow."""
+    try:
+        json.loads(data, object_pairs_hook=unique_map, parse_int=_exact_integer, parse_constant=_no_constant)
+    except ValueError as error:
+        raise ClientError("bad_message", f"invalid JSON message: {error}") from None
+
+
+def _exact_integer(text: str) -> Any:
+    # 17 characters hold a sign and the 16 digits of the largest integer
+    if len(text) > 17 or not -LARGEST_INTEGER <= int(text) <= LARGEST_INTEGER:
+        raise ValueError("an integer outside ±(2^53-1)")
+    return 0
+
+
+def _no_constant(text: str) -> NoReturn:
+    raise ValueError(f"{text} is not a JSON number")

@@ -1,0 +1,161 @@
+"""64-bit object ids, partitions and groups.
+
+An object id is `partition (16 bits) << 48 | local (48 bits)`. In each partition the lower half of the local
+numbers comes from reserved ranges. The upper half is for *named* objects, whose id is a hash of kind and
+name: so every node can compute the id of a user or room without a lookup. PostgreSQL's signed `bigint` is
+converted only here.
+"""
+
+from __future__ import annotations
+
+import re
+from bisect import bisect_right
+from collections.abc import Iterator
+from dataclasses import dataclass
+from functools import cache, cached_property
+from hashlib import blake2b
+from typing import NewType
+
+ObjectId = NewType("ObjectId", int)
+PartitionId = NewType("PartitionId", int)
+GroupId = NewType("GroupId", int)
+
+PARTITIONS = 65_536
+MOST_GROUPS = 1_024
+"""Partition groups of a cluster, with those that came from divisions."""
+LOCAL_BITS = 48
+LOCALS = 1 << LOCAL_BITS
+FIRST_NAMED_LOCAL = 1 << (LOCAL_BITS - 1)
+"""Local numbers from here on belong to named objects; lower ones come from reserved ranges."""
+
+_HEX = re.compile(r"[0-9a-fA-F]{16}\Z")
+_PAIR = re.compile(r"([0-9]{1,5}):([0-9]{1,15})\Z")
+
+
+def object_id(partition: int, local: int) -> ObjectId:
+    """Combine a partition (0 ≤ p < 65,536) and a local number (0 ≤ l < 2^48); ValueError if one is out of
+    range."""
+    if not 0 <= partition < PARTITIONS:
+        raise ValueError(f"partition {partition} is outside 0..{PARTITIONS - 1}")
+    if not 0 <= local < LOCALS:
+        raise ValueError(f"local number {local} is outside 0..2^48-1")
+    return ObjectId(partition << LOCAL_BITS | local)
+
+
+def partition_of(oid: int) -> PartitionId:
+    """The partition of an object: the upper 16 bits of its id."""
+    return PartitionId(oid >> LOCAL_BITS)
+
+
+def local_of(oid: int) -> int:
+    """The number of an object in its partition: the lower 48 bits of its id."""
+    return oid & (LOCALS - 1)
+
+
+def named_id(kind: str, name: str) -> ObjectId:
+    """The id of the object with this kind ("user", "room", …) and name.
+
+    It has 63 bits of a BLAKE2b hash. Two names could have the same id, so the object stores its name, which
+    is compared when the object is opened.
+    """
+    digest = blake2b(f"{kind}:{name}".encode(), digest_size=8, person=b"connserver").digest()
+    return ObjectId(int.from_bytes(digest, "big") | FIRST_NAMED_LOCAL)
+
+
+def format_oid(oid: int) -> str:
+    """An id as sixteen lower-case hex digits, as it is shown everywhere."""
+    return f"{oid:016x}"
+
+
+def is_oid(text: str) -> bool:
+    """Whether a text has the form of an id, which `parse_oid` reads."""
+    return bool(_HEX.match(text) or _PAIR.match(text))
+
+
+def parse_oid(text: str) -> ObjectId:
+    """Parse sixteen hex digits or a decimal `partition:local`; ValueError for anything else."""
+    if _HEX.match(text):
+        return ObjectId(int(text, 16))
+    pair = _PAIR.match(text)
+    if pair is None:
+        raise ValueError(f"{text[:40]!r} is not an object id: use 16 hex digits or partition:local")
+    return object_id(int(pair[1]), int(pair[2]))
+
+
+def to_bigint(oid: int) -> int:
+    """An id as the signed 64-bit number that PostgreSQL stores."""
+    return oid - (1 << 64) if oid >= 1 << 63 else oid
+
+
+def from_bigint(number: int) -> ObjectId:
+    """The id of a signed number from PostgreSQL."""
+    return ObjectId(number + (1 << 64) if number < 0 else number)
+
+
+DIVIDED_ERA = 2
+"""The first era of a group that came from a division."""
+
+
+def op_before(group: int) -> int:
+    """The op after which the log of a group begins that came from a division.
+
+    No earlier group gets so far, so the changes of an object have growing ops. It is known before the
+    division, so the log can wait for the new group.
+    """
+    return group << 40
+
+
+@dataclass(frozen=True)
+class Groups:
+    """The partition groups of a cluster: which partitions each one has.
+
+    `firsts`: the first partition of each group, by its number. A group has all partitions up to the next
+    first one, whatever the number of the group there.
+    """
+
+    firsts: tuple[int, ...]
+
+    def __post_init__(self) -> None:
+        ordered = sorted(self.firsts)
+        if len(ordered) > MOST_GROUPS:
+            raise ValueError(f"{len(ordered)} partition groups; the limit is {MOST_GROUPS}")
+        if not ordered or ordered[0] or ordered[-1] >= PARTITIONS or len({*ordered}) < len(ordered):
+            raise ValueError(f"groups cannot begin at the partitions {self.firsts}")
+
+    @cached_property
+    def in_order(self) -> tuple[int, ...]:
+        """The numbers of all groups, in the order of their partitions."""
+        return tuple(sorted(self, key=self.firsts.__getitem__))
+
+    @cached_property
+    def _edges(self) -> tuple[int, ...]:
+        return tuple(sorted(self.firsts))
+
+    def of(self, oid: int) -> int:
+        """The group that has an object."""
+        return self.in_order[bisect_right(self._edges, oid >> LOCAL_BITS) - 1]
+
+    def partitions(self, group: int) -> tuple[PartitionId, PartitionId]:
+        """The first and last partition of a group, both inclusive."""
+        first = self.firsts[group]
+        after = bisect_right(self._edges, first)
+        last = (self._edges[after] if after < len(self._edges) else PARTITIONS) - 1
+        return PartitionId(first), PartitionId(last)
+
+    def needed_for(self, group: int) -> int:
+        """How many groups must be known, by the order of numbers, to know the partitions of this one."""
+        order = self.in_order
+        return max(order[order.index(group) : order.index(group) + 2]) + 1
+
+    def __len__(self) -> int:
+        return len(self.firsts)
+
+    def __iter__(self) -> Iterator[int]:
+        """The numbers of all groups."""
+        return iter(range(len(self.firsts)))
+
+
+@cache
+def even_groups(count: int) -> Groups:
+    """So many groups, as a cluster begins with them: all have the same number of partitions, or one more."""
+    return Groups(tuple(-(-group * PARTITIONS // count) for group in range(count)))

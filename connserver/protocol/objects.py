@@ -1,0 +1,141 @@
+"""`Object`, the base class of kinds, and the markers for its fields.
+
+Fields are plain instance attributes; `partition.objects.drafts` detects their changes.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Self, TypeVar, cast
+
+from connserver.protocol.ids import ObjectId
+from connserver.protocol.references import Ref
+
+T = TypeVar("T")
+
+UNCHANGEABLE = frozenset({str, int, float, bool, bytes, type(None), Ref})
+"""Types whose values cannot change in place."""
+
+
+class Object:
+    """The base class of persistent objects. Subclass it, annotate the fields, and apply `@plugin.kind`.
+
+    A field with a default is optional. List and dict defaults are copied for each object. Values are
+    validated against the annotations when the handler returns.
+
+    A handler receives objects as `me` and from `ctx.objects`. It must not keep them after it returns; keep a
+    `Ref` instead.
+
+    Example:
+
+        @plugin.kind("tree", index=["owner"])
+        class Tree(Object):
+            owner: Ref[Object]
+            apples: int = 0
+            notes: list[str] = []
+
+        @plugin.method("garden.plant")
+        def plant(ctx: Context, me: Object) -> None:
+            tree = ctx.objects.create(Tree, owner=me.ref)
+            tree.notes.append(f"planted by {me.named}")
+    """
+
+    __slots__ = ("__dict__", "_baselines", "_draft", "_invisible", "_named", "_oid")
+
+    _oid: int
+    _named: str
+    _draft: Any  # its state in the running transaction, see `partition.objects.drafts`; or None
+    _baselines: dict[str, Any]  # of the lists and maps that were used, see `partition.objects.baselines`
+    _invisible: Any  # stored data that the kind does not declare, see `partition.objects.invisible`; or None
+
+    def __init__(self) -> None:
+        raise TypeError(f"an object must be created with ctx.objects.create({type(self).__name__}, …)")
+
+    @property
+    def oid(self) -> ObjectId:
+        """The object's 64-bit ID."""
+        return ObjectId(self._oid)
+
+    @property
+    def ref(self) -> Ref[Self]:
+        """A reference to this object, which can be stored in fields and sent in messages."""
+        return Ref(self._oid)
+
+    @property
+    def named(self) -> str:
+        """The name from which the ID is derived: the login name for a user object, empty if unnamed."""
+        return self._named
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, Object) and bool(other._oid == self._oid)
+
+    def __hash__(self) -> int:
+        return hash(self._oid)
+
+    def __repr__(self) -> str:
+        fields = ", ".join(f"{name}={value!r}" for name, value in self.__dict__.items())
+        return f"<{type(self).__name__} {self._oid:016x} {fields}>"
+
+
+class Transient:
+    """The marker that `transient(default)` leaves in the class body."""
+
+    __slots__ = ("default",)
+
+    def __init__(self, default: Any) -> None:
+        self.default = default
+
+
+def transient(default: T) -> T:
+    """Declare a field that bypasses the write-ahead log, for values that change often.
+
+    A handler that changes only transient fields needs no commit. After a failover, these fields roll back by
+    at most half a second, and never past a handler that changed a stored field or had another durable effect.
+    Above 8 MiB in one object they are not saved, which is reported as an incident.
+
+    Example:
+
+        @plugin.kind("runner")
+        class Runner(Object):
+            medals: int = 0
+            metres: int = transient(0)
+
+        @plugin.method("race.run")
+        def run(ctx: Context, me: Runner, metres: int) -> int:
+            me.metres += metres
+            return me.metres
+    """
+    return cast(T, Transient(default))
+
+
+class Sensitive:
+    """The marker that `sensitive(default)` leaves in the class body."""
+
+    __slots__ = ("default",)
+
+    def __init__(self, default: Any) -> None:
+        self.default = default
+
+
+def sensitive(default: T) -> T:
+    """Declare a field whose value operators must not see, such as a password hash.
+
+    Commands, the console and the change history mask the value, searches ignore it, and a user's export
+    leaves it out. It is stored like any other field, so the database and its backups contain it. The same
+    function marks a secret argument of `ctx.call`.
+
+    Example:
+
+        @plugin.kind("safe")
+        class Safe(Object):
+            combination: str = sensitive("")
+    """
+    return cast(T, Sensitive(default))
+
+
+def copied(value: Any) -> Any:
+    """A deep copy of lists and maps; other values are returned as they are."""
+    if isinstance(value, dict):
+        return {name: item if type(item) in UNCHANGEABLE else copied(item) for name, item in value.items()}
+    if isinstance(value, list):
+        return [item if type(item) in UNCHANGEABLE else copied(item) for item in value]
+    return value

@@ -1,0 +1,164 @@
+"""Differences between two states of shared fields, as clients get them, and how a client applies them.
+
+A difference is a map with up to three members, applied in this order:
+
+* `gone`: paths of entries that no longer exist, such as `["pawns", "ann"]`.
+* `set`: new values, in the maps that contain them: `{"pawns": {"ann": {"x": 5}}}` changes one coordinate.
+* `splice`: `[path, at, dropped, added]` for a list: so many entries from `at` on are replaced by others.
+
+The whole state is a difference from nothing: `{"set": state}`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Any
+
+from connserver.protocol.model import Message, Value
+
+
+def difference(old: Message, new: Message, *, splice: bool = True) -> Message:
+    """What makes `new` of `old`; empty if they are the same. Without `splice`, changed lists are in `set`."""
+    gone: list[Value] = []
+    splices: list[Value] | None = [] if splice else None
+    changed = _changed(old, new, (), gone, splices)
+    change: Message = {"gone": gone} if gone else {}
+    if changed:
+        change["set"] = changed
+    if splices:
+        change["splice"] = splices
+    return change
+
+
+def _changed(
+    old: Any, new: Any, path: tuple[str, ...], gone: list[Value], splices: list[Value] | None
+) -> Message:
+    """The new values of one map; entries that are gone and changes of lists are added to the others."""
+    changed: Message = {}
+    if old.keys() != new.keys():
+        gone += _missing(old, new, path)
+    for name, value in new.items():
+        before = old.get(name, _NOTHING)
+        cls = type(value)
+        if cls is float:  # the most frequent case comes first
+            if value != before or type(before) is not float:
+                changed[name] = value
+        elif before is value:
+            pass
+        elif cls is not type(before):
+            changed[name] = value
+        elif cls is dict:
+            if inner := _changed(before, value, (*path, name), gone, splices):
+                changed[name] = inner
+        elif cls is not list:
+            if before != value:
+                changed[name] = value
+        elif splices is None:
+            if not _same(before, value):
+                changed[name] = value
+        elif splice := _splice(before, value):
+            splices.append([[*path, name], *splice])
+    return changed
+
+
+def _missing(old: Message, new: Message, path: tuple[str, ...]) -> list[Value]:
+    return [[*path, name] for name in old if name not in new]
+
+
+def _splice(old: list[Value], new: list[Value]) -> list[Value]:
+    """`[at, dropped, added]` for what differs between equal beginnings and ends; empty if nothing does."""
+    most = min(len(old), len(new))
+    head = 0
+    while head < most and _same(old[head], new[head]):
+        head += 1
+    if head == len(old) == len(new):
+        return []
+    tail = 0
+    while tail < most - head and _same(old[-1 - tail], new[-1 - tail]):
+        tail += 1
+    return [head, len(old) - tail - head, new[head : len(new) - tail]]
+
+
+_NOTHING: Any = object()
+
+
+def _same(one: Any, other: Any) -> bool:
+    """Whether a client sees no difference; 1 and True are different, as are 1 and 1.0."""
+    if one is other:
+        return True
+    kind = type(one)
+    if kind is not type(other) or one != other:
+        return False
+    if kind is list:
+        return all(map(_same, one, other))
+    if kind is dict:
+        return all(_same(value, other[name]) for name, value in one.items())
+    return True
+
+
+class Combined:
+    """One difference in place of several that follow each other, none of them with `splice`."""
+
+    def __init__(self) -> None:
+        self._gone: dict[tuple[str, ...], None] = {}
+        self._set: Message = {}
+
+    def add(self, change: Message) -> None:
+        """Add the next difference, which is not changed."""
+        self._gone |= {tuple(map(str, path)): None for path in _lists(change.get("gone"))}
+        apply(self._set, change, self._gone)
+
+    @property
+    def difference(self) -> Message:
+        """The difference with the effect of all."""
+        found: dict[str, Value] = {"gone": [list[Value](path) for path in self._gone], "set": self._set}
+        return {name: value for name, value in found.items() if value}
+
+
+def apply(state: Message, change: Message, replaced: dict[tuple[str, ...], None] | None = None) -> None:
+    """Apply a difference to a client's state. What does not fit the state is left out.
+
+    `replaced`: gets the paths at which a map takes the place of something else.
+    """
+    for path in _lists(change.get("gone")):
+        parent = _at(state, path[:-1])
+        if path and isinstance(parent, dict):
+            parent.pop(str(path[-1]), None)
+    changed = change.get("set")
+    if isinstance(changed, dict):
+        _merge(state, changed, (), replaced)
+    for splice in _lists(change.get("splice")):
+        match splice:
+            case [list(path), int(at), int(dropped), list(added)]:
+                found = _at(state, path)
+                if isinstance(found, list):
+                    found[at : at + dropped] = added
+
+
+def _merge(
+    into: Message, changed: Message, path: tuple[str, ...], replaced: dict[tuple[str, ...], None] | None
+) -> None:
+    """Set new values."""
+    for name, value in changed.items():
+        if isinstance(value, dict):
+            inner = into.get(name)
+            if not isinstance(inner, dict):
+                if replaced is not None and name in into:
+                    replaced[*path, name] = None
+                inner = into[name] = {}
+            _merge(inner, value, (*path, name), replaced)
+        else:
+            into[name] = value
+
+
+def _lists(values: Value) -> Iterable[list[Value]]:
+    return [one for one in values if isinstance(one, list)] if isinstance(values, list) else []
+
+
+def _at(state: Message, path: list[Value]) -> Value:
+    found: Value = state
+    for name in path:
+        if not isinstance(found, dict):
+            return None
+        found = found.get(str(name))
+    return found

@@ -1,0 +1,151 @@
+"""Runs a gateway on a machine without cluster.toml, with the cluster's secret and the address of a node.
+
+`request_configuration` gets the configuration from a gossip process, and `options` makes of it what a gateway
+process needs. Its secret files are in a private folder, which is removed when the gateway ends.
+"""
+
+from __future__ import annotations
+
+import os
+import tempfile
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import replace
+from pathlib import Path
+from typing import Final
+
+import zmq
+
+from connserver.cluster.codec import decode, encode
+from connserver.cluster.feature_levels import KNOWN
+from connserver.cluster.messages import Configuration, GetConfiguration
+from connserver.cluster.release import release
+from connserver.config import ClusterConfig, Endpoint, LocalConfig, Locations, MetricsConfig, SecretFiles
+from connserver.config.serialization import from_text
+from connserver.errors import ClusterError, WireError
+from connserver.runtime.process import ProcessOptions
+from connserver.transport import sockets
+from connserver.transport.security import Keyring
+from connserver.transport.sockets import Peer, PeerMonitor, Sent
+from connserver.util.resolver import RESOLVER, UNKNOWN_HOST
+
+ANSWER_S: Final = 5.0
+"""Time to connect to a node and get its answer."""
+
+
+class JoinedLocations(Locations):
+    """The endpoints for a process that is on none of the cluster's hosts."""
+
+    def gossip_endpoint(self, node: str) -> str:
+        """The address of a node's gossip process, over the network."""
+        return self.peer_endpoint(node)
+
+
+class NoAnswer(ClusterError):
+    """The node cannot be reached now."""
+
+
+def request_configuration(node: Endpoint, secrets: SecretFiles) -> Configuration:
+    """Get the configuration from the node with this host and `gossip_port`.
+
+    NoAnswer if it cannot be reached; another ClusterError if it refuses.
+    """
+    assert secrets.cluster_secret_file is not None
+    addresses = RESOLVER.find(node.host, node.port + 1, ANSWER_S)
+    if not addresses:
+        raise NoAnswer(f"cannot join the cluster at {node}: {node.host} has no address here; {UNKNOWN_HOST}")
+    context = sockets.context(Keyring(secrets.cluster_secret_file))
+    peer = Endpoint(addresses[0], node.port + 1)
+    identity = b"gateway:joining:%x" % int.from_bytes(os.urandom(8))
+    dealer, monitor = sockets.watched_dealer(context, identity, f"tcp://{peer}")
+    try:
+        answer = _ask(dealer, monitor, f"{node}")
+    finally:
+        monitor.close()
+        context.destroy(linger=0)
+    if answer.error:
+        raise ClusterError(f"node {answer.node} at {node} refuses this gateway: {answer.error}")
+    return answer
+
+
+def _ask(dealer: sockets.Socket, monitor: PeerMonitor, node: str) -> Configuration:
+    request = [encode(GetConfiguration(release(), KNOWN))]
+    poller = zmq.Poller()
+    poller.register(monitor.socket, zmq.POLLIN)
+    poller.register(dealer, zmq.POLLIN | zmq.POLLOUT)
+    why = "nothing answers there: check the address, and that the firewalls let its ports through"
+    until = time.monotonic() + ANSWER_S
+    while (left := until - time.monotonic()) > 0:
+        ready = dict(poller.poll(int(left * 1000) + 1))
+        if monitor.socket in ready:
+            event = sockets.receive(monitor.socket)
+            if event is not None and monitor.read(event) is Peer.OTHER_SECRET:
+                why = "it has another secret"
+        if ready.get(dealer, 0) & zmq.POLLOUT and sockets.send(dealer, request) is Sent.YES:
+            poller.modify(dealer, zmq.POLLIN)
+            why = "it does not answer; see the log of its gossip process"
+        frames = sockets.receive(dealer)
+        if frames is not None:
+            try:
+                answer = decode(frames[-1])
+            except WireError as error:
+                raise ClusterError(f"{node} runs another version of ConnServer: {error}") from None
+            if isinstance(answer, Configuration):
+                return answer
+    raise NoAnswer(f"cannot join the cluster at {node}: {why}")
+
+
+def update_files(config: ClusterConfig, configuration: Configuration) -> None:
+    """Write the secret files that the node has changed. `config` is that of a gateway that has joined."""
+    for name, content in configuration.files.items():
+        file = config.local.state_dir / name
+        if file.exists() and file.read_bytes() != content:  # others are files of this machine
+            new = file.with_suffix(".new")
+            new.touch(mode=0o600)
+            new.write_bytes(content)
+            new.replace(file)
+
+
+@contextmanager
+def options(
+    configuration: Configuration, secrets: SecretFiles, listen: Endpoint, name: str
+) -> Iterator[ProcessOptions]:
+    """The options of a gateway process. `secrets`: files of this machine, which replace those of the node."""
+    with tempfile.TemporaryDirectory(prefix="connserver-gateway-") as folder:
+        given = {
+            "tls_certificate_file": secrets.tls_certificate_file,
+            "tls_key_file": secrets.tls_key_file,
+            "auth_secret_file": secrets.auth_secret_file,
+        }
+        for key, content in configuration.files.items():
+            if key in given and given[key] is None:
+                file = given[key] = Path(folder, key)
+                file.touch(mode=0o600)
+                file.write_bytes(content)
+        config = from_text(configuration.config)
+        config = replace(
+            config,
+            gateway=replace(
+                config.gateway,
+                tls_certificate_file=given["tls_certificate_file"],
+                tls_key_file=given["tls_key_file"],
+                files=None,  # this machine does not have them
+            ),
+            auth=replace(config.auth, secret_file=given["auth_secret_file"]),
+            metrics=MetricsConfig(),  # no process of this machine would read them
+            local=LocalConfig(
+                node=configuration.node,
+                state_dir=Path(folder),
+                secrets=SecretFiles(cluster_secret_file=secrets.cluster_secret_file),
+            ),
+        )
+        yield ProcessOptions(
+            role="gateway",
+            node=configuration.node,
+            name=name,
+            config=config,
+            locations=JoinedLocations(config),
+            listen=str(listen),
+            joined=True,
+        )

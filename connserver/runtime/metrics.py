@@ -1,0 +1,133 @@
+"""What a process measures, and the socket at which the metrics process reads it.
+
+Reading is done when /metrics is requested and at no other time; most values are then computed from the state
+of the process. Without `[metrics] listen` there is no socket.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from bisect import bisect_left
+from collections.abc import Callable, Iterable
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
+
+from connserver.protocol.records import Row, field, pack_record
+from connserver.runtime.metric_catalogue import METRICS
+from connserver.telemetry import logs
+
+if TYPE_CHECKING:
+    from connserver.config import Locations
+    from connserver.runtime.process import ProcessOptions
+
+DELAY_S: Final = 1.0
+"""Interval of the timer that measures how late the event loop runs."""
+
+Value = float | list[float]
+"""A number; of a histogram the sum, then the count of each bucket."""
+Sample = tuple[str, tuple[str, ...], Value]
+"""The name of a metric in the catalogue, the values of its labels, and its value."""
+
+
+class Answer(Row):
+    """What a process answers. `problem`: why it cannot serve, or ""."""
+
+    problem: str = ""
+    samples: list[Sample] = field(default_factory=list)
+
+
+log = logs.get_logger(__name__)
+
+
+class Histogram:
+    """Counts durations in the buckets that the catalogue has for the metric `name`."""
+
+    __slots__ = ("_bounds", "_counts", "_sum")
+
+    def __init__(self, name: str) -> None:
+        self._bounds = METRICS[name].bounds
+        self._counts = [0] * (len(self._bounds) + 1)
+        self._sum = 0.0
+
+    def observe(self, seconds: float) -> None:
+        """Count one duration."""
+        self._counts[bisect_left(self._bounds, seconds)] += 1
+        self._sum += seconds
+
+    def value(self) -> list[float]:
+        """For a sample."""
+        return [self._sum, *self._counts]
+
+
+def metrics_socket(locations: Locations, process: str) -> Path:
+    """The socket at which the metrics of a process can be read."""
+    return Path(locations.run_dir(), f"m-{process}.sock")
+
+
+class MetricsSocket:
+    """Answers each connection with the metrics of this process, and closes it.
+
+    `collect()` returns them, `problem()` why this process cannot serve, or "".
+    """
+
+    def __init__(
+        self,
+        loop: asyncio.AbstractEventLoop,
+        options: ProcessOptions,
+        collect: Callable[[], Iterable[Sample]],
+        problem: Callable[[], str] = lambda: "",
+    ) -> None:
+        self._loop = loop
+        self._collect = collect
+        self._problem = problem
+        self._delay = Histogram("connserver_loop_delay_seconds")
+        self._server: asyncio.AbstractServer | None = None
+        self._timer: asyncio.Handle | None = None
+        self._opening: asyncio.Task[None] | None = None
+        if options.config.metrics.listen:
+            self._due = loop.time()
+            self._measure_delay()
+            self._opening = loop.create_task(self._open(metrics_socket(options.locations, options.name)))
+
+    def close(self) -> None:
+        """Close the socket."""
+        if self._timer is not None:
+            self._timer.cancel()
+        if self._opening is not None:
+            self._opening.cancel()
+        if self._server is not None:
+            self._server.close()
+
+    async def _open(self, path: Path) -> None:
+        try:
+            path.unlink(missing_ok=True)
+            self._server = await self._loop.create_unix_server(lambda: _Answer(self._answer), str(path))
+        except OSError as error:
+            log.error("metrics.cannot_listen", path=str(path), reason=str(error))
+
+    def _measure_delay(self) -> None:
+        now = self._loop.time()
+        self._delay.observe(max(0.0, now - self._due))
+        self._due = now + DELAY_S
+        self._timer = self._loop.call_at(self._due, self._measure_delay)
+
+    def _answer(self) -> bytes:
+        common: list[Sample] = [
+            ("connserver_loop_delay_seconds", (), self._delay.value()),
+            ("connserver_log_lines_suppressed_total", (), logs.MissingLines.suppressed),
+            ("connserver_log_lines_lost_total", (), logs.MissingLines.lost),
+        ]
+        return pack_record(Answer(self._problem(), [*common, *self._collect()]))
+
+
+class _Answer(asyncio.Protocol):
+    def __init__(self, answer: Callable[[], bytes]) -> None:
+        self._answer = answer
+
+    def connection_made(self, transport: Any) -> None:
+        with contextlib.closing(transport):
+            try:
+                transport.write(self._answer())
+            except Exception as error:  # metrics must not end the process
+                log.error("metrics.failed", **logs.describe(error))

@@ -1,0 +1,213 @@
+"""What the supervisor passes to its child processes, and how they notice each other's end.
+
+A child holds the read end of the *lifeline*, a pipe whose only writer is the supervisor. When the supervisor
+exits for any reason, the pipe ends, and the child stops as after SIGTERM; so no process outlives its
+supervisor. Only the other nodes are not told that this one stops in order. A child reports that it is ready
+on a second pipe.
+
+Signals can reach all processes of a host at once and in any order: systemd sends SIGTERM and SIGHUP to all
+processes of a login or a service. Each process then stops in order, so that the logs are marked complete.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import faulthandler
+import json
+import os
+import select
+import signal
+import sys
+import traceback
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, Final, NoReturn
+
+from msgspec import Struct
+
+from connserver.system import started_at
+
+if TYPE_CHECKING:
+    import asyncio
+
+    from connserver.config import ClusterConfig, Locations
+
+ENTRY_MODULES: Final = {"gossip": "gossip.daemon", "worker": "partition.worker", "gateway": "gateway.server"}
+"""The module of each role's `main(options) -> int`. They are strings, because this package must not import
+them."""
+
+ABORT_GRACE_S: Final = 0.1
+"""How long a process that hangs has to log its traceback before it is killed."""
+
+RESTART_STATUS: Final = 75
+"""Exit status of a process that asks for an immediate restart; it does not count as a failure."""
+
+STATUS_REASON_CHARS: Final = 400
+"""Longest reason in a status line. A line must fit into one atomic write to a pipe."""
+
+
+def describe_exit(code: int) -> str:
+    """An exit status in words. Negative numbers are signals, as in `subprocess`."""
+    if code >= 0:
+        return f"exit status {code}"
+    try:
+        return f"killed by {signal.Signals(-code).name}"
+    except ValueError:
+        return f"killed by signal {-code}"
+
+
+class ProcessOptions(Struct, frozen=True, kw_only=True):
+    """The options of one process. `role`: "gossip", "worker", "gateway" or "storage". `joined`: a gateway on
+    a machine without a node."""
+
+    role: str
+    node: str
+    name: str
+    config: ClusterConfig
+    locations: Locations
+    group: int = -1
+    listen: str = ""
+    lifeline_fd: int = -1
+    status_fd: int = -1
+    storage_dsn: str = ""
+    joined: bool = False
+
+
+def from_document(document: dict[str, Any], config: ClusterConfig) -> ProcessOptions:
+    """The options of a child process, from the supervisor's document and the configuration."""
+    from connserver.config import Locations
+
+    return ProcessOptions(config=config, locations=Locations(config), **document)
+
+
+SUPERVISOR_GONE = "the supervisor has exited"
+"""The reason if a process stops because its supervisor has crashed."""
+
+
+class Lifeline:
+    """Connects a child to its supervisor: calls `on_stop(reason)` once when the process must stop.
+
+    Reasons are SIGTERM, SIGINT and the end of the supervisor. It must be created in the main thread.
+    """
+
+    def __init__(
+        self, loop: asyncio.AbstractEventLoop, options: ProcessOptions, on_stop: Callable[[str], None]
+    ) -> None:
+        self._loop = loop
+        self._options = options
+        self._on_stop = on_stop
+        self._last_status: dict[str, Any] = {}
+        self._stopping = False
+        self._closed = False
+        loop.add_signal_handler(signal.SIGTERM, self._signalled, "received SIGTERM")
+        loop.add_signal_handler(signal.SIGINT, self._signalled, "received SIGINT")
+        # The fork server blocks SIGTERM, so one that arrived before this line is handled now.
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGTERM})
+        if options.lifeline_fd >= 0:
+            loop.add_reader(options.lifeline_fd, self._lifeline_readable)
+
+    def ready(self, endpoint: str = "") -> None:
+        """Report to the supervisor that this process is ready, and its endpoint if it has one."""
+        self._send_status({"ready": True, "endpoint": endpoint})
+
+    def waiting(self, reason: str) -> None:
+        """Report what this process waits for before it is ready; `up` shows it."""
+        self._send_status({"waiting": reason[:STATUS_REASON_CHARS]})
+
+    def close(self) -> None:
+        """Release signals and pipes; can be called twice."""
+        if self._closed:
+            return
+        self._closed = True
+        self._loop.remove_signal_handler(signal.SIGTERM)
+        self._loop.remove_signal_handler(signal.SIGINT)
+        if self._options.lifeline_fd >= 0:
+            self._loop.remove_reader(self._options.lifeline_fd)
+        if self._options.status_fd >= 0:
+            with contextlib.suppress(OSError):
+                os.close(self._options.status_fd)
+
+    def _send_status(self, status: dict[str, Any]) -> None:
+        if self._closed or self._options.status_fd < 0 or status == self._last_status:
+            return
+        self._last_status = status
+        # If the supervisor has exited, the lifeline detects it.
+        with contextlib.suppress(OSError):
+            os.write(self._options.status_fd, json.dumps(status).encode() + b"\n")
+
+    def _is_orphan(self) -> bool:
+        lifeline = select.poll()
+        if self._options.lifeline_fd >= 0:
+            lifeline.register(self._options.lifeline_fd, select.POLLIN)
+        return bool(lifeline.poll(0))  # nothing is ever written to it
+
+    def _lifeline_readable(self) -> None:
+        if self._is_orphan():
+            self._loop.remove_reader(self._options.lifeline_fd)
+            self._stop(SUPERVISOR_GONE)
+
+    def _signalled(self, reason: str) -> None:
+        # the fork server sends SIGTERM when the supervisor has exited
+        self._stop(SUPERVISOR_GONE if self._is_orphan() else reason)
+
+    def _stop(self, reason: str) -> None:
+        if not self._stopping and not self._closed:
+            self._stopping = True
+            self._on_stop(reason)
+
+
+def run(options: ProcessOptions, main: Callable[[ProcessOptions], int]) -> int:
+    """Configure telemetry and the resolver, then run a role's main; returns the exit status."""
+    from connserver import telemetry
+    from connserver.util.resolver import RESOLVER
+
+    faulthandler.enable(file=2)  # prints a traceback if C code crashes
+    log = options.config.log
+    telemetry.configure(node=options.node, name=options.name, format=log.format, level=log.level)
+    RESOLVER.folder = options.locations.names_dir
+    return main(options)
+
+
+def abort_with_traceback(loop: asyncio.AbstractEventLoop, pid: int) -> None:
+    """Kill a process that hangs. It has ABORT_GRACE_S to log its traceback."""
+    started = started_at(pid)
+
+    def send(number: int) -> None:
+        # Some kernels and sandboxes lack pidfds. A later process with this pid has another start time.
+        if started and started_at(pid) == started:
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(pid, number)
+
+    send(signal.SIGABRT)
+    loop.call_later(ABORT_GRACE_S, send, signal.SIGKILL)
+
+
+def run_and_exit(main: Callable[[], int]) -> NoReturn:
+    """Run `main` and exit with its status (1 after an exception), without waiting for threads.
+
+    A plugin's thread may never end, and the interpreter would wait for it.
+    """
+    status = 1
+    try:
+        status = main()
+    except BaseException:
+        traceback.print_exc()
+    for stream in (sys.stdout, sys.stderr):
+        with contextlib.suppress(OSError, ValueError):
+            stream.flush()
+    os._exit(status)
+
+
+def run_spawned(main: Callable[[ProcessOptions], int]) -> NoReturn:
+    """The entry point of `python -P -m gateway` and the like, used where processes cannot be forked.
+
+    The first line of standard input holds the options as JSON, the second the configuration. They are not
+    passed as arguments, because every user of the machine could read the DSN there.
+    """
+    from connserver.config.serialization import from_text
+
+    signal.signal(signal.SIGHUP, signal.SIG_IGN)  # as in processes that the fork server starts
+    line, text = sys.stdin.readline(), sys.stdin.readline()
+    if not text:
+        sys.exit("no options on standard input: start this program with `cs-cluster up`")
+    options = from_document(json.loads(line), from_text(text))
+    run_and_exit(lambda: run(options, main))

@@ -1,0 +1,78 @@
+"""Rate limits for many keys, such as users or addresses.
+
+They are leaky buckets in their virtual scheduling form (ITU-T I.371): for each key one number is kept, the
+time at which its bucket is empty again. They are kept only in memory. Times are in seconds.
+"""
+
+from __future__ import annotations
+
+from math import ceil
+from typing import Generic, TypeVar
+
+from connserver.errors import ClientError
+from connserver.limits import BUCKETS_KEPT
+from connserver.util.addresses import is_limited
+
+K = TypeVar("K")
+
+ROUNDING_S = 1e-6
+"""Less than this above a limit is an error of floating-point arithmetic."""
+
+
+class Buckets(Generic[K]):
+    """The buckets of all keys. A level is the time until the bucket is empty.
+
+    Only empty buckets are ever dropped, so a flood of keys resets nobody's limit. Each of the others stands
+    for a recent request, which bounds their number.
+    """
+
+    def __init__(self) -> None:
+        self._empty_at: dict[K, float] = {}
+        self._sweep_at = BUCKETS_KEPT
+
+    def __len__(self) -> int:
+        return len(self._empty_at)
+
+    def level(self, key: K, most: float, now: float) -> float:
+        """The level; never above `most`, also after the clock was set back."""
+        empty_at = self._empty_at.get(key, 0.0)
+        if empty_at > now + most:
+            empty_at = self._empty_at[key] = now + most
+        return max(empty_at - now, 0.0)
+
+    def fill(self, key: K, level: float, now: float) -> None:
+        """Set the level."""
+        if len(self._empty_at) >= self._sweep_at:
+            self._empty_at = {key: empty_at for key, empty_at in self._empty_at.items() if empty_at > now}
+            self._sweep_at = max(BUCKETS_KEPT, 2 * len(self._empty_at))
+        self._empty_at[key] = now + level
+
+
+class AddressLimit:
+    """Allows each client address `burst` events at once, and then `per_s` a second; 0 means no limit.
+
+    `setting`: the key of `[limits]` that sets it, which is the `code` of the error. `what`: the events.
+    """
+
+    def __init__(self, setting: str, what: str, *, per_s: float, burst: float) -> None:
+        self._setting = setting
+        self._what = what
+        self._spacing_s = 1 / per_s if per_s else 0.0
+        self._capacity_s = max(burst, 1) * self._spacing_s
+        self._buckets = Buckets[str]()
+
+    def refusal(self, address: str, now: float) -> ClientError | None:
+        """The error if this address has no allowance left."""
+        wait_s = self._level(address, now) + self._spacing_s - self._capacity_s
+        if wait_s <= ROUNDING_S:
+            return None
+        reason = f"too many {self._what} from this address; try again later"
+        return ClientError("rate_limited", reason, code=self._setting, retry_after_ms=ceil(wait_s * 1000))
+
+    def count(self, address: str, now: float) -> None:
+        """Count one event. Events that were admitted at the same time can overdraw the allowance."""
+        if self._spacing_s and is_limited(address):
+            self._buckets.fill(address, self._level(address, now) + self._spacing_s, now)
+
+    def _level(self, address: str, now: float) -> float:
+        return self._buckets.level(address, 2 * self._capacity_s, now)

@@ -1,0 +1,84 @@
+"""Finds what an operator should know about the directory that `files` names, for alerts and `check`."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from itertools import islice
+from pathlib import Path, PurePath
+from typing import Final
+
+from connserver.config import ClusterConfig
+from connserver.runtime.web_files.lookup import WELL_KNOWN, resolve
+from connserver.runtime.web_files.site import Site
+
+MAX_FILES: Final = 20_000
+"""`check` inspects at most this many entries of the directory."""
+MAX_LISTED: Final = 8
+
+
+def site_problem(site: Site) -> str:
+    """What keeps a site from working as configured, or "". Fast enough for a gateway's event loop."""
+    setting = "`files` under [gateway] in cluster.toml"
+    if not os.path.isdir(site.directory):  # noqa: PTH112 - False, too, without permission
+        return (
+            f"{site.directory} is missing, and {setting} names it: copy it to this machine, or remove the "
+            "setting and run `cs-cluster apply`."
+        )
+    if kind := site.private.classify_directory(site.directory):
+        return (
+            f"{setting} names {site.directory}, which is {kind}, so nothing in it is served: move the web "
+            "client to a directory of its own."
+        )
+    if site.fallback_page and not resolve(site.directory.resolve(), PurePath(site.fallback_page)):
+        return (
+            f"{site.directory / site.fallback_page} is missing, and `fallback_page` under [gateway] in "
+            "cluster.toml names it: add the page, or correct the setting and run `cs-cluster apply`."
+        )
+    return ""
+
+
+def files_problem(config: ClusterConfig) -> tuple[str, str]:
+    """No fault, and a note about the directory that `files` names; it can be ""."""
+    if config.gateway.files is None:
+        return "", ""
+    site = Site(config.gateway.files, config)
+    if problem := site_problem(site):
+        return "", problem
+    root = site.directory.resolve()
+    entries = islice(_classify_entries(site, root), MAX_FILES)
+    withheld = [f"{path.relative_to(root)} ({kind})" for path, kind in entries if kind]
+    if not withheld:
+        return "", ""
+    more = f" and {len(withheld) - MAX_LISTED} more" if len(withheld) > MAX_LISTED else ""
+    return "", (
+        f"`files` under [gateway] names {site.directory}, which contains {', '.join(withheld[:MAX_LISTED])}"
+        f"{more}. These are not served, but everything else in it is public: keep the web client in a "
+        "directory of its own"
+    )
+
+
+def _classify_entries(site: Site, root: Path) -> Iterator[tuple[Path, str]]:
+    """Each visible file and directory, with the reason why it is not served or ""."""
+    for parent, directories, files in os.walk(root):
+        subdirectories, directories[:] = set(directories), []
+        for name in sorted([*subdirectories, *files]):
+            if name.startswith(".") and name != WELL_KNOWN:
+                continue
+            path = Path(parent, name)
+            kind = _classify(site, root, path)
+            if name in subdirectories and not kind:
+                directories.append(name)
+            yield path, kind
+
+
+def _classify(site: Site, root: Path, path: Path) -> str:
+    real = Path(os.path.realpath(path))
+    if not real.is_relative_to(root):
+        return "a link that leads outside the directory"
+    try:
+        if real.is_dir():
+            return site.private.classify_directory(real)
+        return site.private.classify_file(root, real) if real.is_file() else ""
+    except OSError as error:
+        return f"unreadable: {error.strerror}"

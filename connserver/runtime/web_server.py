@@ -1,0 +1,170 @@
+"""An HTTP server for people and tools, made of the one in Python's standard library. Each connection has a
+thread.
+
+Invariant: a client that is slow, or sends nothing, cannot hold up others for long. Clients occupy at most a
+given number of threads; a request must arrive within REQUEST_S, and so must the client accept each part of
+the response.
+"""
+
+from __future__ import annotations
+
+import socket
+import sys
+import time
+from collections.abc import Mapping
+from http import HTTPStatus
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from io import BufferedReader, RawIOBase
+from socketserver import TCPServer
+from threading import BoundedSemaphore, Thread
+from typing import TYPE_CHECKING, Any, Final
+from urllib.parse import urlsplit
+
+from connserver import telemetry
+from connserver.util.addresses import is_loopback, packed_address
+
+if TYPE_CHECKING:
+    from _typeshed import WriteableBuffer
+
+CONNECTIONS: Final = 32
+"""Further connections are closed at once."""
+REQUEST_S: Final = 10.0
+
+log = telemetry.get_logger(__name__)
+
+
+class WebServer(ThreadingHTTPServer):
+    """Listens when it is created (OSError), and serves from `start` until `close` or the process exits.
+
+    `address`: one of this machine. `connections`: how many there can be at the same time.
+    """
+
+    daemon_threads = True
+    block_on_close = False
+    request_queue_size = CONNECTIONS
+
+    def __init__(
+        self, address: str, port: int, handler: type[WebHandler], connections: int = CONNECTIONS
+    ) -> None:
+        self.address_family = socket.AF_INET6 if ":" in address else socket.AF_INET
+        self._free = BoundedSemaphore(connections)
+        self._thread = Thread(target=self.serve_forever, name="web", daemon=True)
+        super().__init__((address, port), handler)
+
+    def start(self) -> None:
+        """Serve in a thread of its own."""
+        self._thread.start()
+
+    def close(self) -> None:
+        """Stop serving."""
+        self.socket.shutdown(socket.SHUT_RDWR)  # so that the thread notices it at once
+        self.shutdown()
+        self.server_close()
+        self._thread.join()
+
+    def server_bind(self) -> None:
+        """Bind without looking up the name of the address, which HTTPServer does and which can take long."""
+        TCPServer.server_bind(self)
+        self.server_name, self.server_port = self.socket.getsockname()[:2]
+
+    def process_request(self, request: Any, client_address: Any) -> None:
+        """Start a thread for a connection, if one is free."""
+        if self._free.acquire(blocking=False):
+            super().process_request(request, client_address)
+        else:
+            self.shutdown_request(request)
+
+    def process_request_thread(self, request: Any, client_address: Any) -> None:
+        """Serve a connection."""
+        try:
+            super().process_request_thread(request, client_address)
+        finally:
+            self._free.release()
+
+    def handle_error(self, request: Any, client_address: Any) -> None:
+        """Log errors, but not that a client has closed the connection or was too slow."""
+        error = sys.exception()
+        if error is not None and not isinstance(error, OSError):
+            log.error("web.failed", **telemetry.describe(error))
+
+
+class _Arriving(RawIOBase):
+    """Reads a connection until a time, however slowly the bytes arrive."""
+
+    def __init__(self, connection: socket.socket) -> None:
+        self.until = 0.0
+        self._connection = connection
+
+    def readable(self) -> bool:
+        return True
+
+    def readinto(self, buffer: WriteableBuffer) -> int:
+        self._connection.settimeout(max(0.001, self.until - time.monotonic()))
+        return self._connection.recv_into(buffer)
+
+
+class WebHandler(BaseHTTPRequestHandler):
+    """The requests of one connection. Subclasses have `do_GET` and the like, which call `respond`."""
+
+    disable_nagle_algorithm = True
+
+    def setup(self) -> None:
+        """Prepare the connection."""
+        super().setup()
+        self.rfile.close()
+        self._arriving = _Arriving(self.connection)
+        self.rfile = BufferedReader(self._arriving)
+
+    def handle_one_request(self) -> None:
+        """Receive a request and respond."""
+        self._arriving.until = time.monotonic() + REQUEST_S
+        super().handle_one_request()
+
+    @property
+    def host(self) -> str:
+        """The host for which the request was sent; "" if it names none."""
+        try:
+            return urlsplit(f"//{self.headers.get('Host', '')}").hostname or ""
+        except ValueError:
+            return ""
+
+    @property
+    def is_for_this_machine(self) -> bool:
+        """Whether the request was sent to localhost or an IP address. Any other name can be that of another
+        site, which resolves to this machine, and whose page reads the response through the browser."""
+        return is_loopback(self.host) or packed_address(self.host) is not None
+
+    def begin_response(
+        self, status: HTTPStatus, kind: str, length: int | None, more: Mapping[str, str] | None = None
+    ) -> None:
+        """Send the head of a response. Without `length` it lasts as long as the connection."""
+        self.send_response(status)
+        self.send_header("Content-Type", kind)
+        if length is None:
+            self.close_connection = True
+        else:
+            self.send_header("Content-Length", str(length))
+        self.send_header("X-Content-Type-Options", "nosniff")
+        for name, value in (more or {}).items():
+            self.send_header(name, value)
+        self.end_headers()
+
+    def respond(
+        self, status: HTTPStatus, kind: str, content: bytes, more: Mapping[str, str] | None = None
+    ) -> None:
+        """Send a response. `kind`: its content type; `more`: further headers."""
+        self.begin_response(status, kind, len(content), more)
+        if self.command != "HEAD":
+            self.wfile.write(content)
+
+    def flush_headers(self) -> None:
+        """Send the head. From now on the client has REQUEST_S for each part."""
+        self.connection.settimeout(REQUEST_S)
+        super().flush_headers()
+
+    def version_string(self) -> str:
+        """For the header `Server`."""
+        return "ConnServer"
+
+    def log_message(self, format: str, *args: Any) -> None:
+        """Log no requests."""

@@ -1,0 +1,109 @@
+"""Formats the metrics of a host for Prometheus, and decides whether the host is healthy and ready. Pure.
+
+Invariant: an answer of a process that does not fit the catalogue is left out; it cannot break the others.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from typing import Any
+
+from prometheus_client.metrics_core import (
+    CounterMetricFamily,
+    GaugeMetricFamily,
+    HistogramMetricFamily,
+    Metric,
+)
+
+from connserver.cluster.messages import ProcessRecord
+from connserver.errors import WireError
+from connserver.protocol.records import record_reader
+from connserver.runtime.metric_catalogue import METRICS
+from connserver.runtime.metrics import Answer, Sample, Value
+
+OWN_LABELS = ("process", "node")
+SERVING = ("gossip", "gateway")
+"""Roles of the processes that decide whether a host can take clients."""
+
+
+_read = record_reader(Answer)
+
+
+def read_answer(payload: bytes) -> Answer | None:
+    """Read the answer of a process; None if it is invalid."""
+    try:
+        answer = _read(payload)
+    except WireError:
+        return None
+    return Answer(answer.problem, [sample for sample in answer.samples if _fits(*sample)])
+
+
+def _fits(name: str, labels: tuple[str, ...], value: Value) -> bool:
+    metric = METRICS.get(name)
+    if metric is None or len(labels) != len(metric.labels):
+        return False
+    if isinstance(value, float):
+        return metric.kind != "histogram"
+    return metric.kind == "histogram" and len(value) == len(metric.bounds) + 2
+
+
+def families(
+    processes: Iterable[ProcessRecord], answers: Mapping[str, Answer], systems: Mapping[str, list[Metric]]
+) -> list[Metric]:
+    """All metrics of a host. `answers` and `systems` (CPU time, memory, files) by the name of the process."""
+    found: dict[str, Metric] = {}
+    for process in processes:
+        own = (process.name, process.node)
+        ready = float(process.state == "ready")
+        samples: list[Sample] = [
+            ("connserver_process_ready", (), ready),
+            ("connserver_process_restarts_total", (), process.restarts),
+        ]
+        answer = answers.get(process.name)
+        for name, labels, value in samples + (answer.samples if answer else []):
+            _add(found, name, [*own, *labels], value)
+        for metric in systems.get(process.name, ()):
+            family = found.setdefault(metric.name, Metric(metric.name, metric.documentation, metric.type))
+            for sample in metric.samples:
+                family.add_sample(sample.name, dict(zip(OWN_LABELS, own, strict=True)), sample.value)
+    return list(found.values())
+
+
+def _add(found: dict[str, Metric], name: str, labels: list[str], value: Any) -> None:
+    metric = METRICS[name]
+    family = found.get(name)
+    if family is None:
+        kinds = {
+            "counter": CounterMetricFamily,
+            "gauge": GaugeMetricFamily,
+            "histogram": HistogramMetricFamily,
+        }
+        names = [*OWN_LABELS, *metric.labels]
+        family = found[name] = kinds[metric.kind](name, metric.help, labels=names)
+    if isinstance(family, HistogramMetricFamily):
+        total, *counts = value
+        upto, buckets = 0, []
+        for bound, count in zip([*map(str, metric.bounds), "+Inf"], counts, strict=True):
+            upto += count
+            buckets.append((bound, upto))
+        family.add_metric(labels, buckets, total)
+    elif isinstance(family, CounterMetricFamily | GaugeMetricFamily):
+        family.add_metric(labels, value)
+
+
+def left_down(processes: Iterable[ProcessRecord]) -> list[str]:
+    """Which processes of the host are down and not restarted soon, with the reasons; for /healthz."""
+    return [f"{process.name} is down: {process.reason}" for process in processes if process.state == "failed"]
+
+
+def why_not_ready(processes: Iterable[ProcessRecord], answers: Mapping[str, Answer]) -> list[str]:
+    """Why the host should get no clients; for /readyz."""
+    reasons = []
+    for process in processes:
+        if process.role not in SERVING:
+            continue
+        answer = answers.get(process.name)
+        problem = answer.problem if answer else process.reason or "it does not answer"
+        if problem:
+            reasons.append(f"{process.name}: {problem}")
+    return reasons

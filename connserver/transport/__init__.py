@@ -1,0 +1,1 @@
+"""Connections between processes: ZeroMQ sockets, Unix pipes, chunking of large messages, and encryption."""

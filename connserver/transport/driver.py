@@ -1,0 +1,262 @@
+"""ZeroMQ sockets on an asyncio loop, and flushing once at the end of a turn.
+
+The file descriptor of a ZeroMQ socket is edge-triggered: it must be read until it is empty, and checked after
+every send, or a message is never noticed.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import gc
+import time
+from collections.abc import Callable
+from pathlib import Path
+
+import zmq
+
+from connserver import telemetry
+from connserver.limits import FLUSH_DELAY_MS
+from connserver.transport import sockets
+from connserver.transport.security import Keyring
+from connserver.transport.sockets import Context, Sent, Socket
+
+DRAIN_MESSAGES = 256
+DRAIN_S = 0.02
+"""At most so many messages are read from one socket, and for at most so long, before other sockets are
+read."""
+
+BURST_GAP_S = 0.00006
+"""Marks at most this far apart belong to one burst; reading one message takes as long."""
+
+BATCHING_BURSTS = 3.0
+"""If at least this many bursts arrive within one delay, it is worth waiting for more: the timer then costs
+less than the separate flushes. Lower where a flush is expensive for others."""
+
+WINDOW_DELAYS = 8
+"""Bursts are counted over so many delays before the decision is made again."""
+
+FOLLOW_S = 2.0
+"""Interval at which a process looks whether the cluster's secret or the address of a host has changed."""
+
+_EVENTS, _POLLIN = zmq.EVENTS, int(zmq.POLLIN)
+
+log = telemetry.get_logger(__name__)
+
+
+def process_loop() -> asyncio.AbstractEventLoop:
+    """Make the event loop of a gateway, worker or gossip process; called once, before it has any state.
+
+    Full garbage collections of many objects take long: they become rare, and what exists now is exempt.
+    """
+    loop = new_loop()
+    asyncio.set_event_loop(loop)
+    telemetry.watch_loop(loop)
+    gc.freeze()
+    gc.set_threshold(50_000, 20, 100)
+    return loop
+
+
+def new_loop() -> asyncio.AbstractEventLoop:
+    """A uvloop event loop, or the standard one, which takes about three times as much CPU, where uvloop is
+    missing."""
+    try:
+        import uvloop
+    except ImportError:
+        return asyncio.new_event_loop()
+    return uvloop.new_event_loop()
+
+
+def open_context(loop: asyncio.AbstractEventLoop, secret_file: Path | None) -> Context:
+    """Create the ZeroMQ context of a process that connects to other machines.
+
+    Connections are encrypted with the cluster's secret in `secret_file` (None: not encrypted), and follow its
+    changes and those of the hosts' addresses. ConfigError if the file cannot be used.
+    """
+    keyring = Keyring(secret_file) if secret_file is not None else None
+    context = sockets.context(keyring)
+    reported = ""
+    timer: asyncio.TimerHandle | None = None
+
+    def follow() -> None:
+        nonlocal reported, timer
+        if timer is not None:
+            timer.cancel()
+        if context.closed:
+            return
+        context.links.update()
+        if keyring is not None and keyring.problem != reported:
+            reported = keyring.problem
+            if reported:
+                log.warning("secret.unusable", reason=reported, used="the last one that could be read")
+        timer = loop.call_later(FOLLOW_S, follow)
+
+    def answered() -> None:
+        with contextlib.suppress(RuntimeError):  # the loop is closed
+            loop.call_soon_threadsafe(follow)
+
+    context.links.on_answer = answered  # so without names and a secret, there is no timer
+    if keyring is not None:
+        timer = loop.call_later(FOLLOW_S, follow)
+    return context
+
+
+class Port:
+    """One ZeroMQ socket on the loop; calls `on_message(frames)` for each message, and `on_piece(frames)`
+    while a long one arrives."""
+
+    __slots__ = ("_closed", "_descriptor", "_is_paused", "_loop", "_on_message", "_pending", "socket")
+
+    def __init__(
+        self,
+        loop: asyncio.AbstractEventLoop,
+        socket: Socket,
+        on_message: Callable[[list[bytes]], None],
+        on_piece: Callable[[list[bytes]], None] | None = None,
+    ) -> None:
+        self.socket = socket
+        if on_piece is not None:
+            socket.on_piece = on_piece
+        self._loop = loop
+        self._on_message = on_message
+        self._pending = False
+        self._closed = self._is_paused = False
+        self._descriptor = int(socket.getsockopt(zmq.FD))
+        loop.add_reader(self._descriptor, self._drain)
+        self._drain_soon()
+
+    def send(self, frames: list[bytes]) -> Sent:
+        """Send without blocking. Sending may clear the event of a received message, so the socket is checked
+        afterwards."""
+        if self._closed:
+            return Sent.UNREACHABLE
+        outcome = sockets.send(self.socket, frames)
+        if not self._pending and self._is_readable():
+            self._drain_soon()
+        return outcome
+
+    def set_reading(self, reading: bool) -> None:
+        """False: pause reading. Messages then wait in the socket, and when that is full, at the sender."""
+        if self._closed or self._is_paused is not reading:
+            return
+        self._is_paused = not reading
+        if reading:
+            self._loop.add_reader(self._descriptor, self._drain)
+            self._drain_soon()
+        else:
+            self._loop.remove_reader(self._descriptor)
+
+    def close(self) -> None:
+        """Close the socket; can be called twice."""
+        if not self._closed:
+            self._closed = self._is_paused = True
+            self._loop.remove_reader(self._descriptor)
+            self.socket.close()
+
+    def _is_readable(self) -> bool:
+        # checking first takes a quarter of the time of the exception that an empty socket raises
+        return bool(int(self.socket.get(_EVENTS)) & _POLLIN)
+
+    def _drain_soon(self) -> None:
+        if not self._pending and not self._is_paused:
+            self._pending = True
+            self._loop.call_soon(self._drain)
+
+    def _drain(self) -> None:
+        self._pending = True  # no other check is needed for what is sent meanwhile
+        is_drained = False
+        until = time.monotonic() + DRAIN_S
+        try:
+            for _ in range(DRAIN_MESSAGES):
+                # there is nearly always a message now, so the first one is read without a check
+                frames = None if self._is_paused else sockets.receive(self.socket)
+                if frames is None:
+                    is_drained = True
+                    return
+                self._on_message(frames)
+                if self._is_paused or not self._is_readable():
+                    is_drained = True
+                    return
+                if time.monotonic() >= until:
+                    return
+        finally:
+            self._pending = False
+            if not is_drained:
+                self._drain_soon()
+
+
+class Flush:
+    """Calls `action` once for all marks, as soon as a loop turn brings no more of them, at most `delay_ms`
+    after the first.
+
+    While marks arrive in at least `batching_bursts` bursts per delay, `action` is called only once per
+    `delay_ms`.
+    """
+
+    __slots__ = (
+        "_action",
+        "_batching_bursts",
+        "_bursts",
+        "_clock",
+        "_delay_s",
+        "_flush_by",
+        "_is_batching",
+        "_last_flush",
+        "_last_mark",
+        "_loop",
+        "_marked",
+        "_marked_since_check",
+        "_window",
+    )
+
+    def __init__(
+        self,
+        loop: asyncio.AbstractEventLoop,
+        action: Callable[[], None],
+        delay_ms: float = FLUSH_DELAY_MS,
+        batching_bursts: float = BATCHING_BURSTS,
+        clock: Callable[[], float] = time.monotonic,
+    ) -> None:
+        self._loop = loop
+        self._action = action
+        self._delay_s = delay_ms / 1000
+        self._clock = clock  # uvloop's clock does not advance within a turn, and counts milliseconds
+        self._last_flush = self._window = self._last_mark = self._flush_by = clock()
+        self._batching_bursts = batching_bursts
+        self._bursts = 0
+        self._is_batching = False
+        self._marked = False
+        self._marked_since_check = False
+
+    def mark(self) -> None:
+        """There is something to flush."""
+        now = self._clock()
+        if now - self._last_mark > BURST_GAP_S:
+            self._bursts += 1
+        self._last_mark = now
+        self._marked_since_check = True
+        if self._marked:
+            return
+        self._marked = True
+        self._flush_by = now + self._delay_s
+        if self._is_batching and self._last_flush + self._delay_s > now:
+            self._loop.call_later(self._last_flush + self._delay_s - now, self._run)
+        else:
+            self._loop.call_soon(self._check)
+
+    def _check(self) -> None:
+        """Flush, unless there were new marks since the last check."""
+        if self._marked_since_check and self._clock() < self._flush_by:
+            self._marked_since_check = False
+            self._loop.call_soon(self._check)
+        else:
+            self._run()
+
+    def _run(self) -> None:
+        self._marked = False
+        self._last_flush = now = self._clock()
+        passed = now - self._window
+        if passed >= WINDOW_DELAYS * self._delay_s:
+            self._is_batching = self._bursts * self._delay_s >= self._batching_bursts * passed
+            self._bursts, self._window = 0, now
+        self._action()

@@ -1,0 +1,274 @@
+"""Messages between two processes on one machine, over Unix stream sockets.
+
+Used between gossip processes, workers and gateways. ZeroMQ would wake three more threads per message and cost
+two to three times as much (`scripts/bench/hops.py`). Messages arrive whole and in order until the connection
+ends. How much a peer can leave unread is limited.
+
+Format: the length of a message in four bytes, little-endian, then the message. The first message is the name
+of the process that has connected.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+from collections.abc import Callable
+from pathlib import Path
+from struct import Struct
+from typing import Any
+
+from connserver.limits import PIPE_UNREAD_BYTES, WIRE_MESSAGE_BYTES
+from connserver.transport.links import RECONNECT_MS
+from connserver.transport.sockets import Sent
+
+NAME_BYTES = 255
+"""Longest name of a process that connects."""
+BACKLOG = 1_024
+"""Connections that may wait to be accepted: all workers of a node start together."""
+
+_LENGTH = Struct("<I")
+_LARGE_BYTES = 65_536
+"""From this size on, copying a message costs more than a second buffer for it."""
+
+
+class _Connection(asyncio.Protocol):
+    """One end of a connection; calls `on_message(connection, payload)` for each message."""
+
+    def __init__(
+        self, on_message: Callable[[_Connection, bytes], None], on_lost: Callable[[_Connection], None]
+    ) -> None:
+        self.name = b""
+        self.number = 0
+        """Counts the connections of a server, whose names can be read in another order."""
+        self._on_message = on_message
+        self._on_lost = on_lost
+        self._unread = bytearray()
+        self._is_paused = False
+        self._transport: Any = None
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._transport = transport
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self._transport = None
+        self._on_lost(self)
+
+    def data_received(self, data: bytes) -> None:
+        """Pass on each complete message."""
+        if not (self._unread or self._is_paused):
+            size = _LENGTH.size
+            if len(data) >= size and _LENGTH.unpack_from(data)[0] == len(data) - size:
+                self._on_message(self, data[size:])  # one message, as in most reads
+                return
+        self._unread += data
+        if self._is_paused:
+            self._transport.pause_reading()  # the connection was made during the pause
+        else:
+            self._read()
+
+    def _read(self) -> None:
+        unread = self._unread
+        at, size = 0, _LENGTH.size
+        while self._transport is not None and not self._is_paused and len(unread) - at >= size:
+            (length,) = _LENGTH.unpack_from(unread, at)
+            if length > WIRE_MESSAGE_BYTES:
+                self.close()
+                return
+            end = at + size + length
+            if end > len(unread):
+                break
+            with memoryview(unread) as view:
+                payload = bytes(view[at + size : end])
+            self._on_message(self, payload)
+            at = end
+        del unread[:at]
+
+    def set_reading(self, reading: bool, loop: asyncio.AbstractEventLoop) -> None:
+        """See PipeServer."""
+        if self._is_paused is not reading:
+            return
+        self._is_paused = not reading
+        if self._transport is None or self._transport.is_closing():
+            return
+        if reading:
+            self._transport.resume_reading()
+            loop.call_soon(self._read)  # what was received before the pause
+        else:
+            self._transport.pause_reading()
+
+    def send(self, payload: bytes, before: bytes = b"") -> Sent:
+        """Send `before` and `payload` as one message, without waiting."""
+        transport = self._transport
+        if transport is None or transport.is_closing():
+            return Sent.UNREACHABLE
+        if transport.get_write_buffer_size() > PIPE_UNREAD_BYTES:
+            return Sent.FULL
+        head = _LENGTH.pack(len(before) + len(payload)) + before
+        if len(payload) < _LARGE_BYTES:
+            transport.write(head + payload)
+        else:
+            transport.writelines((head, payload))  # without a copy
+        return Sent.YES
+
+    def close(self) -> None:
+        """Close at once; unsent messages are lost."""
+        transport, self._transport = self._transport, None
+        if transport is not None:
+            transport.abort()
+
+
+class PipeServer:
+    """Accepts connections and identifies them by name; `on_message(name, payload)`. A new connection replaces
+    an older one of the same name.
+
+    OSError if it cannot listen at the path. An existing socket file is replaced.
+    """
+
+    def __init__(
+        self, loop: asyncio.AbstractEventLoop, path: str, on_message: Callable[[bytes, bytes], None]
+    ) -> None:
+        self._loop = loop
+        self._on_message = on_message
+        self._is_reading = True
+        self._connections: dict[bytes, _Connection] = {}
+        self._unnamed: set[_Connection] = set()
+        self._accepted = 0
+        Path(path).unlink(missing_ok=True)
+        self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
+        try:
+            self._socket.bind(path)
+            self._socket.listen(BACKLOG)
+        except OSError:
+            self._socket.close()
+            raise
+        self._server: asyncio.AbstractServer | None = None
+        self._opening = loop.create_task(self._open(loop))
+
+    async def _open(self, loop: asyncio.AbstractEventLoop) -> None:
+        self._server = await loop.create_unix_server(self._new_connection, sock=self._socket, backlog=BACKLOG)
+
+    def _new_connection(self) -> _Connection:
+        connection = _Connection(self._received, self._lost)
+        self._accepted += 1
+        connection.number = self._accepted
+        connection.set_reading(self._is_reading, self._loop)
+        self._unnamed.add(connection)
+        return connection
+
+    def send(self, name: bytes, payload: bytes) -> Sent:
+        """Send to the connection of this name, without waiting."""
+        connection = self._connections.get(name)
+        return Sent.UNREACHABLE if connection is None else connection.send(payload)
+
+    def set_reading(self, reading: bool) -> None:
+        """False: pause reading. Messages then wait in the sockets, and when these are full, at their
+        senders."""
+        self._is_reading = reading
+        for connection in [*self._connections.values(), *self._unnamed]:
+            connection.set_reading(reading, self._loop)
+
+    def close(self) -> None:
+        """Close all connections and stop listening; can be called twice."""
+        self._opening.cancel()
+        if self._server is not None:
+            self._server.close()
+        self._socket.close()
+        for connection in [*self._connections.values(), *self._unnamed]:
+            connection.close()
+        self._connections.clear()
+        self._unnamed.clear()
+
+    def _received(self, connection: _Connection, payload: bytes) -> None:
+        if connection.name:
+            self._on_message(connection.name, payload)
+        elif 0 < len(payload) <= NAME_BYTES:
+            self._unnamed.discard(connection)
+            connection.name = payload
+            known = self._connections.setdefault(payload, connection)
+            if known.number < connection.number:
+                self._connections[payload] = connection
+                known.close()
+            elif known is not connection:
+                connection.close()
+        else:
+            connection.close()
+
+    def _lost(self, connection: _Connection) -> None:
+        self._unnamed.discard(connection)
+        if self._connections.get(connection.name) is connection:
+            del self._connections[connection.name]
+
+
+class Pipe:
+    """Connects to a PipeServer, and connects again whenever the connection ends.
+
+    `on_message(payload)` is called for each message, `on_connected()` after each connect. `on_exited()`: the
+    process at the other end has exited, because it was connected and nothing listens there now; called again
+    with each attempt to connect.
+    """
+
+    def __init__(
+        self,
+        loop: asyncio.AbstractEventLoop,
+        path: str,
+        name: bytes,
+        on_message: Callable[[bytes], None],
+        on_connected: Callable[[], None] = lambda: None,
+        on_exited: Callable[[], None] = lambda: None,
+    ) -> None:
+        self._loop = loop
+        self._path = path
+        self._name = name
+        self._on_message = on_message
+        self._on_connected = on_connected
+        self._on_exited = on_exited
+        self._was_connected = False
+        self._connection: _Connection | None = None
+        self._closed = False
+        self._failures = 0
+        self._timer: asyncio.Handle = loop.call_soon(self._begin)
+        self._connecting: asyncio.Task[None] | None = None
+
+    def send(self, payload: bytes, before: bytes = b"") -> Sent:
+        """Send `before` and `payload` as one message, without waiting."""
+        return Sent.UNREACHABLE if self._connection is None else self._connection.send(payload, before)
+
+    def close(self) -> None:
+        """Close for good; can be called twice."""
+        self._closed = True
+        self._timer.cancel()
+        if self._connecting is not None:
+            self._connecting.cancel()
+        if self._connection is not None:
+            self._connection.close()
+
+    def _begin(self) -> None:
+        self._connecting = self._loop.create_task(self._connect())
+
+    async def _connect(self) -> None:
+        try:
+            _, connection = await self._loop.create_unix_connection(
+                lambda: _Connection(lambda _, payload: self._on_message(payload), self._lost), self._path
+            )
+        except OSError as error:
+            self._again()
+            if self._was_connected and isinstance(error, ConnectionRefusedError | FileNotFoundError):
+                self._on_exited()
+            return
+        if self._closed:
+            connection.close()
+            return
+        self._connection = connection
+        self._was_connected = True
+        self._failures = 0
+        connection.send(self._name)
+        self._on_connected()
+
+    def _lost(self, connection: _Connection) -> None:
+        self._connection = None
+        self._again()
+
+    def _again(self) -> None:
+        if not self._closed:
+            self._failures += 1
+            self._timer = self._loop.call_later(RECONNECT_MS.delay(self._failures) / 1000, self._begin)

@@ -1,0 +1,159 @@
+"""The secret of a cluster, which encrypts and authenticates the connections between its machines.
+
+The secret file (`cs-cluster keygen` makes it) is the same on all machines: one secret per line, the newest
+first. From each secret follows a pair of keys for CURVE, the encryption of ZeroMQ. Both ends of a connection
+use that pair, so only a process that has the secret can begin a handshake. Listening sockets use the newest
+secret; connecting ones try all of them. So the secret can be changed while the cluster runs.
+
+A second key derived from each secret encrypts the stored plugin secrets (`connserver.plugin.secret_cipher`).
+When a secret is replaced, that key stays in the file as a comment, so that stored values and backups stay
+readable.
+
+Begin at `Keyring`. It needs the file only, not a cluster.toml.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+from dataclasses import dataclass, field
+from hashlib import blake2b
+from pathlib import Path
+from typing import Final
+
+from connserver.errors import ConfigError, Fault
+from connserver.util.text_file import decode_text
+
+SECRET_CHARS: Final = 32
+"""Shortest secret. `keygen` makes longer ones, with 256 random bits."""
+SECRETS: Final = 4
+"""Most secrets in one file; a change of the secret needs two. Each connection tries all of them."""
+FILE_BYTES: Final = 65_536
+
+_PURPOSE: Final = b"connserver-curve"
+_STORAGE_PURPOSE: Final = b"connserver-store"
+RETIRED: Final = "# retired key for plugin secrets: "
+_RETIRED_KEY = re.compile(rf"^{RETIRED}([0-9a-f]{{64}})\s*$", re.MULTILINE)
+_SECRET = re.compile(r"[!-~]+")
+
+Stamp = tuple[int, int, int]
+
+
+@dataclass(frozen=True, slots=True)
+class KeyPair:
+    """A pair of CURVE keys in Z85, as ZeroMQ's options take them."""
+
+    public: bytes
+    private: bytes = field(repr=False)
+
+
+class Keyring:
+    """The keys of a cluster, from its secret file; ConfigError if that cannot be used.
+
+    `pairs` follows changes of the file. If a changed file cannot be used, the keys stay as they are, and
+    `problem` says why.
+    """
+
+    def __init__(self, file: Path) -> None:
+        self.file = file
+        self.problem = ""
+        self._stamp = _stamp(file)
+        self._pairs = tuple(map(key_pair, read_secrets(file)))
+
+    @property
+    def pairs(self) -> tuple[KeyPair, ...]:
+        """The keys of all secrets, the newest first."""
+        stamp = _stamp(self.file)
+        if stamp != self._stamp:
+            self._stamp = stamp
+            try:
+                self._pairs = tuple(map(key_pair, read_secrets(self.file)))
+                self.problem = ""
+            except ConfigError as error:
+                self.problem = str(error)
+        return self._pairs
+
+    def admits(self, public: bytes) -> bool:
+        """Whether this public key (Z85) belongs to a member of the cluster."""
+        return any(pair.public == public for pair in self.pairs)
+
+
+def key_pair(secret: str) -> KeyPair:
+    """The keys that follow from a secret."""
+    import zmq  # not at the top, because all commands import this module to check the configuration
+    from zmq.utils import z85
+
+    private = z85.encode(blake2b(secret.encode(), digest_size=32, person=_PURPOSE).digest())
+    return KeyPair(zmq.curve_public(private), private)
+
+
+def storage_key(secret: str) -> bytes:
+    """The key for plugin secrets that follows from a cluster secret. It does not reveal the CURVE keys."""
+    return blake2b(secret.encode(), digest_size=32, person=_STORAGE_PURPOSE).digest()
+
+
+def retired_keys(file: Path) -> list[bytes]:
+    """The storage keys of the secrets that rotations have removed from a file; ConfigError."""
+    return [bytes.fromhex(digits) for digits in _RETIRED_KEY.findall(_read_text(file))]
+
+
+def _read_text(file: Path) -> str:
+    try:
+        with file.open("rb") as stream:
+            content = stream.read(FILE_BYTES + 1)
+            exposed = is_exposed(stream.fileno())
+    except PermissionError as error:
+        advice = "give the file to the account that runs the cluster (`chown`), or run this as that account"
+        raise _fault(file, f"the cluster's secret cannot be read by this account; {advice}") from error
+    except OSError as error:
+        raise _fault(file, f"the cluster's secret cannot be read: {error.strerror}") from error
+    if exposed:
+        raise _fault(file, f"other users can read the cluster's secret: run `chmod 600 {file}`")
+    if len(content) > FILE_BYTES:
+        raise _fault(file, f"larger than {FILE_BYTES} bytes, so this is not the file that `keygen` makes")
+    try:
+        return decode_text(content)
+    except UnicodeDecodeError:
+        raise _fault(file, "this is not a text file, so not one that `keygen` makes") from None
+
+
+def read_secrets(file: Path) -> list[str]:
+    """The secrets in a file, the newest first; ConfigError if it has none or others can read it."""
+    secrets = []
+    for number, line in enumerate(_read_text(file).split("\n"), 1):
+        secret = line.strip()
+        if not secret or secret.startswith("#"):
+            continue
+        if not _SECRET.fullmatch(secret) or len(secret) < SECRET_CHARS:
+            wrong = f"a secret has at least {SECRET_CHARS} characters, all of them ASCII and no blanks"
+            raise _fault(file, f"{wrong}; `cs-cluster keygen` makes one", number)
+        if secret not in secrets:
+            secrets.append(secret)
+    if not secrets:
+        raise _fault(file, "there is no secret in this file; remove it, and run `cs-cluster keygen`")
+    if len(secrets) > SECRETS:
+        raise _fault(file, f"{len(secrets)} secrets; at most {SECRETS} are possible. Remove the last lines")
+    return secrets
+
+
+def is_exposed(descriptor: int) -> bool:
+    """Whether other users can read a file of this user, as ssh checks it for private keys.
+
+    Containers mount secrets that belong to another user or cannot be changed; there the platform decides.
+    """
+    found = os.fstat(descriptor)
+    is_own = found.st_uid == os.geteuid() and not os.fstatvfs(descriptor).f_flag & os.ST_RDONLY
+    return is_own and bool(found.st_mode & 0o077)
+
+
+def _stamp(file: Path) -> Stamp:
+    """Changes with the file; zeros if it cannot be read."""
+    try:
+        found = file.stat()
+    except OSError:
+        return 0, 0, 0
+    return found.st_mtime_ns, found.st_size, found.st_ino
+
+
+def _fault(file: Path, message: str, line: int = 0) -> ConfigError:
+    return ConfigError([Fault(str(file), line, message)])

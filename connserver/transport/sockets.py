@@ -1,0 +1,328 @@
+"""Creates all ZeroMQ sockets, with the options they need.
+
+Why each option is set (libzmq 4.3.5, found by experiment):
+
+* ROUTER_MANDATORY: a ROUTER silently drops messages for an unknown peer or above its high-water mark.
+* IMMEDIATE: a DEALER queues messages for a peer that is not connected.
+* ROUTER_HANDOVER: a second peer with the same identity is ignored.
+* RECONNECT_IVL: reconnecting takes 100 ms.
+* HEARTBEAT_*: a SUB or PUB does not notice when the other host has lost power or its network: the SUB
+  receives nothing more, and the PUB keeps everything it publishes.
+* LINGER: a process waits at exit for unsent messages.
+* CURVE_*: connections are neither encrypted nor authenticated. Used for TCP if the context has a keyring.
+* HANDSHAKE_IVL: a process that is not admitted learns it only after 30 s.
+
+Messages in flight are lost when a connection breaks, so every protocol on top numbers its messages.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import sys
+import threading
+from collections.abc import Callable
+from enum import Enum
+from errno import EADDRNOTAVAIL, ENODEV
+from itertools import count
+
+import zmq
+from zmq.utils import z85
+
+from connserver import system
+from connserver.errors import ClusterError
+from connserver.limits import SOCKET_HIGH_WATER, SUBSCRIBER_LOST_MS, SUBSCRIBER_PING_MS, WIRE_MESSAGE_BYTES
+from connserver.transport.chunks import MARK, PIECE_BYTES, Joiner, split
+from connserver.transport.links import RECONNECT_MS, Links, join
+from connserver.transport.links import split as split_endpoint
+from connserver.transport.security import Keyring
+from connserver.util.resolver import RESOLVER, UNKNOWN_HOST, is_address
+
+# pyzmq's send_multipart and recv_multipart take twice the time of what they call; so does combining flags per
+# message
+_NOW, _MORE = zmq.NOBLOCK, zmq.NOBLOCK | zmq.SNDMORE
+_RCVMORE = zmq.RCVMORE
+
+_SUCCEEDED = zmq.EVENT_HANDSHAKE_SUCCEEDED
+_FAILED = (
+    zmq.EVENT_HANDSHAKE_FAILED_NO_DETAIL
+    | zmq.EVENT_HANDSHAKE_FAILED_PROTOCOL
+    | zmq.EVENT_HANDSHAKE_FAILED_AUTH
+)
+
+_numbers = count()
+
+HANDSHAKE_MS = 2_000
+"""Until an encrypted connection is complete. Less than GOSSIP_RECONNECT_MS, so that failures are noticed."""
+
+
+class Socket(zmq.Socket[bytes]):
+    """A socket without pyzmq's wrapper around `send`, which has options not used here and takes three times
+    as long.
+
+    `on_piece(frames)` is called for each piece of a long message that arrives (see
+    `connserver.transport.chunks`).
+    """
+
+    send = zmq.backend.Socket.send  # type: ignore[assignment]
+    joiner: Joiner
+    on_piece: Callable[[list[bytes]], None]
+
+
+class Context(zmq.Context[Socket]):
+    """The ZeroMQ context of a process. If it has a `keyring`, TCP connections are encrypted with its keys,
+    and only members of the cluster are admitted.
+
+    Call `links.update` regularly, so that sockets follow changes of keys and addresses; the context of
+    `driver.open_context` does it.
+    """
+
+    keyring: Keyring | None = None
+    admits_members: bool = False
+    links: Links
+
+
+class Sent(Enum):
+    """The result of sending a message."""
+
+    YES = "in the queue of the peer"
+    UNREACHABLE = "the peer is not connected"
+    FULL = "the peer's queue is full"
+
+
+def context(keyring: Keyring | None = None) -> Context:
+    """Create the context of this process. It must be created after the fork.
+
+    Processes with connections to other machines use `driver.open_context`.
+    """
+    made = Context()
+    made.keyring, made.links = keyring, Links(keyring)
+    # With SCHED_BATCH, ZeroMQ's threads do not preempt the thread that wakes them, so a send does not wait
+    # until the message is on its way. ZeroMQ aborts the process if the policy is forbidden.
+    if (policy := system.batch_scheduling_policy()) is not None:
+        made.set(zmq.THREAD_SCHED_POLICY, policy)
+    return made
+
+
+def _make(ctx: Context, kind: int) -> Socket:
+    socket: Socket = ctx.socket(kind, socket_class=Socket)
+    socket.joiner, socket.on_piece = Joiner(), _ignore
+    socket.setsockopt(zmq.LINGER, 0)
+    socket.setsockopt(zmq.IPV6, 1)
+    socket.setsockopt(zmq.SNDHWM, SOCKET_HIGH_WATER)
+    socket.setsockopt(zmq.RCVHWM, SOCKET_HIGH_WATER)
+    socket.setsockopt(zmq.MAXMSGSIZE, WIRE_MESSAGE_BYTES)
+    socket.setsockopt(zmq.RECONNECT_IVL, int(RECONNECT_MS.first))
+    socket.setsockopt(zmq.RECONNECT_IVL_MAX, int(RECONNECT_MS.longest))
+    return socket
+
+
+def _ignore(frames: list[bytes]) -> None:
+    pass
+
+
+def _admit_members(context: Context, keyring: Keyring) -> None:
+    """Have ZeroMQ ask for each new connection to encrypted sockets of this context whether it is admitted.
+
+    ZeroMQ asks over a socket (RFC 27). A thread answers, so that a busy event loop delays no connection. It
+    ends with the context.
+    """
+    # Not `context.socket`, because `Context.destroy` would close it in another thread than this one.
+    requests: zmq.Socket[bytes] = zmq.Socket(context, zmq.REP)
+    requests.setsockopt(zmq.LINGER, 0)
+    requests.bind("inproc://zeromq.zap.01")
+    threading.Thread(target=_answer, args=(requests, keyring), name="admission", daemon=True).start()
+
+
+def _answer(requests: zmq.Socket[bytes], keyring: Keyring) -> None:
+    with contextlib.suppress(zmq.ContextTerminated):
+        while True:
+            version, number, _domain, _address, _identity, mechanism, *keys = requests.recv_multipart()
+            is_member = mechanism == b"CURVE" and keyring.admits(z85.encode(keys[0]))
+            # 300: the other end tries again. After 400 it would not, even if it gets the right secret.
+            status = b"200" if is_member else b"300"
+            requests.send_multipart([version, number, status, b"", b"", b""])
+    requests.close()
+
+
+def _connect(socket: Socket, endpoint: str, *, urgent: bool = False) -> None:
+    context = socket.context if endpoint.startswith("tcp://") else None
+    if isinstance(context, Context) and (
+        context.keyring is not None or not is_address(split_endpoint(endpoint)[0])
+    ):
+        context.links.connect(socket, endpoint, urgent=urgent)
+    else:
+        socket.connect(endpoint)
+
+
+def bind(socket: Socket, endpoint: str) -> str:
+    """Bind a socket; returns the endpoint for peers, with the port if a wildcard was given.
+
+    A host name stands for all its addresses that this machine has. It is looked up now; ClusterError if it
+    has no address.
+    """
+    context = socket.context if endpoint.startswith("tcp://") else None
+    if isinstance(context, Context) and context.keyring is not None:
+        if not context.admits_members:
+            _admit_members(context, context.keyring)
+            context.admits_members = True
+        socket.setsockopt(zmq.HANDSHAKE_IVL, HANDSHAKE_MS)
+        socket.setsockopt(zmq.CURVE_SERVER, 1)
+        socket.setsockopt(zmq.CURVE_SECRETKEY, context.keyring.pairs[0].private)
+    if context is not None and not is_address(split_endpoint(endpoint)[0]):
+        return _bind_name(socket, *split_endpoint(endpoint))
+    socket.bind(endpoint)
+    return socket.getsockopt_string(zmq.LAST_ENDPOINT)
+
+
+def _bind_name(socket: Socket, name: str, port: str) -> str:
+    found = RESOLVER.find(name)
+    if not found:
+        raise ClusterError(f"the addresses of this machine's name, {name}, cannot be found: {UNKNOWN_HOST}")
+    bound, missing = [], None
+    for address in found:
+        try:
+            socket.bind(join(address, port))
+        except zmq.ZMQError as error:
+            if error.errno not in (EADDRNOTAVAIL, ENODEV):
+                raise
+            missing = error
+        else:
+            bound.append(socket.getsockopt_string(zmq.LAST_ENDPOINT))
+            port = split_endpoint(bound[0])[1]
+    if missing is not None and not bound:
+        raise missing
+    # with several, each peer finds out which one it reaches
+    return bound[0] if len(bound) == 1 else join(name, port)
+
+
+def router(ctx: Context) -> Socket:
+    """A socket with many peers, each known by its identity. Sending to an unknown peer fails."""
+    socket = _make(ctx, zmq.ROUTER)
+    socket.setsockopt(zmq.ROUTER_MANDATORY, 1)
+    socket.setsockopt(zmq.ROUTER_HANDOVER, 1)
+    return socket
+
+
+def dealer(ctx: Context, identity: bytes, endpoint: str) -> Socket:
+    """A connection to a ROUTER. `identity` (1–255 bytes, not beginning with NUL) is the name of this end."""
+    socket = _make_dealer(ctx, identity)
+    _connect(socket, endpoint)
+    return socket
+
+
+def watched_dealer(ctx: Context, identity: bytes, endpoint: str) -> tuple[Socket, PeerMonitor]:
+    """The same with a monitor, which sees the connection from its beginning. It notices an exit by the first
+    attempt to reconnect, so that is made quickly."""
+    socket = _make_dealer(ctx, identity)
+    monitor = PeerMonitor(ctx, socket)
+    _connect(socket, endpoint, urgent=True)
+    return socket, monitor
+
+
+def _make_dealer(ctx: Context, identity: bytes) -> Socket:
+    socket = _make(ctx, zmq.DEALER)
+    socket.setsockopt(zmq.IDENTITY, identity)
+    socket.setsockopt(zmq.IMMEDIATE, 1)
+    return socket
+
+
+def publisher(ctx: Context) -> Socket:
+    """Sends to all subscribers; messages for slow ones are dropped silently."""
+    socket = _make(ctx, zmq.PUB)
+    socket.setsockopt(zmq.TCP_MAXRT, SUBSCRIBER_LOST_MS)  # for a host that is lost before its first heartbeat
+    return socket
+
+
+def subscriber(ctx: Context, endpoint: str, topics: list[bytes]) -> Socket:
+    """A connection to one publisher, so that it can be closed alone.
+
+    If one end on another machine is silent for SUBSCRIBER_LOST_MS, the other drops the connection with its
+    queue, and ZeroMQ connects again.
+    """
+    socket = _make(ctx, zmq.SUB)
+    if endpoint.startswith("tcp://"):
+        socket.setsockopt(zmq.HEARTBEAT_IVL, SUBSCRIBER_PING_MS)
+        socket.setsockopt(zmq.HEARTBEAT_TIMEOUT, SUBSCRIBER_LOST_MS)
+        socket.setsockopt(zmq.HEARTBEAT_TTL, SUBSCRIBER_LOST_MS)
+    for topic in topics:
+        socket.setsockopt(zmq.SUBSCRIBE, topic)
+    _connect(socket, endpoint)
+    return socket
+
+
+class Peer(Enum):
+    """What a PeerMonitor has found out about a peer."""
+
+    CONNECTED = "the connection works"
+    EXITED = "the process has exited: its connection ended, and new ones are refused"
+    OTHER_SECRET = "it accepts none of this process's secrets"
+
+
+class PeerMonitor:
+    """Detects that the peer of a socket has exited, or has another secret.
+
+    `watched_dealer` creates it before the socket connects. Read `socket`, and pass what it returns to `read`.
+    A lost host is not detected, because it refuses nothing.
+    """
+
+    def __init__(self, ctx: Context, watched: Socket) -> None:
+        self._watched = watched
+        address = f"inproc://refusals-{next(_numbers)}"  # a name that was used before may still be taken
+        watched.monitor(address, zmq.EVENT_DISCONNECTED | zmq.EVENT_CLOSED | _SUCCEEDED | _FAILED)
+        self.socket = _make(ctx, zmq.PAIR)
+        self.socket.connect(address)
+        self._is_connected = self._was_connected = self._has_failed = False
+
+    def read(self, frames: list[bytes]) -> Peer | None:
+        """What these frames report, if it matters. It is reported again for each attempt to connect."""
+        event = int.from_bytes(frames[0][:2], sys.byteorder)  # pyzmq's parser would import asyncio and ssl
+        if event == _SUCCEEDED:
+            self._is_connected = self._was_connected = True
+            return Peer.CONNECTED
+        if event & _FAILED:
+            self._has_failed = True
+            return None if self._is_connected else Peer.OTHER_SECRET
+        if event == zmq.EVENT_DISCONNECTED:
+            # After a failed handshake, that connection has ended, and not one with another key.
+            self._is_connected, self._has_failed = self._is_connected and self._has_failed, False
+            return None
+        return Peer.EXITED if self._was_connected and not self._is_connected else None
+
+    def close(self) -> None:
+        """Stop monitoring. Call it before closing either socket, or ZeroMQ waits for a reader."""
+        self._watched.disable_monitor()
+
+
+def send(socket: Socket, frames: list[bytes]) -> Sent:
+    """Send without blocking, a long message in pieces. Expected failures are returned, not raised."""
+    if len(frames[-1]) > PIECE_BYTES:
+        outcomes = (send(socket, [*frames[:-1], piece]) for piece in split(frames[-1]))
+        return next((outcome for outcome in outcomes if outcome is not Sent.YES), Sent.YES)
+    try:
+        for frame in frames[:-1]:
+            socket.send(frame, _MORE)
+        socket.send(frames[-1], _NOW)
+    except zmq.Again:
+        return Sent.FULL
+    except zmq.ZMQError as error:
+        if error.errno == zmq.EHOSTUNREACH:
+            return Sent.UNREACHABLE
+        raise
+    return Sent.YES
+
+
+def receive(socket: Socket) -> list[bytes] | None:
+    """The frames of the next message; None if there is none now, or only a part of a long one."""
+    while True:
+        try:
+            frames = [socket.recv(_NOW)]
+        except zmq.Again:
+            return None
+        while socket.get(_RCVMORE):  # all frames arrive together
+            frames.append(socket.recv(_NOW))
+        if not frames[-1].startswith(MARK):
+            return frames
+        message = socket.joiner.add(tuple(frames[:-1]), frames[-1])
+        if message is not None:
+            return [*frames[:-1], message]
+        socket.on_piece(frames)

@@ -1,0 +1,1 @@
+"""Alerts: `registry` declares them and tracks the active ones, and `detection` finds them."""

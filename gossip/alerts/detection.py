@@ -1,0 +1,282 @@
+"""Finds the alerts that follow from the cluster's state, and those about the workers of this node. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+
+from connserver.cluster.messages import RouteEntry, WorkerRecord
+from gossip.alerts.registry import AFTER_S, Alert
+from gossip.membership.cluster_state import LIVING, ClusterState
+from gossip.routing.partial_outages import misplaced
+from gossip.routing.table import STARTING, UNAVAILABLE, move_condition
+from gossip.workers.worker_processes import WorkerProcesses, worker_name
+
+BEHIND_ENTRIES = 1_000
+"""A copy that lacks more committed entries than this is far behind."""
+STORAGE_ALERTS = {
+    "down": "storage-down",
+    "foreign": "storage-foreign",
+    "deposed": "storage-lagging",
+    "lagging": "storage-lagging",
+    "behind": "storage-behind",
+}
+"""By the state that workers report."""
+
+
+def cluster_alerts(cluster: ClusterState, routes: Sequence[RouteEntry]) -> list[Alert]:
+    """Alerts that follow from the cluster's state."""
+    alerts = [*_nodes(cluster), *_processes(cluster), *_storage(cluster), *_plugins(cluster)]
+    alerts += [*_memory(cluster), *_damaged_objects(cluster), *_behind(cluster)]
+    if cluster.is_isolated:
+        return [_isolation(cluster), *alerts]
+    alerts += _cuts(cluster, routes)
+    for entry in routes:
+        if entry.state == UNAVAILABLE:
+            text = f"Group {entry.group} is not served: {entry.reason}."
+            alerts.append(Alert("group-unserved", f"group:{entry.group}", text))
+        elif entry.state == STARTING:
+            most_s = AFTER_S["group-starting"]
+            text = f"Group {entry.group} has been starting for more than {most_s:g} s: {entry.reason}."
+            alerts.append(Alert("group-starting", f"group:{entry.group}", text))
+        elif entry.moving_to:
+            text = (
+                f"Group {entry.group} has been moving from {' '.join(entry.replicas)} to "
+                f"{' '.join(entry.moving_to)} for more than {AFTER_S['group-moving']:g} s: "
+                f"{move_condition(cluster, entry)}. Other groups are waiting to move after it."
+            )
+            alerts.append(Alert("group-moving", f"group:{entry.group}", text))
+    return alerts
+
+
+def worker_alerts(node: str, workers: WorkerProcesses) -> Iterable[Alert]:
+    """Alerts about the worker processes of this node."""
+    for group, worker in workers.waiting.items():
+        name, first = worker_name(node, group), workers.attached[group]
+        text = (
+            f"A second {name} process (pid {worker.pid}) is waiting because the first (pid {first.pid}) is "
+            "still running. It takes over when the first one exits."
+        )
+        yield Alert("process-waits", f"process:{name}", text)
+
+
+def _nodes(cluster: ClusterState) -> Iterable[Alert]:
+    for name, state in cluster.states.items():
+        if state == "dead":
+            never = not cluster.incarnations[name]
+            what = (
+                "has sent no heartbeat since this node started"
+                if never
+                else "is dead: no node receives its heartbeats"
+            )
+            yield Alert("node-dead", f"node:{name}", f"Node {name} {what}. {_why_dead(cluster, name)}.")
+        elif state == "stopped" and cluster.failures.get(name):
+            text = f"Node {name} cannot start. Its gossip process reported: {cluster.failures[name]}."
+            yield Alert("node-failed", f"node:{name}", text)
+        elif state == "stopped":
+            minutes = AFTER_S["node-stopped"] / 60
+            text = (
+                f"Node {name} was shut down more than {minutes:g} minutes ago. Start it again; until then "
+                "its groups have one replica fewer."
+            )
+            yield Alert("node-stopped", f"node:{name}", text)
+
+
+def _isolation(cluster: ClusterState) -> Alert:
+    """What an isolated node says of itself. It cannot know how the others are."""
+    others = ", ".join(name for name in cluster.states if name != cluster.node)
+    text = (
+        f"Node {cluster.node} is isolated: it receives nothing from the other nodes ({others}), which may be "
+        "healthy and serving all groups. Check this host's network; the node rejoins automatically."
+    )
+    return Alert("node-isolated", f"node:{cluster.node}", text)
+
+
+def _cuts(cluster: ClusterState, routes: Sequence[RouteEntry]) -> Iterable[Alert]:
+    """Living nodes that cannot reach each other, and groups that cannot move away from them."""
+    for one, other in cluster.cuts:
+        both = [
+            name
+            for name, state in cluster.states.items()
+            if state == "alive" and name not in (one, other)
+            if not (cluster.is_cut(name, one) or cluster.is_cut(name, other))
+        ]
+        reached = f"; both reach {', '.join(both)}" if both else ""
+        text = (
+            f"{one} and {other} cannot reach each other{reached}. Check the network between {one} and "
+            f"{other}. Meanwhile, the groups are served by nodes that can reach each other."
+        )
+        yield Alert("link-cut", f"link:{one}-{other}", text)
+    for group, targets in misplaced(cluster, routes).items() if cluster.cuts else ():
+        if not targets:
+            node = routes[group].node
+            text = (
+                f"Group {group} stays on {node}, which some other primaries cannot reach. None of its "
+                "backups can reach them all either, so calls between these groups are blocked. Check the "
+                "network."
+            )
+            yield Alert("group-unreached", f"group:{group}", text)
+
+
+def _why_dead(cluster: ClusterState, name: str) -> str:
+    """What its gossip process or its supervisor reported last; otherwise where to look."""
+    process = next((row for row in cluster.processes if row.name == f"g-{name}"), None)
+    if process is not None and process.state == "ready" and process.pid:
+        return (  # the supervisor's report is current, an exit reason would be of an earlier process
+            "Its gossip process is running but unresponsive (hung or suspended). Run `kill -9 "
+            f"{process.pid}` on its host, and the supervisor will restart it"
+        )
+    reason = cluster.failures.get(name, "") or (process.reason or process.last_end if process else "")
+    if reason:
+        return f"Its gossip process exited and reported: {reason}"
+    return f"Check its host, its network and the log of g-{name}. If it is not running, start it again"
+
+
+def _processes(cluster: ClusterState) -> Iterable[Alert]:
+    for row in cluster.processes:
+        if row.state == "failed":
+            reason = row.reason or "it crashed repeatedly"
+            text = f"Process {row.name} on {row.node} is down: {reason}. See `cs-cluster logs`."
+            yield Alert("process-down", f"process:{row.name}", text)
+        elif row.role == "supervisor" and row.reason:
+            text = f"Node {row.node} is losing log lines: {row.reason}."
+            yield Alert("log-lines-lost", f"node:{row.node}", text)
+
+
+def _workers(cluster: ClusterState) -> Iterable[tuple[str, WorkerRecord]]:
+    """The workers that run, with their nodes."""
+    for name, state in cluster.states.items():
+        record = cluster.current(name) if state in LIVING else None
+        for row in record.workers if record else ():
+            if row.state != "gone":
+                yield name, row
+
+
+def _memory(cluster: ClusterState) -> Iterable[Alert]:
+    """Workers at their memory limit, or near it."""
+    for name, row in _workers(cluster):
+        if row.full_mb:
+            text = (
+                f"The worker of group {row.group} on {name} has reached its memory limit of {row.full_mb} "
+                "MiB. Calls that store more data are rejected. Raise `worker_memory_mb` in `[limits]` on "
+                "all nodes, or delete objects."
+            )
+            yield Alert("worker-full", f"group:{row.group}", text)
+        elif row.filling_mb:
+            text = (
+                f"The worker of group {row.group} on {name} has used three quarters of its memory limit of "
+                f"{row.filling_mb} MiB. Raise `worker_memory_mb` in `[limits]` on all nodes, or delete "
+                "objects, before calls are rejected."
+            )
+            yield Alert("worker-filling", f"group:{row.group}", text)
+
+
+def _damaged_objects(cluster: ClusterState) -> Iterable[Alert]:
+    """Each is known to all replicas of its group, and named once."""
+    found = {
+        str(one.get("oid")): (row.group, one.get("kind"))
+        for _, row in _workers(cluster)
+        for one in row.damaged
+    }
+    for oid, (group, kind) in found.items():
+        effect = (
+            "The server recreates it when needed"
+            if str(kind).startswith("cs.")
+            else "Calls to it are rejected, and its stored data is left untouched"
+        )
+        text = (
+            f"Object {oid} of kind {kind} in group {group} is damaged. {effect}. Restore a backup that "
+            f"contains it, or delete it with `cs-cluster object delete {oid}`."
+        )
+        yield Alert("object-damaged", f"group:{group}", text)
+
+
+def _behind(cluster: ClusterState) -> Iterable[Alert]:
+    """Nodes that do not keep up with the groups of which they have copies."""
+    for name, state in cluster.states.items():
+        record = cluster.current(name) if state in LIVING else None
+        held = cluster.placement.groups_of(name) if cluster.placement else frozenset()
+        rows = [row for row in record.positions if row.group in held] if record else []
+        if any(cluster.commits[row.group][1] - row.head > BEHIND_ENTRIES for row in rows):
+            text = (
+                f"Node {name} has a high replication lag. Its replicas are far behind (see `cs-cluster "
+                "status`), so another failure could stop their groups. Check its disk, load and network."
+            )
+            yield Alert("copies-behind", f"node:{name}", text)
+
+
+def _plugins(cluster: ClusterState) -> Iterable[Alert]:
+    for name, row in _workers(cluster):
+        yield from _worker_plugins(name, row)
+
+
+def _worker_plugins(node: str, row: WorkerRecord) -> Iterable[Alert]:
+    for plugin in row.plugins:
+        state, known = str(plugin.get("state", "")), plugin.get("name", "?")
+        if state.startswith("cannot be loaded"):
+            text = f"Plugin {known} {plugin.get('version', '')} of group {row.group} on {node} {state}."
+            yield Alert(
+                "plugin-unloadable",
+                f"plugin:{known}",
+                (f"{text} This node cannot become the group's primary."),
+            )
+            break  # the reason is the same for all of them
+    if row.state != "serving":
+        return
+    for one in row.quarantined:
+        incident, plugin_name = one.get("incident", ""), one.get("plugin") or "?"
+        text = (
+            f"{one.get('method', '?')} of plugin {plugin_name} {one.get('version', '')} crashed its worker "
+            f"and is quarantined in group {row.group}. See `cs-cluster logs --incident {incident}`. After "
+            f"fixing it, run `cs-cluster plugin release {incident}`."
+        )
+        yield Alert("plugin-quarantined", f"plugin:{plugin_name}", text)
+    for one in row.failing:
+        name, incident = one.get("plugin", "?"), one.get("incident", "")
+        text = (
+            f"{one.get('method', '?')} of plugin {name} {one.get('version', '')} is failing in group "
+            f"{row.group}. See `cs-cluster logs --incident {incident}` for the traceback."
+        )
+        yield Alert("plugin-failing", f"plugin:{name}", text)
+    if row.slow:
+        names = ", ".join(sorted(str(one.get("method", "?")) for one in row.slow))
+        text = (
+            f"The worker of group {row.group} needs more than one CPU core. The tick rate of {names} is "
+            "lower than declared. Do less work per tick, lower the rate, or split the group with "
+            f"`cs-cluster group split {row.group}`."
+        )
+        yield Alert("ticks-late", f"group:{row.group}", text)
+    if row.parked_calls:
+        text = (
+            f"Calls are parked in group {row.group} because their `then` handler failed. See `cs-cluster "
+            "call list` for the cause. After fixing it, run `cs-cluster call retry`."
+        )
+        yield Alert("calls-parked", f"group:{row.group}", text)
+    if row.held_timers:
+        text = (
+            f"Timers are overdue in group {row.group} because their method is quarantined or no attached "
+            "plugin defines it. They fire as soon as the method is available."
+        )
+        yield Alert("timers-overdue", f"group:{row.group}", text)
+
+
+def _storage(cluster: ClusterState) -> Iterable[Alert]:
+    worst: dict[str, tuple[str, list[int]]] = {}
+    for _, row in _workers(cluster):
+        if row.storage in STORAGE_ALERTS:
+            text, groups = worst.setdefault(row.storage, (row.storage_error, []))
+            worst[row.storage] = (text or row.storage_error, [*groups, row.group])
+    for state, (error, groups) in worst.items():
+        name, which = STORAGE_ALERTS[state], ", ".join(map(str, sorted(set(groups))))
+        if state == "foreign":
+            yield Alert(name, "storage", f"Groups {which} are not archived: {error}.")
+            continue
+        if state == "behind":
+            text = f"{error[:1].upper()}{error[1:]}. A backup of PostgreSQL would restore that point in time."
+            yield Alert(name, "storage", text)
+            continue
+        what = f"PostgreSQL is {state} for groups {which}" + (f": {error}" if error else "")
+        text = (
+            f"{what.rstrip('?')}. Commits continue, and the write-ahead log grows until PostgreSQL catches "
+            "up."
+        )
+        yield Alert(name, "storage", text)

@@ -1,0 +1,126 @@
+"""The alerts that exist, and those that are present, each with the time when it began. Pure.
+
+An alert is a problem that an operator should act on. Invariant: it is a state and not an event. It ends by
+itself when its cause does.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final
+
+from msgspec import Struct
+
+from connserver.cluster.messages import AlertRecord
+
+WARNING, CRITICAL = "warning", "critical"
+
+SEVERITIES: Final = {
+    "node-dead": CRITICAL,
+    "node-isolated": CRITICAL,
+    "node-failed": CRITICAL,
+    "node-stopped": WARNING,
+    "node-refused": CRITICAL,
+    "node-twice": CRITICAL,
+    "node-unsupervised": WARNING,
+    "node-log": WARNING,
+    "log-lines-lost": WARNING,
+    "disk-low": WARNING,
+    "memory-low": WARNING,
+    "clock-off": WARNING,
+    "copies-behind": WARNING,
+    "link-cut": WARNING,
+    "placement-waits": WARNING,
+    "placement-differs": CRITICAL,
+    "settings-differ": WARNING,
+    "settings-wait": WARNING,
+    "process-down": CRITICAL,
+    "process-waits": WARNING,
+    "gateway-silent": CRITICAL,
+    "gateway-refuses": CRITICAL,
+    "group-unserved": CRITICAL,
+    "group-starting": WARNING,
+    "group-unreached": CRITICAL,
+    "group-moving": WARNING,
+    "group-log": CRITICAL,
+    "worker-filling": WARNING,
+    "worker-full": CRITICAL,
+    "object-damaged": CRITICAL,
+    "calls-parked": WARNING,
+    "timers-overdue": WARNING,
+    "ticks-late": WARNING,
+    "plugin-failing": WARNING,
+    "plugin-quarantined": WARNING,
+    "plugin-unloadable": CRITICAL,
+    "storage-foreign": CRITICAL,
+    "storage-down": CRITICAL,
+    "storage-lagging": WARNING,
+    "storage-behind": WARNING,
+    "clients-refused": WARNING,
+}
+"""All alerts by name. The table in docs/operations.md says what to do about each."""
+
+AFTER_S: Final = {
+    "node-stopped": 600.0,
+    "memory-low": 30.0,
+    "clock-off": 10.0,
+    "copies-behind": 30.0,
+    "gateway-refuses": 3.0,  # processes whose supervisor was killed need a moment to exit
+    "group-starting": 10.0,
+    "settings-wait": 10.0,
+    "storage-lagging": 3.0,  # the archiver of a former primary notices the next one before its worker does
+    "group-moving": 300.0,
+}
+"""How long a cause must last before it is an alert; else at once. A restart in order is none."""
+
+
+class Alert(Struct, frozen=True):
+    """One problem. `about`: what has it, such as `node:n1`. `text` says what is wrong and what to do, without
+    numbers that keep changing."""
+
+    name: str
+    about: str
+    text: str
+
+    @property
+    def severity(self) -> str:
+        """How urgent it is."""
+        return SEVERITIES[self.name]
+
+
+class AlertBook:
+    """The present alerts, and when they began. `is_waiting`: some causes have not lasted long enough yet."""
+
+    def __init__(self) -> None:
+        self.is_waiting = False
+        self._since: dict[Alert, float] = {}
+        self._causes: dict[tuple[str, str], float] = {}
+        """When each cause began. It can be described by several texts in the meantime."""
+
+    def update(self, alerts: Iterable[Alert], now: float) -> tuple[list[Alert], list[Alert]]:
+        """Replace the present alerts. Returns those that are new and those that are over."""
+        found = dict.fromkeys(alerts)
+        causes = dict.fromkeys((alert.name, alert.about) for alert in found)
+        self._causes = {cause: self._causes.get(cause, now) for cause in causes}
+        present = {
+            alert: None
+            for alert in found
+            if now - self._causes[alert.name, alert.about] >= AFTER_S.get(alert.name, 0.0)
+        }
+        self.is_waiting = len(present) < len(found)
+        new = [alert for alert in present if alert not in self._since]
+        over = [alert for alert in self._since if alert not in present]
+        for alert in over:
+            del self._since[alert]
+        for alert in new:
+            self._since[alert] = now
+        return new, over
+
+    def records(self, wall_ms: int, now: float) -> list[AlertRecord]:
+        """For the node record. `wall_ms` is the Unix time at `now`."""
+        return [
+            AlertRecord(
+                wall_ms - round((now - since) * 1000), alert.severity, alert.text, alert.about, alert.name
+            )
+            for alert, since in self._since.items()
+        ]

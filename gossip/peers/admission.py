@@ -1,0 +1,287 @@
+"""Decides which other nodes this one accepts: they must know the level that the cluster uses, and have their
+expected name and the same cluster: its name, its number of groups and its database. Pure; times in seconds.
+
+Nothing that a refused node sends has an effect, because two clusters that take each other's nodes for their
+own do more damage than a missing node. Everything else can differ while it changes on one node after the
+other, also which nodes there are (`settings_book`). A node that is not in this one's list is ignored.
+
+A node is the process at its address in cluster.toml, from which its published messages come. What another
+process sends under its name is dropped (see `namesake` for what that process finds out).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, field
+from functools import cached_property
+from hashlib import blake2b
+from math import inf
+
+from connserver.cluster.feature_levels import KNOWN, Level
+from connserver.cluster.messages import Heartbeat, Introduction
+from connserver.config.schema import CLUSTER_SECTIONS
+from connserver.limits import FAILURE_CHARS, GOSSIP_ASK_MS, INCARNATION_LIMIT, RECORD_ROWS
+from gossip.alerts.registry import Alert
+from gossip.membership.membership import Membership, NodeState
+from gossip.peers import handshake
+from gossip.peers.handshake import Announcement, address_of
+
+_STATES = frozenset(state.value for state in NodeState)
+_LARGEST = (1 << 63) - 1
+
+
+@dataclass(frozen=True, kw_only=True)
+class NodeIdentity:
+    """The configuration of a gossip process. `names`: all nodes in the order of the file, with this one.
+    `digest`: a hash of what must be equal on all nodes; `settings`: of all `sections`. `version`, `process`
+    and `level`: what it announces. `heartbeat_ms` and `suspicion_ms`: those of its logs."""
+
+    cluster: str
+    node: str
+    names: tuple[str, ...]
+    groups: int
+    digest: str
+    sections: Mapping[str, str]
+    settings: str = ""
+    version: str = ""
+    process: str = ""
+    heartbeat_ms: int = 0
+    suspicion_ms: int = 0
+    level: int = KNOWN
+
+    @cached_property
+    def nodes(self) -> str:
+        """A hash of `names`."""
+        return blake2b(" ".join(self.names).encode(), digest_size=8).hexdigest()
+
+    @property
+    def peers(self) -> tuple[str, ...]:
+        """All other nodes."""
+        return tuple(name for name in self.names if name != self.node)
+
+    @property
+    def announcement(self) -> Announcement:
+        """What this process says of itself first."""
+        return Announcement(self.node, self.version, self.process, self.level)
+
+
+@dataclass(slots=True)
+class _Refusal:
+    at: float
+    """When the last refused heartbeat arrived; inf for a peer with another secret, which can send none."""
+    text: str
+
+
+@dataclass(slots=True)
+class _Stranger:
+    """A process that has the name of a node, and is not at its address."""
+
+    told: Announcement
+    first_at: float
+    last_at: float
+
+
+@dataclass(slots=True)
+class Peering:
+    """Accepted and refused peers, by the node whose address they use."""
+
+    identity: NodeIdentity
+    refusal_s: float
+    level: int = Level.FIRST
+    """The one that the cluster uses."""
+    placements: dict[str, str] = field(default_factory=dict)
+    """The placement digest in the last heartbeat of each accepted peer; "" if it has none."""
+    _accepted: set[str] = field(default_factory=set)
+    _refused: dict[str, _Refusal] = field(default_factory=dict)
+    _sections: dict[str, dict[str, str]] = field(default_factory=dict)
+    _asked_at: dict[str, float] = field(default_factory=dict)
+    _speakers: dict[str, bytes] = field(default_factory=dict)
+    """What the process at the address of each peer has announced."""
+    _strangers: dict[str, _Stranger] = field(default_factory=dict)
+
+    def admits(self, peer: str, announced: bytes, now: float, *, published: bool) -> bool:
+        """Whether a message is read at all. `announced`: by its sender. `published`: it came from the address
+        of this peer, and not over a connection that its sender has made."""
+        if announced == self._speakers.get(peer):
+            return True
+        told = handshake.read(announced)
+        if peer in self._speakers and not published:
+            known = self._strangers.get(peer)
+            first_at = known.first_at if known is not None and known.told == told else now
+            self._strangers[peer] = _Stranger(told, first_at, now)
+            return False
+        if told.level < self.level:
+            self._speakers.pop(peer, None)
+            self._refuse(peer, self._too_old(peer, told.version), now)
+            return False
+        if published:
+            self._speakers[peer] = announced
+            self._strangers.pop(peer, None)
+        return True
+
+    def use(self, level: int) -> None:
+        """The cluster uses a higher level. Peers that do not know it are refused from now on."""
+        self.level = level
+        self._speakers = {
+            peer: told for peer, told in self._speakers.items() if handshake.read(told).level >= level
+        }
+
+    def common_level(self) -> int:
+        """The highest level that this node and all that it has heard know."""
+        levels = [handshake.read(told).level for told in self._speakers.values()]
+        return min([self.identity.level, *levels])
+
+    def accepts(self, peer: str) -> bool:
+        """Whether messages of this peer are processed."""
+        return peer in self._accepted
+
+    def refused(self) -> Iterable[str]:
+        """Peers whose heartbeats arrive and are refused."""
+        return self._refused.keys()
+
+    def standing(self, peer: str) -> tuple[bool, str | None]:
+        """Whether a peer is refused, and the placement digest of an accepted one."""
+        return peer in self._refused, self.placements.get(peer)
+
+    def check(self, peer: str, heartbeat: Heartbeat, now: float) -> bool:
+        """Accept or refuse the node at the address of `peer` by its heartbeat."""
+        if heartbeat.cluster == self.identity.cluster and heartbeat.node not in self.identity.names:
+            return False  # it was added or has replaced `peer`, and this node does not know that yet
+        fault = self._fault(peer, heartbeat)
+        if not fault:
+            self._accepted.add(peer)
+            self._refused.pop(peer, None)
+            self.placements[peer] = heartbeat.placement
+            return True
+        self._refuse(peer, fault, now)
+        return False
+
+    def compare_secret(self, peer: str, fits: bool, file: str) -> bool:
+        """Whether a peer accepts this node's secret, which is in `file`. Returns whether that has changed."""
+        before = self._refused.get(peer)
+        if fits and before is not None and before.at == inf:
+            del self._refused[peer]
+            return True
+        if fits or (before is not None and before.at == inf):
+            return False
+        text = (
+            f"Node {peer} has another secret than node {self.identity.node}, so they cannot connect. Copy "
+            f"{file or 'cluster.secret'} to all machines, and restart the node whose secret was wrong or "
+            "missing."
+        )
+        self._refused[peer] = _Refusal(inf, text)
+        return True
+
+    def differs(self, heartbeat: Heartbeat) -> bool:
+        """Whether only the configuration is another one, so that an Introduction can tell what differs."""
+        own, names = self.identity, self.identity.names
+        is_member = (heartbeat.cluster, heartbeat.node in names) == (own.cluster, True)
+        return is_member and heartbeat.digest != own.digest
+
+    def introduced(self, peer: str, introduction: Introduction) -> None:
+        """Store the digests of a peer's configuration, to name the section that differs."""
+        if introduction.cluster == self.identity.cluster and introduction.node == peer:
+            self._sections[peer] = dict(introduction.sections)
+
+    def to_ask(self, peers: Iterable[str], now: float) -> list[str]:
+        """Those of `peers` that may be asked for an Introduction now."""
+        asked = [
+            peer for peer in peers if now - self._asked_at.get(peer, float("-inf")) >= GOSSIP_ASK_MS / 1000
+        ]
+        self._asked_at.update(dict.fromkeys(asked, now))
+        return asked
+
+    def tick(self, now: float) -> bool:
+        """Forget refused peers that have fallen silent. Returns whether there were any."""
+        for peer, stranger in list(self._strangers.items()):
+            if now - stranger.last_at >= self.refusal_s:
+                del self._strangers[peer]
+        silent = [peer for peer, row in self._refused.items() if now - row.at >= self.refusal_s]
+        for peer in silent:
+            del self._refused[peer]
+        return bool(silent)
+
+    def alerts(self, membership: Membership) -> Iterable[Alert]:
+        """One for each refused peer, and for each living one whose name another process uses, too."""
+        for peer, row in self._refused.items():
+            yield Alert("node-refused", f"node:{peer}", row.text)
+        for peer, stranger in self._strangers.items():
+            node = membership.peers[peer]
+            # what a process sent before its end arrives for a moment after its successor has connected
+            both_until = min(node.progress_at, stranger.last_at)
+            is_other = stranger.told.process != node.process  # others can hear a new process earlier
+            long = both_until - stranger.first_at >= self.refusal_s / 2
+            if node.state is NodeState.ALIVE and is_other and long:
+                text = (
+                    f"Two processes use the name {peer}: the one at {address_of(node.process)} is the node, "
+                    f"and the one at {address_of(stranger.told.process)} is ignored. To stop the duplicate, "
+                    "run `cs-cluster down` on its machine."
+                )
+                yield Alert("node-twice", f"node:{peer}", text)
+
+    def _refuse(self, peer: str, fault: str, now: float) -> None:
+        self._accepted.discard(peer)
+        self.placements.pop(peer, None)
+        self._refused[peer] = _Refusal(now, fault)
+
+    def _too_old(self, peer: str, version: str) -> str:
+        theirs = f"version {version[:40]}" if version else "an older version"
+        return (
+            f"Node {peer} runs {theirs} of ConnServer, which is too old for this cluster, and is refused. "
+            f"Install version {self.identity.version} on its machine and restart it. Until then the groups "
+            f"of {peer} have one replica fewer, and may stop if another node fails."
+        )
+
+    def _fault(self, peer: str, heartbeat: Heartbeat) -> str:
+        own = self.identity
+        if heartbeat.cluster != own.cluster:
+            return (
+                f"A gossip process of cluster {heartbeat.cluster[:40]!r} uses the address of node {peer} of "
+                f"cluster {own.cluster!r}, and is ignored. Give each cluster its own ports."
+            )
+        if heartbeat.node != peer:
+            return (
+                f"The gossip process at the address of node {peer} has the name {heartbeat.node[:40]!r}, "
+                "and is ignored. Check host and gossip_port of both nodes, and --node on their hosts."
+            )
+        if heartbeat.digest != own.digest:
+            differing = [name for name in self._differing(peer) if name in CLUSTER_SECTIONS]
+            where = " and ".join(f"[{name}]" for name in differing) or "a section that is not known yet"
+            return (
+                f"Node {peer} runs with another cluster or database in its cluster.toml, and is refused: "
+                f"{where} differs. Make the files identical and restart the node whose file was wrong. To "
+                "change these settings deliberately, stop all nodes first."
+            )
+        if heartbeat.level > own.level:
+            told = handshake.read(self._speakers.get(peer, b""))
+            return (
+                f"Node {own.node} runs version {own.version} of ConnServer, which is too old for this "
+                f"cluster, and node {peer} refuses it. Install version {told.version[:40]} here and restart "
+                f"{own.node}."
+            )
+        fault = _impossible(heartbeat)
+        return f"Node {peer} sends heartbeats with {fault}, and is ignored. Restart it." if fault else ""
+
+    def _differing(self, peer: str) -> list[str]:
+        theirs, own = self._sections.get(peer), self.identity.sections
+        if theirs is None:
+            return []
+        return sorted(name for name in {*theirs, *own} if theirs.get(name) != own.get(name))[:16]
+
+
+def _impossible(heartbeat: Heartbeat) -> str:
+    numbers = heartbeat.incarnation, heartbeat.number
+    if 0 in numbers or not _in_range(*numbers):
+        return "impossible numbers"
+    if len(heartbeat.sightings) > RECORD_ROWS or len(heartbeat.records) > RECORD_ROWS:
+        return "too many rows"
+    if len(heartbeat.failure) > FAILURE_CHARS:
+        return "too long a failure message"
+    for row in heartbeat.sightings:
+        if row.state not in _STATES or not _in_range(row.incarnation, row.number):
+            return "impossible sightings"
+    return ""
+
+
+def _in_range(incarnation: int, number: int) -> bool:
+    return 0 <= incarnation < INCARNATION_LIMIT and 0 <= number <= _LARGEST

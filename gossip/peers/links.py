@@ -1,0 +1,196 @@
+"""The sockets between gossip processes on several machines: PUB/SUB between all, and a DEALER to the ROUTER
+of each. On one machine they use `peer_pipes`.
+
+A direct message uses this node's connection to the peer, or the peer's connection to this node if only that
+one works. The sockets to a silent peer are replaced with `reconnect`, because a SUB socket, which never
+sends, does not notice that the other end is gone.
+
+If the process of a peer has exited, its host refuses connections; that is reported at once with `on_down`. If
+it accepts none of this node's secrets, `on_secret` reports that, and when it does.
+
+Frames: PUB [topic, announcement, payload]; DEALER [topic, payload], received by the ROUTER as [announcement,
+topic, payload], because the announcement is the identity of the DEALER. It is different for each process, so
+none takes over the connection of another one. The topic says which part of the process a payload is for.
+Gateways on machines without a node send [payload] to the same ROUTER.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterable
+from typing import TYPE_CHECKING
+
+from msgspec import Struct
+
+from connserver.transport import sockets
+from connserver.transport.driver import Port
+from connserver.transport.sockets import Peer, PeerMonitor, Sent
+from gossip.peers.handshake import PREFIX, Announcement
+
+if TYPE_CHECKING:
+    from connserver.config import Locations
+
+GATEWAY = b"gateway:"
+"""The identities of gateways begin with it."""
+OTHER_SECRET_S = 3.0
+"""Handshakes that fail for so long mean that the peer has another secret. It takes a moment until all
+processes have noticed a new one."""
+
+Receive = Callable[[str, bytes, bytes], None]
+"""(peer, topic, payload)"""
+
+
+class PeerEvents(Struct, frozen=True):
+    """What a gossip process does when something arrives from its peers; called in the loop.
+
+    `admits(peer, announcement, published)`: whether to pass a message on (see Peering). `arriving(peer)`: a
+    part of a long message has arrived. `down(peer)`: its
+    process has exited. `secret(peer, fits)`: it accepts this node's secret, or does not. `gateway(identity,
+    payload)`: a message of a gateway on a machine without a node. `stranger(payload)`: what to answer to a
+    gossip process that is no peer, or b"".
+    """
+
+    published: Receive
+    direct: Receive = lambda peer, topic, payload: None
+    down: Callable[[str], None] = lambda peer: None
+    secret: Callable[[str, bool], None] = lambda peer, fits: None
+    gateway: Callable[[bytes, bytes], None] = lambda identity, payload: None
+    admits: Callable[[str, bytes, bool], bool] = lambda peer, announcement, published: True
+    arriving: Callable[[str], None] = lambda peer: None
+    stranger: Callable[[bytes], bytes] = lambda payload: b""
+
+
+class PeerLinks:
+    """Connections to all `peers`. `topics`: those of the published messages that it receives."""
+
+    def __init__(
+        self,
+        loop: asyncio.AbstractEventLoop,
+        context: sockets.Context,
+        locations: Locations,
+        own: Announcement,
+        peers: Iterable[str],
+        topics: list[bytes],
+        events: PeerEvents,
+    ) -> None:
+        self._loop = loop
+        self._context = context
+        self._announcement = own.encode()
+        self._topics = topics
+        self._events = events
+        self._failing_since: dict[str, float] = {}
+        self._names = {PREFIX + peer.encode(): peer for peer in peers}
+        self._callers: dict[str, bytes] = {}
+        """The announcement with which each peer has connected to this process."""
+        self._publisher = sockets.publisher(context)
+        router = sockets.router(context)
+        self._router = Port(loop, router, self._from_router, self._piece_from_router)
+        self._subscribers: dict[str, Port] = {}
+        self._dealers: dict[str, Port] = {}
+        self._monitors: dict[str, tuple[PeerMonitor, Port]] = {}
+        try:
+            sockets.bind(self._publisher, locations.publish_endpoint(own.node))
+            sockets.bind(router, locations.peer_endpoint(own.node))
+        except Exception:
+            self.close()
+            raise
+        for peer in self._names.values():
+            self._connect(peer, locations)
+
+    def publish(self, topic: bytes, payload: bytes) -> None:
+        """Send to all subscribers of the topic. Slow ones may miss it."""
+        is_for_peers = topic in self._topics
+        sockets.send(
+            self._publisher, [topic, self._announcement, payload] if is_for_peers else [topic, payload]
+        )
+
+    def send(self, peer: str, topic: bytes, payload: bytes) -> Sent:
+        """Send to one peer, over the connection that works.
+
+        A node that is still in a log but not in cluster.toml any more is unreachable.
+        """
+        if peer not in self._dealers:
+            return Sent.UNREACHABLE
+        outcome = self._dealers[peer].send([topic, payload])
+        if outcome is not Sent.YES:
+            caller = self._callers.get(peer, b"")
+            outcome = self._router.send([caller, topic, self._announcement, payload])
+        return outcome
+
+    def send_gateway(self, identity: bytes, payload: bytes) -> Sent:
+        """Send to a gateway that has joined from another machine."""
+        return self._router.send([identity, payload])
+
+    def reconnect(self, peer: str, locations: Locations) -> None:
+        """Replace the sockets to a peer, which has these addresses. What was queued in them is lost."""
+        self._stop_watching(peer)
+        self._subscribers.pop(peer).close()
+        self._dealers.pop(peer).close()
+        self._connect(peer, locations)
+
+    def close(self) -> None:
+        """Close everything; safe to call twice."""
+        for peer in list(self._monitors):
+            self._stop_watching(peer)
+        for port in [*self._subscribers.values(), *self._dealers.values(), self._router]:
+            port.close()
+        self._publisher.close()
+
+    def _connect(self, peer: str, locations: Locations) -> None:
+        subscriber = sockets.subscriber(self._context, locations.publish_endpoint(peer), self._topics)
+        endpoint, events = locations.peer_endpoint(peer), self._events
+        dealer, monitor = sockets.watched_dealer(self._context, self._announcement, endpoint)
+        self._watch(peer, monitor)
+        handle, handle_direct = (self._handler(peer, each) for each in (events.published, events.direct))
+        handle_piece = self._handler(peer, lambda peer, topic, piece: events.arriving(peer))
+        self._subscribers[peer] = Port(self._loop, subscriber, handle, handle_piece)
+        self._dealers[peer] = Port(self._loop, dealer, handle_direct, handle_piece)
+
+    def _watch(self, peer: str, monitor: PeerMonitor) -> None:
+        def received(frames: list[bytes]) -> None:
+            found = monitor.read(frames)
+            if found is Peer.OTHER_SECRET:
+                now = self._loop.time()
+                if now - self._failing_since.setdefault(peer, now) >= OTHER_SECRET_S:
+                    self._events.secret(peer, False)
+            elif found is not None and self._failing_since.pop(peer, None) is not None:
+                self._events.secret(peer, True)
+            if found is Peer.EXITED:
+                self._events.down(peer)
+
+        self._monitors[peer] = monitor, Port(self._loop, monitor.socket, received)
+
+    def _stop_watching(self, peer: str) -> None:
+        monitor, port = self._monitors.pop(peer)
+        monitor.close()
+        port.close()
+
+    def _handler(self, peer: str, receive: Receive) -> Callable[[list[bytes]], None]:
+        older = Announcement(peer).encode()
+
+        def handle(frames: list[bytes]) -> None:
+            if frames[0] not in self._topics or not 2 <= len(frames) <= 3:
+                return
+            announcement = frames[1] if len(frames) == 3 else older
+            if self._events.admits(peer, announcement, True):
+                receive(peer, frames[0], frames[-1])
+
+        return handle
+
+    def _from_router(self, frames: list[bytes]) -> None:
+        peer = self._names.get(frames[0].partition(b" ")[0])
+        if peer is not None and len(frames) == 3:
+            if self._events.admits(peer, frames[0], False):
+                self._callers[peer] = frames[0]
+                self._events.direct(peer, frames[1], frames[2])
+        elif len(frames) == 2 and frames[0].startswith(GATEWAY):
+            self._events.gateway(frames[0], frames[1])
+        elif peer is None and len(frames) == 3 and frames[0].startswith(PREFIX):
+            answer = self._events.stranger(frames[2])
+            if answer:
+                self._router.send([frames[0], frames[1], self._announcement, answer])
+
+    def _piece_from_router(self, frames: list[bytes]) -> None:
+        peer = self._names.get(frames[0].partition(b" ")[0])
+        if peer is not None and self._events.admits(peer, frames[0], False):
+            self._events.arriving(peer)

@@ -1,0 +1,1 @@
+"""Replica placement: which nodes hold which partition group, which group moves next, and its stored form."""

@@ -1,0 +1,183 @@
+"""Which nodes have replicas of which partition group, and the id of their cluster.
+
+The first placement is made by one node at the cluster's first start (see `bootstrap`). From then on the
+replicas know their nodes, and each gossip process follows what they report (`followed`). What it has stored
+counts for groups whose replicas it does not hear.
+
+Invariant: the id is random and stays, so two clusters with the same name and the same cluster.toml differ.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, replace
+from hashlib import blake2b
+
+from msgspec import Struct
+
+from connserver.cluster.messages import GroupPosition
+from connserver.protocol.ids import Groups, object_id
+from gossip.consensus.protocol import FIRST_ROSTER, ReplicaNodes, Since, roster_of
+from gossip.placement.moves import REPLICAS, all_moves
+
+CLUSTER_ID = re.compile("[0-9a-f]{16}")
+ABLE = ("normal", "view_change")
+"""States of a replica that is part of a majority."""
+LOST = "recovering"
+
+
+@dataclass(frozen=True)
+class Placement:
+    """For each group the nodes of its replicas.
+
+    `cluster`: the cluster's name. `cluster_id`: 16 hex digits. `since`: the roster of each group that these
+    nodes are. `digest`: 32 hex digits, equal on all nodes of a cluster and different for each cluster; a
+    hash of the first placement. `even`: groups are kept evenly spread over the nodes. In a cluster that an
+    earlier version has begun, this starts with `cs-cluster balance`, or when it gets more nodes. `divided`:
+    how many groups came from others that were divided; they are the last ones.
+    """
+
+    cluster: str
+    cluster_id: str
+    groups: tuple[ReplicaNodes, ...]
+    since: tuple[Since, ...]
+    digest: str
+    even: bool
+    divided: int = 0
+
+    def replicas(self, group: int) -> tuple[str, ...]:
+        """The nodes that have replicas of a group."""
+        return self.groups[group]
+
+    def primary(self, group: int, view: int) -> str:
+        """The node that is primary of a group in a view."""
+        nodes = self.groups[group]
+        return nodes[view % len(nodes)]
+
+    def groups_of(self, node: str) -> frozenset[int]:
+        """The groups of which a node has replicas."""
+        return frozenset(group for group, nodes in enumerate(self.groups) if node in nodes)
+
+    def rows(self) -> list[list[str]]:
+        """As it is sent and stored; `from_rows` reads it."""
+        return [list(nodes) for nodes in self.groups]
+
+    def followed(self, reports: Iterable[GroupPosition]) -> Placement:
+        """The placement after these reports of replicas; the same object if no group has other nodes."""
+        since, groups = list(self.since), list(self.groups)
+        for row in reports:
+            change = row.era, roster_of(row.view)
+            if row.group >= len(since) or not row.nodes or change <= since[row.group]:
+                continue
+            # a replica that has lost its log still knows a later roster of the same era
+            if row.status in ABLE or (row.status == LOST and row.era == since[row.group][0]):
+                since[row.group], groups[row.group] = change, tuple(row.nodes)
+        return self if since == [*self.since] else replace(self, groups=tuple(groups), since=tuple(since))
+
+    def with_groups(self, groups: Groups) -> Placement:
+        """The placement if there are these groups: a new one is on the nodes of the one that was divided."""
+        placed = list(self.groups)
+        for new in range(len(placed), len(groups)):
+            placed.append(placed[Groups(groups.firsts[:new]).of(object_id(groups.firsts[new], 0))])
+        count = len(placed) - len(self.groups)
+        if not count:
+            return self
+        since = (*self.since, *(FIRST_ROSTER,) * count)
+        return replace(self, groups=tuple(placed), since=since, divided=self.divided + count)
+
+
+def new_cluster_id(number: int) -> str:
+    """The id of a new cluster, from a random number below 2**64."""
+    return f"{number:016x}"
+
+
+def id_without_one(cluster: str, rows: Sequence[Sequence[str]]) -> str:
+    """The id of a cluster that was first started by a version without ids. All its nodes compute the same."""
+    return _hash([cluster, *map(" ".join, rows)], 8)
+
+
+def _hash(lines: Sequence[str], size: int) -> str:
+    return blake2b("\n".join(lines).encode(), digest_size=size, person=b"connserver").hexdigest()
+
+
+def from_rows(
+    cluster: str,
+    cluster_id: str,
+    rows: Sequence[Sequence[str]],
+    since: Sequence[Sequence[int]] = (),
+    digest: str = "",
+    even: bool = False,
+    divided: int = 0,
+) -> Placement:
+    """The placement with these rows; ValueError if there is none. By default it is a first one."""
+    groups = tuple(map(tuple, rows))
+    if not CLUSTER_ID.fullmatch(cluster_id):
+        raise ValueError(f"{cluster_id[:40]!r} is not the id of a cluster with a placement")
+    if not groups:
+        raise ValueError("a placement without groups")
+    for group, nodes in enumerate(groups):
+        if len(nodes) not in (1, REPLICAS) or len(set(nodes)) != len(nodes):
+            raise ValueError(f"group {group} is placed on {', '.join(nodes) or 'no node'}")
+    changes = tuple((era, number) for era, number in since) or (FIRST_ROSTER,) * len(groups)
+    if len(changes) != len(groups):
+        raise ValueError(f"a placement of {len(groups)} groups with {len(changes)} changes")
+    digest = digest or _hash([cluster, cluster_id, *map(" ".join, groups)], 16)
+    return Placement(cluster, cluster_id, groups, changes, digest, even, divided)
+
+
+def compute(cluster: str, cluster_id: str, nodes: Sequence[str], groups: int) -> Placement:
+    """The first placement: primaries and replicas are assigned to the nodes in turn, in the order of the
+    file, and then spread as evenly as later changes of the nodes do it.
+
+    Every second round swaps the backups, so that the groups of a failed node are taken over by two others.
+    """
+    count = REPLICAS if len(nodes) >= REPLICAS else 1
+    placed = []
+    for group in range(groups):
+        found = [nodes[(group + step) % len(nodes)] for step in range(count)]
+        if group // len(nodes) % 2:
+            found[1:] = reversed(found[1:])
+        placed.append(tuple(found))
+    for group, replicas in list(all_moves(placed, nodes, nodes)):
+        placed[group] = replicas
+    return from_rows(cluster, cluster_id, placed, even=True)
+
+
+def misfit(placement: Placement, cluster: str, nodes: Sequence[str], groups: int) -> str:
+    """Why this host's cluster.toml does not fit this placement, or ""."""
+    if placement.cluster != cluster:
+        return (
+            f"the placement is of cluster {placement.cluster!r} and cluster.toml of {cluster!r}: "
+            "give each cluster its own state folder"
+        )
+    begun = len(placement.groups) - placement.divided
+    if begun != groups:
+        return (
+            f"cluster.toml has partition_groups = {groups}, but this cluster was started with {begun}, which "
+            "cannot be changed: restore that number on all nodes"
+        )
+    for group, present in enumerate(placement.groups):
+        missing = sorted(set(present) - set(nodes))
+        if 2 * len(missing) >= len(present):
+            return (
+                f"cluster.toml has no node {', '.join(missing)}, without which group {group} has no "
+                "majority: restore it; `cs-cluster node remove` moves the groups away first"
+            )
+    return ""
+
+
+class Verdict(Struct, frozen=True):
+    """Whether this node's placement is to be used, and which nodes have another one."""
+
+    serves: bool
+    differing: tuple[str, ...]
+
+
+def verdict(own: str, others: Mapping[str, str]) -> Verdict:
+    """Compare placement digests: `own`, and those of other nodes ("" if they have none yet)."""
+    counted = Counter([own, *filter(None, others.values())])
+    ahead = max((count for digest, count in counted.items() if digest != own), default=0)
+    differing = tuple(sorted(name for name, digest in others.items() if digest and digest != own))
+    return Verdict(counted[own] > ahead, differing)

@@ -1,0 +1,67 @@
+"""Decides when the clients of a gateway are better off at the gateways of other nodes. Pure.
+
+Each gateway reports the partition groups that it does not reach. Its clients gain from another gateway only
+if that one reaches the same groups and more. So they stay while a group is served nowhere. They also stay
+while fewer than half of the other nodes are better: these could not take the clients of all others.
+
+If the link to the node of a primary is cut, or this node is isolated, the gateway leaves them at once.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+
+from connserver.cluster.feature_levels import KNOWN
+from connserver.cluster.messages import GatewayAdvice, RouteEntry
+from gossip.membership.cluster_state import LIVING, ClusterState
+from gossip.routing.partial_outages import misplaced
+
+
+def gateway_advice(
+    cluster: ClusterState, routes: Sequence[RouteEntry], missing: Collection[int], level: int = KNOWN
+) -> GatewayAdvice:
+    """For a gateway of this node that does not reach the groups `missing`. `level`: the highest one that it
+    knows."""
+    if level < cluster.level:
+        reason = "its version of ConnServer is too old for this cluster: install that of the nodes"
+        return GatewayAdvice(reason, cluster.settings, at_once=True, level=cluster.level)
+    cut_off = {entry.group for entry in routes if cluster.is_cut(cluster.node, entry.node)}
+    if cut_off:
+        cut_off -= misplaced(cluster, routes).keys()  # these are about to move to a node that it reaches
+    leave = _reason_to_leave(cluster, cut_off.union(missing))
+    at_once = bool(leave) and (cluster.is_isolated or bool(cut_off))
+    return GatewayAdvice(leave, cluster.settings, at_once, cluster.level)
+
+
+def _reason_to_leave(cluster: ClusterState, missing: Collection[int]) -> str:
+    node = cluster.node
+    if cluster.waiting:
+        return f"node {node} serves nothing: {cluster.waiting}"
+    if not missing:
+        return ""
+    away = [name for name, state in cluster.states.items() if state not in LIVING]
+    if 2 * len(away) > len(cluster.states) and not _have_exited(cluster, away):
+        refused = [name for name in away if cluster.states[name] == "refused"]
+        if refused:
+            return f"nodes {node} and {', '.join(refused)} refuse each other: see `cs-cluster status`"
+        return f"node {node} is cut off from the majority: it receives nothing from {', '.join(away)}"
+    others = [found for name in cluster.states if name != node and (found := _missing(cluster, name))]
+    better = sum(any(theirs < set(missing) for theirs in gateways) for gateways in others)
+    if better and 2 * better >= len(others):
+        groups = ", ".join(map(str, sorted(missing)))
+        return f"node {node} does not reach the workers of partition groups {groups}, and other nodes do"
+    return ""
+
+
+def _have_exited(cluster: ClusterState, away: list[str]) -> bool:
+    """Whether no other node runs, so that the clients have nowhere to go. Were this node cut off, the others
+    would be "unreachable" and not "dead"."""
+    if len(away) < len(cluster.states) - 1:
+        return False
+    return all(cluster.states[name] in ("dead", "stopped") and cluster.incarnations[name] for name in away)
+
+
+def _missing(cluster: ClusterState, node: str) -> list[set[int]]:
+    """What each gateway of a node does not reach."""
+    record = cluster.current(node) if cluster.states[node] in LIVING else None
+    return [set(row.missing) for row in record.gateways] if record else []

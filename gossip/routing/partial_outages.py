@@ -1,0 +1,99 @@
+"""Links between nodes: which are cut, and where primaries must move then. Pure; times in seconds.
+
+Each node's record lists the nodes whose heartbeats it receives directly, so all gossip processes know the
+same links. A link counts only if both directions work, because every connection needs both.
+
+While two living nodes cannot reach each other, the workers of their groups cannot call each other, and no
+gateway of theirs reaches all primaries. So one of them gives its primaries to nodes that reach all others
+with primaries, by planned handoffs. It is the one with fewer primaries or, of equal ones, the later in
+cluster.toml. Nothing moves back by itself when the link works again.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Mapping, Sequence
+from itertools import combinations
+
+from connserver.cluster.messages import NodeRecord, RouteEntry
+from connserver.util.backoff import Backoff
+from gossip.membership.cluster_state import LIVING, ClusterState, Cut
+from gossip.routing.table import READY
+
+CUT_S = 1.0
+"""A link that is down for this time is cut. That is longer than a failover, which helps if a node is dead."""
+MOVE_AGAIN_S = Backoff(3.0, 60.0)
+"""Time between two moves, doubled each time: links may come and go. A handoff that fails takes two
+seconds."""
+REST_S = 60.0
+"""After so long without a move the next one is the first again."""
+
+
+class Links:
+    """`cuts`: the links between living nodes that have been down for CUT_S."""
+
+    def __init__(self) -> None:
+        self.cuts: tuple[Cut, ...] = ()
+        self._since: dict[Cut, float] = {}
+        self._moves = 0
+        self._move_at = float("-inf")
+
+    def update(self, cluster: ClusterState, now: float) -> bool:
+        """Returns whether `cuts` has changed."""
+        self._since = {cut: self._since.get(cut, now) for cut in _down(cluster)}
+        before, self.cuts = self.cuts, tuple(cut for cut, at in self._since.items() if now - at >= CUT_S)
+        return self.cuts != before
+
+    def moves(self, cluster: ClusterState, routes: Sequence[RouteEntry], now: float) -> dict[int, str]:
+        """The groups that this node must hand over now, and the node that takes each."""
+        if not cluster.cuts or now < self._move_at:
+            return {}
+        found = {
+            group: ready[0]
+            for group, targets in misplaced(cluster, routes).items()
+            if routes[group].node == cluster.node
+            and (ready := [name for name in targets if cluster.can_lead(name, group)])
+        }
+        if found:
+            self._moves = 1 if now - self._move_at >= REST_S else self._moves + 1
+            self._move_at = now + MOVE_AGAIN_S.delay(self._moves)
+        return found
+
+
+def _down(cluster: ClusterState) -> Iterable[Cut]:
+    records = {
+        name: record
+        for name, state in cluster.states.items()
+        if state == "alive" and (record := cluster.current(name)) is not None
+    }
+    for one, other in combinations(records, 2):
+        if _misses(records[one], other) or _misses(records[other], one):
+            yield one, other
+
+
+def _misses(record: NodeRecord, other: str) -> bool:
+    """Whether a node receives nothing from another one that it knows."""
+    return other not in record.receives_from and (record.peers is None or other in record.peers)
+
+
+def misplaced(cluster: ClusterState, routes: Iterable[RouteEntry]) -> dict[int, list[str]]:
+    """The groups whose primary is not reached by all other primaries, and the nodes to which each can
+    move."""
+    served = [entry for entry in routes if entry.state == READY]
+    connected = _connected(cluster, Counter(entry.node for entry in served))
+    return {
+        entry.group: [
+            name for name in entry.replicas if name in connected and not cluster.is_cut(name, entry.node)
+        ]
+        for entry in served
+        if entry.node not in connected
+    }
+
+
+def _connected(cluster: ClusterState, primaries: Mapping[str, int]) -> list[str]:
+    """Nodes that all reach each other: those without which the fewest primaries must move."""
+    left = [name for name, state in cluster.states.items() if state in LIVING]
+    while cuts := [cut for cut in cluster.cuts if cut[0] in left and cut[1] in left]:
+        count = Counter(name for cut in cuts for name in cut)
+        left.remove(min(count, key=lambda name: (primaries.get(name, 0) / count[name], -left.index(name))))
+    return left

@@ -1,0 +1,201 @@
+"""Computes the routing table, which says where each partition group is served. Pure.
+
+Invariants: gossip processes with the same node records compute the same table, so it contains no times and
+nothing that only one of them knows. The era and view of an entry never decrease: they are the greatest of any
+replica. While a primary has no worker, its entry shows the last grant that its node gave since it started.
+"""
+
+from __future__ import annotations
+
+import re
+from itertools import chain
+
+from msgspec import Struct
+
+from connserver.cluster.messages import GroupPosition, RouteEntry
+from connserver.protocol.ids import (
+    PARTITIONS,
+    ObjectId,
+    PartitionId,
+    is_oid,
+    named_id,
+    parse_oid,
+    partition_of,
+)
+from gossip.membership.cluster_state import LIVING, ClusterState
+from gossip.placement.placement import ABLE
+from gossip.workers.worker_processes import DOWN, worker_name
+
+READY, STARTING, UNAVAILABLE = "ready", "starting", "unavailable"
+FIRST_POSITION = (1, 0)
+"""Era and view of a group whose replicas have not been reported yet."""
+NEW, RECOVERING = ("blank", "forming"), "recovering"
+"""States of a replica: without a log, at the first start or because its disk was lost; known to have lost its
+log."""
+SERVING = "serving"
+"""State of a worker with a grant."""
+TARGET_CHARS = 300
+"""Longest argument of `route`. Names of rooms and users are much shorter."""
+
+
+def table(cluster: ClusterState) -> list[RouteEntry]:
+    """One entry per partition group, in order."""
+    known: dict[int, dict[str, GroupPosition]] = {group: {} for group in cluster.groups}
+    for name, record in cluster.records.items():
+        for row in record.positions if not record.refusal else ():
+            if row.group in known:
+                known[row.group][name] = row
+    placed = cluster.placement.groups if cluster.placement else ()
+    names = dict.fromkeys([*cluster.states, *chain.from_iterable(placed)])
+    unavailable = {name: why for name in names if (why := _unavailability(cluster, name))}
+    return [_entry(cluster, group, rows, unavailable) for group, rows in known.items()]
+
+
+def prepared(cluster: ClusterState) -> list[list[str]]:
+    """The nodes of the groups that will come from divisions."""
+    return cluster.placement.rows()[len(cluster.groups) :] if cluster.placement else []
+
+
+def _entry(
+    cluster: ClusterState, group: int, rows: dict[str, GroupPosition], unavailable: dict[str, str]
+) -> RouteEntry:
+    """`unavailable`: why nodes take no part, by the name of the node."""
+    first, last = cluster.groups.partitions(group)
+    if cluster.placement is None:
+        return RouteEntry(group, first, last, *FIRST_POSITION, 0, "", "", [], STARTING, cluster.waiting)
+    replicas = cluster.placement.replicas(group)
+    rows = {name: row for name, row in rows.items() if name in replicas}  # others copy it, or have left
+    able = [(row.era, row.view) for row in rows.values() if row.status in ABLE]
+    era, view = max(able, default=FIRST_POSITION)
+    node = cluster.placement.primary(group, view)
+    worker = cluster.worker(node, group)
+    grant, endpoint = (worker.grant, worker.endpoint) if worker else (0, "")
+    away = {name: unavailable[name] for name in replicas if name in unavailable}
+    state, reason = _condition(cluster, group, node, rows, away)
+    moving_to = list(cluster.move[1]) if cluster.move and cluster.move[0] == group else []
+    return RouteEntry(
+        group, first, last, era, view, grant, node, endpoint, list(replicas), state, reason, moving_to
+    )  # fmt: skip
+
+
+def _condition(
+    cluster: ClusterState, group: int, node: str, rows: dict[str, GroupPosition], away: dict[str, str]
+) -> tuple[str, str]:
+    """The state of a group with the primary `node`, and the reason. `away`: its unavailable nodes."""
+    assert cluster.placement is not None
+    replicas = cluster.placement.replicas(group)
+    needed = len(replicas) // 2 + 1
+    if len(replicas) - len(away) < needed and cluster.is_isolated:
+        return UNAVAILABLE, f"node {cluster.node} is isolated; other nodes may serve group {group}"
+    if len(replicas) - len(away) < needed:
+        return UNAVAILABLE, f"group {group} needs {needed} of its nodes: {'; '.join(away.values())}"
+    problems = [row.problem for name, row in rows.items() if row.problem and name not in away]
+    able = [name for name, row in rows.items() if row.status in ABLE and name not in away]
+    if problems and len(able) < needed:
+        return UNAVAILABLE, problems[0]
+    lost = [name for name, row in rows.items() if row.status == RECOVERING and name not in away]
+    if lost and away and len(able) < needed:
+        return UNAVAILABLE, _without_log(group, lost, away)
+    if rows and not able and all(row.status in NEW for row in rows.values()):
+        missing = "; ".join(away.values()) or "the replicas are forming the group"
+        return STARTING, f"the first start of group {group} needs all its nodes: {missing}"
+    if node in away:
+        return STARTING, f"{away[node]}; another replica of group {group} takes over"
+    return _worker_condition(cluster, group, node)
+
+
+def move_condition(cluster: ClusterState, entry: RouteEntry) -> str:
+    """What the move of a group waits for; "" if it does not move."""
+    if not entry.moving_to:
+        return ""
+    record = cluster.current(entry.node) if entry.node in cluster.states else None
+    waits = [row.waits for row in record.positions if row.group == entry.group] if record else []
+    return next(filter(None, waits), "it has just begun")
+
+
+def _without_log(group: int, lost: list[str], away: dict[str, str]) -> str:
+    """The reason if a disk was lost while another node is down, so that there is no majority."""
+    names, their = " and ".join(lost), "its log" if len(lost) == 1 else "their logs"
+    return (
+        f"{names} lost {their}, and all other replicas of group {group} are needed to restore it: "
+        f"{'; '.join(away.values())}; if a disk is lost there as well, see `cs-cluster recover {group}`"
+    )
+
+
+def _unavailability(cluster: ClusterState, node: str) -> str:
+    """Why a node takes no part now, or ""."""
+    match cluster.states.get(node):
+        case None:
+            return f"node {node} is not in cluster.toml"
+        case "refused":
+            return f"node {node} is refused by the other nodes: see alerts"
+        case "unreachable":
+            return f"this node ({cluster.node}) is isolated and cannot reach {node}"
+        case "dead":
+            return f"node {node} is dead: start it again (cs-cluster up)"
+        case "stopped":
+            return f"node {node} was stopped: start it again"
+    record = cluster.current(node)
+    if record is not None and record.refusal:
+        return f"node {node} serves nothing: {record.refusal}"
+    return ""
+
+
+def _worker_condition(cluster: ClusterState, group: int, node: str) -> tuple[str, str]:
+    name = worker_name(node, group)
+    row = cluster.worker(node, group)
+    if row and row.state == SERVING:
+        return READY, ""
+    if row and row.state == "ready":
+        return STARTING, f"{name} is attached, but has no grant yet"
+    if row and row.state == "loading":
+        storage = f"; storage: {row.storage_error}" if row.storage_error else ""
+        return STARTING, f"{name} is loading the objects of group {group}{storage}"
+    process = cluster.process(node, name)
+    if process and process.state == "failed":
+        return UNAVAILABLE, f"{name} is down: {process.reason or 'it failed'}; see its log, then restart it"
+    if process and process.reason:
+        return STARTING, f"{name} is not attached: {process.reason}"
+    if process and process.state in DOWN:
+        return STARTING, f"{name} is not attached: its process is in state {process.state}"
+    if cluster.states[node] not in LIVING or cluster.current(node) is None:
+        return (
+            STARTING,
+            f"node {node}, primary of group {group}, has just started and has not reported its workers yet",
+        )
+    return STARTING, f"{name} has not attached yet"
+
+
+# --- the command `route` ---------------------------------------------------------------------------------
+
+
+class Target(Struct, frozen=True):
+    """The argument of `route`. `oid` is None for a partition number."""
+
+    oid: ObjectId | None
+    partition: PartitionId
+
+
+_PARTITION = re.compile(r"[0-9]{1,5}\Z")
+_NAMED = re.compile(r"(room|user):(.+)\Z", re.DOTALL)
+
+
+def find(target: str) -> Target:
+    """Parse an object id, a partition number, room:NAME or user:NAME. ValueError if it is none."""
+    if len(target) > TARGET_CHARS:
+        raise ValueError(f"the target has {len(target)} characters; the limit is {TARGET_CHARS}")
+    named = _NAMED.match(target)
+    if named:
+        oid = named_id(named[1], named[2])
+        return Target(oid, partition_of(oid))
+    if _PARTITION.match(target):
+        if int(target) >= PARTITIONS:
+            raise ValueError(f"partition {target} is not within 0..{PARTITIONS - 1}")
+        return Target(None, PartitionId(int(target)))
+    if not is_oid(target):
+        raise ValueError(
+            f"{target[:40]!r} is not a target: use an object id (16 hex digits or partition:local), "
+            "a partition number, room:NAME or user:NAME"
+        )
+    oid = parse_oid(target)
+    return Target(oid, partition_of(oid))

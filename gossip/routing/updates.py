@@ -1,0 +1,74 @@
+"""Decides when changed routes are published, and which.
+
+Each publication wakes every process of the cluster, so with many groups their number matters:
+
+* The first change after a quiet time is published at once. While changes continue, as when a node fails or a
+  cluster starts, each publication waits a little longer for more of them.
+* All gossip processes notice a change, but only one publishes it at once: that of the group's primary or, if
+  its node is down, the first living node. The others include it in their regular table.
+* That a group is not served is not published at once, because the clients can only wait.
+
+Pure; times in seconds.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+
+from connserver.cluster.messages import RouteEntry
+from connserver.util.backoff import Backoff
+from gossip.membership.cluster_state import LIVING
+from gossip.routing.table import READY
+from gossip.routing.throttle import Throttle
+
+INTERVAL_S = Backoff(0.005, 0.08)
+"""Shortest and longest time between two publications."""
+
+
+def published_by(node: str, entries: Iterable[RouteEntry], states: Mapping[str, str]) -> list[RouteEntry]:
+    """The entries that this node publishes at once. `states`: by node in the order of the file."""
+    first = next((name for name, state in states.items() if state in LIVING), node)
+    publishers = {name: name if state in LIVING else first for name, state in states.items()}
+    return [entry for entry in entries if publishers.get(entry.node, first) == node]
+
+
+def _service(entry: RouteEntry) -> object:
+    """What changes when a group is served by another worker."""
+    return entry.era, entry.view, entry.grant, entry.endpoint
+
+
+class RouteUpdates:
+    """Remembers what was published last."""
+
+    def __init__(self) -> None:
+        self._sent: dict[int, object] = {}
+        self._throttle = Throttle(INTERVAL_S)
+
+    @property
+    def due(self) -> float:
+        """When to call `take` again for delayed changes, or inf."""
+        return self._throttle.due
+
+    def take(self, entries: Iterable[RouteEntry], now: float) -> list[RouteEntry]:
+        """Those of all entries that must be published now."""
+        served = [entry for entry in entries if entry.state == READY]
+        changed = [entry for entry in served if self._sent.get(entry.group) != _service(entry)]
+        if not changed:
+            self._throttle.cancel()
+        elif self._throttle.may_run(now):
+            self._set_sent(changed)
+        else:
+            return []
+        return changed
+
+    def all_sent(self, entries: Iterable[RouteEntry], now: float) -> None:
+        """The whole table was published."""
+        self._throttle.ran(now)
+        self._set_sent(entries)
+
+    def _set_sent(self, entries: Iterable[RouteEntry]) -> None:
+        self._sent.update({entry.group: _service(entry) for entry in entries})
+
+    def check_invariants(self) -> None:
+        """No change is delayed for longer than it may be."""
+        self._throttle.check_invariants()

@@ -1,0 +1,160 @@
+"""Carries out operators' undos: exactly once, although their objects belong to several groups.
+
+`Undo` says how it goes from object to object. It is a parcel like every call between groups, so a crash only
+delays it. What has been taken from one object and not yet been given to another is in the parcel.
+"""
+
+from __future__ import annotations
+
+from itertools import islice
+from typing import Annotated, Any, ClassVar, Final
+
+import msgspec
+
+from connserver.limits import USER_NAME_CHARS
+from connserver.protocol.ids import format_oid, partition_of
+from connserver.protocol.records import Meta, convert, replace
+from partition.callbacks.effects import Outcome, operator
+from partition.group.messaging.call_routing import CallRouter
+from partition.group.messaging.operations import Reversal, Undo, Undone
+from partition.group.outcomes import Outcomes
+from partition.group.scheduling.timers import Timers
+from partition.group.system_objects import StoredRecord, SystemObjects
+from partition.objects.kinds import TIMER
+from partition.objects.undo_steps import Expectation, Step
+
+TAKE, GIVE, RETURN = range(3)
+"""The phases of an `Undo`."""
+MOST_ACTIONS: Final = 10_000
+MOST_OBJECTS: Final = 1_000
+"""One undo takes back so many actions at most, on so many objects, because it is one message."""
+PAGE: Final = 8
+"""Undos in one answer."""
+
+
+class UndoRecord(StoredRecord):
+    """An undo and the actions that it takes back. `state`: "running", "done" or "refused".
+
+    It is kept until `until` (Unix seconds), when the history does not have these actions any more.
+    """
+
+    KIND: ClassVar[str] = "cs.undo"
+
+    action: bytes
+    until: float
+    actions: list[bytes]
+    state: str
+    problem: str = ""
+
+
+class UndoRequest(msgspec.Struct):
+    """The arguments of the command. `action`: the id of the undo; `actions`: what it takes back; `until`:
+    see UndoRecord. `operator`: who has asked for it, if that is known."""
+
+    action: Annotated[bytes, Meta(min_length=16, max_length=16)]
+    until: float
+    actions: Annotated[list[bytes], Meta(max_length=MOST_ACTIONS)]
+    reversals: Annotated[list[Reversal], Meta(min_length=1, max_length=MOST_OBJECTS)]
+    operator: Annotated[str, Meta(max_length=USER_NAME_CHARS)] = ""
+
+
+class Undos:
+    """The undos that began in this group, and the steps of others on its objects."""
+
+    def __init__(
+        self, objects: SystemObjects, router: CallRouter, outcomes: Outcomes, timers: Timers
+    ) -> None:
+        self._timers = timers
+        self._objects = objects
+        self._router = router
+        self._outcomes = outcomes
+        router.handle(Undo, self._on_undo)
+        router.handle(Undone, self._on_undone)
+
+    def begin(self, arguments: dict[str, Any]) -> None:
+        """Begin an undo, unless it has begun; its first object belongs to this group. ValueError."""
+        request = convert(arguments, UndoRequest)
+        for oid, record in list(self._objects.all(UndoRecord)):
+            if record.action == request.action:
+                return
+            if record.until < self._outcomes.now:
+                self._objects.delete(oid, UndoRecord.KIND)
+        place = self._objects.allocate(partition_of(request.reversals[0].oid))
+        self._objects.put(place, UndoRecord(request.action, request.until, request.actions, "running"))
+        undo = Undo(request.action, place, request.reversals, operator=request.operator)
+        self._router.send(place, undo)
+
+    def describe(self, after: int) -> tuple[list[dict[str, Any]], int]:
+        """A page of the undos that began here, and the id after which the next one begins, 0 if none does."""
+        found = list(
+            islice(((oid, one) for oid, one in self._objects.all(UndoRecord) if oid > after), PAGE + 1)
+        )
+        rows = [
+            {"action": one.action, "actions": one.actions, "state": one.state, "problem": one.problem}
+            for _, one in found[:PAGE]
+        ]
+        return rows, found[PAGE - 1][0] if len(found) > PAGE else 0
+
+    def _on_undo(self, undo: Undo) -> None:
+        """Carry out the steps on objects of this group, and send the rest on."""
+        new_timers = self._new_timers(undo) if undo.phase == TAKE else {}
+        while 0 <= undo.at < len(undo.reversals):
+            step = undo.reversals[undo.at]
+            if not self._router.is_local(step.oid):
+                self._router.send(step.oid, undo)
+                return
+            undo = self._next(undo, self._reverse(undo, step, new_timers.get(step.oid, {})))
+        self._router.send(undo.record, Undone(undo.record, undo.phase == RETURN, undo.problem))
+
+    def _new_timers(self, undo: Undo) -> dict[int, dict[str, Any]]:
+        """For each object, the arguments of the timers that were set on it after the plan was made."""
+        expected = {step.oid: step.timers for step in undo.reversals}
+        new: dict[int, dict[str, Any]] = {}
+        for timer in self._timers.of_objects(expected.keys()):
+            if timer.name not in expected[timer.target]:
+                new.setdefault(timer.target, {})[timer.name] = timer.arguments
+        return new
+
+    @staticmethod
+    def _next(undo: Undo, problem: str) -> Undo:
+        if undo.phase == TAKE and problem:
+            return replace(undo, phase=RETURN, at=undo.at - 1, problem=problem)
+        if undo.phase == TAKE and undo.at + 1 < len(undo.reversals):
+            return replace(undo, at=undo.at + 1)
+        if undo.phase == TAKE:
+            return replace(undo, phase=GIVE)
+        if problem:
+            problem = f"this could not be given back: {problem}"
+        return replace(undo, at=undo.at - 1, problem="; ".join(filter(None, (undo.problem, problem))))
+
+    def _reverse(self, undo: Undo, step: Reversal, new_timers: dict[str, Any]) -> str:
+        """Carry out one step; returns why that is impossible, "" if it was done."""
+        after, before = {
+            TAKE: (step.present, step.common),
+            GIVE: (step.common, step.target),
+            RETURN: (step.common, step.present),
+        }[undo.phase]
+        expectation = None
+        if undo.phase == TAKE and step.context is not None:
+            expectation = Expectation(step.present, step.target, step.context, step.has_timer, new_timers)
+        if after == before and expectation is None:
+            return ""
+        caller = replace(operator(undo.operator), action=undo.action, depth=undo.phase)
+        if step.kind == TIMER:
+            problem = self._timers.reverse(step.oid, after, before)
+            self._outcomes.apply(Outcome(), caller)
+            return f"the timer {step.name} {problem}" if problem else ""
+        change = Step(after, before, frozenset(step.counters), expectation)
+        outcome = self._outcomes.dispatcher.admin_reverse(
+            step.oid, step.kind, step.schema, step.name, change, caller=caller
+        )
+        self._outcomes.apply(outcome, caller)
+        if outcome.error is None:
+            return ""
+        return f"{step.kind} {step.name or format_oid(step.oid)} {outcome.error.reason}"
+
+    def _on_undone(self, result: Undone) -> None:
+        record = self._objects.get(result.record, UndoRecord)
+        if record is not None:
+            state = "refused" if result.is_refused else "done"
+            self._objects.put(result.record, replace(record, state=state, problem=result.problem))

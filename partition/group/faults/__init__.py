@@ -1,0 +1,1 @@
+"""Fault isolation: attributes worker crashes and hangs to their cause, and quarantines repeat offenders."""

@@ -1,0 +1,1 @@
+"""HTTP requests that gateways forward to plugins, with stored responses for idempotent retries."""

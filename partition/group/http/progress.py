@@ -1,0 +1,106 @@
+"""What an unfinished HTTP request has committed, and where it continues after a failure.
+
+A request is a chain of *steps* on one object: its handler, and the `then` of each call whose `Reply` a step
+returns. A step's *footprint* names what it changed. If a step changes something in the footprint of earlier
+steps and then fails, the plugin has compensated for them, as a refund does. See `http_steps`.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from connserver.cluster.messages import Image
+from connserver.protocol.ids import format_oid
+from connserver.protocol.records import Record, field
+from partition.callbacks.effects import VOLATILE, Call, Caller, Outcome, RoomJoin
+from partition.group.messaging.operations import Return
+from partition.objects.kinds import Kinds
+from partition.objects.stored_form import read_fields
+
+IRREVERSIBLE: Final = "sent"
+"""In a footprint: events, timers and the like, which must not be repeated and show no compensation."""
+
+
+class Awaited(Record, kw_only=True, omit_defaults=True):
+    """The stored form of the effect for whose result a request waits: a `Call`, or with `room` a `RoomJoin`
+    of the user `target`."""
+
+    target: int
+    origin: int
+    then: str
+    arguments: dict[str, Any]
+    method: str = ""
+    room: str = ""
+    fields: dict[str, Any] = field(default_factory=dict)
+    others: tuple[int, ...] = ()
+
+    @staticmethod
+    def of(outcome: Outcome) -> Awaited | None:
+        """What a deferred outcome waits for; None if that is a background function."""
+        for effect in outcome.effects:
+            if isinstance(effect, Call | RoomJoin) and effect.deferred:
+                details: dict[str, Any] = (
+                    {"target": effect.target, "method": effect.method}
+                    if isinstance(effect, Call)
+                    else {
+                        "target": effect.user,
+                        "room": effect.room,
+                        "fields": effect.fields,
+                        "others": effect.others,
+                    }
+                )
+                return Awaited(origin=effect.origin, then=effect.then, arguments=effect.arguments, **details)
+        return None
+
+    def effect(self) -> Call | RoomJoin:
+        """The effect again."""
+        common: dict[str, Any] = {"origin": self.origin, "then": self.then, "arguments": self.arguments}
+        if not self.room:
+            return Call(target=self.target, method=self.method, deferred=True, **common)
+        return RoomJoin(
+            room=self.room,
+            user=self.target,
+            join=True,
+            fields=self.fields,
+            others=self.others,
+            deferred=True,
+            **common,
+        )
+
+
+class Progress(Record, omit_defaults=True):
+    """The state of an unfinished request with an idempotency key.
+
+    `footprint`: that of all committed steps and their calls. `result`: that of the `awaited` call if it has
+    succeeded and committed something, so that it must not be sent again. `parked`: the id of the continuation
+    if its `then` has failed, else 0.
+    """
+
+    footprint: frozenset[str]
+    awaited: Awaited
+    caller: Caller
+    result: Return | None = None
+    parked: int = 0
+
+
+def footprint_of(outcome: Outcome, kinds: Kinds) -> frozenset[str]:
+    """What a step has changed: fields of `me`, other objects and the targets of calls that it does not
+    await."""
+    changed: set[str] = set()
+    for image in outcome.images:
+        if outcome.before is not None and image.oid == outcome.before.oid and image.data is not None:
+            changed |= _changed_fields(outcome.before, image, kinds) or {IRREVERSIBLE}
+        elif kinds.of_image(image) is not None:
+            changed.add(format_oid(image.oid))
+    for effect in outcome.effects:
+        if not isinstance(effect, VOLATILE) and not getattr(effect, "deferred", False):
+            changed.add(format_oid(effect.target) if isinstance(effect, Call) else IRREVERSIBLE)
+    return frozenset(changed)
+
+
+def _changed_fields(before: Image, after: Image, kinds: Kinds) -> set[str]:
+    kind = kinds.of_image(after)
+    defaults = kind.defaults() if kind is not None else {}
+    old = {**defaults, **(read_fields(before) if before.data is not None else {})}
+    new = {**defaults, **read_fields(after)}
+    return {f"me.{name}" for name, value in new.items() if old.get(name) != value}

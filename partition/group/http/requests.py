@@ -1,0 +1,257 @@
+"""HTTP requests that gateways pass on: those that plugins answer, and calls of a user's methods with a token.
+
+A gateway does not know which object answers a request, so it asks any group. That one runs the `on` and `key`
+of the plugin, and if the object is in another group, it says so, and the gateway sends the request there. So
+a request waits in the gateway until the group that answers it has committed what it changes, like those of
+clients.
+"""
+
+from __future__ import annotations
+
+import json
+from hashlib import blake2b
+from http import HTTPStatus
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from connserver.cluster.messages import HttpCall
+from connserver.errors import ClientError
+from connserver.plugin.http import KEY_HEADER, HttpRequest, HttpResponse, path_of
+from connserver.protocol.ids import named_id, object_id, partition_of
+from connserver.protocol.model import Message, pack
+from connserver.protocol.names import user_name_problem
+from connserver.protocol.records import record_reader, replace
+from partition.callbacks.context_objects import id_of_named
+from partition.callbacks.dispatch import missing_role
+from partition.callbacks.effects import SYSTEM_CALLER, Caller, Outcome
+from partition.callbacks.missing_objects import name_missing_object
+from partition.callbacks.plugin_table import HttpRoute
+from partition.group.http.answers import HttpAnswers, Place, place_of
+from partition.group.http.budgets import HttpBudgets
+from partition.group.http.steps import HttpSteps, Payment
+from partition.group.http.users import HttpUsers
+from partition.group.sessions.kept_replies import RequestSource
+from partition.group.sessions.pending_requests import REPEATED_S, PendingRequest, pack_reply
+from partition.objects.kinds import USER
+
+if TYPE_CHECKING:
+    from partition.group.group import Group
+
+HTTP: Final = "http"
+"""The `msg` of replies to gateways."""
+
+DAY_S: Final = 86_400
+KEY_S: Final = 30 * DAY_S
+"""How long an answer is kept for the key that a plugin finds in a request: providers repeat for weeks."""
+HEADER_S: Final = DAY_S
+"""The same for a key in the header, which programs use for their own retries."""
+OTHER_CONTENT: Final = "this Idempotency-Key was sent with another request before; each one needs its own"
+WEBHOOK_CALLER: Final = replace(SYSTEM_CALLER, http=True)
+"""The caller of routes that need no token."""
+
+_read = record_reader(HttpCall)
+
+
+class Key(NamedTuple):
+    """What identifies a request, and how long its answer is kept.
+
+    `content`: a hash of what came with a key that must not come with anything else, or 0.
+    """
+
+    text: str
+    kept_s: int
+    content: int = 0
+
+
+class Target(NamedTuple):
+    """Where a request is answered. `me`: the object, None if there is none. `name`: that of the object."""
+
+    partition: int
+    me: int | None
+    name: str
+
+
+class HttpRequests:
+    """Answers the HTTP requests of a group."""
+
+    def __init__(self, group: Group, answers: HttpAnswers) -> None:
+        self._group = group
+        self._answers = answers
+        self._users = HttpUsers(group)
+        self._budgets = HttpBudgets(answers, group.dispatcher)
+        self._steps = HttpSteps(group, answers, self._users, self._budgets)
+
+    def request(self, source: RequestSource, body: bytes) -> None:
+        """Answer a request, or say which group does."""
+        asked, send = _read(body), self._group.reply_sender.send
+        try:
+            route = self._route(asked)
+            if isinstance(route, HttpResponse):
+                send(source, pack({"msg": HTTP, "status": 0, **route.to_message()}))
+                return
+            key, target = self._choose(asked, route, source)
+        except ClientError as error:
+            send(source, refusal(error))
+            return
+        if (elsewhere := self._elsewhere(asked, target)) is not None:
+            send(source, pack({"msg": HTTP, "status": 0, **elsewhere}), reads=False)
+            return
+        place = _place(asked, route, key, target)
+        request = PendingRequest(*place, source, HTTP, None, key.kept_s, key.content)
+        # A gateway's repetition was authenticated the first time, and may itself have revoked its token.
+        if not request.has_key and self._join_earlier(place, source):
+            return
+        with self._group.people.request_from(asked.address):
+            try:
+                caller = self._authenticate(asked, route, target)
+                if self._answers.is_other(place, key.content):
+                    raise ClientError("conflict", OTHER_CONTENT)
+                if self._join_earlier(place, source):
+                    return
+                if route is not None and route.run.payment and not route.is_users:
+                    path = f"{asked.method} {path_of(asked.target)}"
+                    self._steps.track(request, Payment(path, key.text.removeprefix("key "), target.name))
+                if self._steps.resume(request):
+                    return
+                if caller.user or key.kept_s != KEY_S:  # a payment provider's webhook has no budget
+                    self._budgets.admit(request, caller, asked.address, self._group.now)
+                request = self._open_user(request, caller)
+            except ClientError as error:
+                send(source, refusal(error))
+                return
+            self._group.outcomes.apply(self._run(asked, route, target, caller), caller, request)
+
+    def _open_user(self, request: PendingRequest, caller: Caller) -> PendingRequest:
+        try:
+            return replace(request, new_user=True) if caller.user and self._users.open(caller) else request
+        except ClientError:
+            self._budgets.cancel(request)
+            raise
+
+    def _join_earlier(self, place: Place, source: RequestSource) -> bool:
+        """Whether the same request has its answer or is in progress; then `source` gets that answer."""
+        known = self._answers.find(place)
+        if known is not None and known.body is not None and known.progress is None:
+            self._group.reply_sender.send(source, known.body)
+            return True
+        return self._answers.waits(place, source)
+
+    # --- which object ---
+
+    def _route(self, asked: HttpCall) -> HttpRoute | HttpResponse | None:
+        """The callback that answers, None for calls of methods, or an answer; ClientError if there is
+        none."""
+        if asked.call:
+            return None
+        https, path = self._group.plugins.https, path_of(asked.target)
+        route = https.get((asked.method, path))
+        if route is None:
+            others = ", ".join(sorted(method for method, other in https if other == path))
+            if not others:
+                raise ClientError("unknown_method", f"no plugin answers {path}")
+            reason = f"{path} takes only {others}\n"
+            return HttpResponse(reason, HTTPStatus.METHOD_NOT_ALLOWED, {"Allow": others})
+        return route
+
+    def _choose(self, asked: HttpCall, route: HttpRoute | None, source: RequestSource) -> tuple[Key, Target]:
+        """What identifies a request, and where it is answered; ClientError if the plugin refuses it."""
+        group, given = self._group, dict[str, Any]()
+        if route is not None:
+            outcome = group.dispatcher.choose(route, _shown(asked), group.first_partition, group.now)
+            if outcome.error is not None:
+                raise outcome.error
+            given = outcome.result if isinstance(outcome.result, dict) else {}
+        elif KEY_HEADER in asked.headers:
+            given = {"header": asked.headers[KEY_HEADER]}
+        if "key" in given:
+            key = Key(f"key {given['key']}", KEY_S)
+        elif "header" in given:
+            key = Key(f"header {given['header']}", HEADER_S, _content_of(asked))
+        else:
+            origin = (source[0], asked.number) if asked.number else source
+            key = Key(f"from {origin}", REPEATED_S)
+        if route is None or route.is_users:
+            if not asked.login:
+                reason = asked.refusal or "this needs a token, in the header `Authorization: Bearer …`"
+                raise ClientError("unauthorized", reason)
+            name = str(asked.login["user"])
+            me = named_id(USER, name)
+        elif (cls := route.run.signature.me) is None:
+            has_key = key.kept_s > REPEATED_S
+            return key, Target(
+                partition_of(named_id(HTTP, key.text)) if has_key else group.first_partition, None, ""
+            )
+        else:
+            name = str(given["name"])
+            kind = group.plugins.kinds.by_class.get(cls) or group.plugins.kind_of_user()
+            me = id_of_named(kind, group.plugins, name)
+            if route.run.create and me == named_id(USER, name) and (problem := user_name_problem(name)):
+                raise ClientError("bad_argument", problem)
+        return key, Target(partition_of(me), me, name)
+
+    def _elsewhere(self, asked: HttpCall, target: Target) -> Message | None:
+        """The group that answers, if it is another one; or that the user may have the next form of its
+        name."""
+        group = self._group
+        answering = group.router.groups.of(object_id(target.partition, 0))
+        if answering != group.group:
+            return {"elsewhere": answering, "partition": target.partition}
+        others = asked.login.get("other_names")
+        is_users = others and target.me == named_id(USER, str(asked.login["user"]))
+        if is_users and group.dispatcher.user_name(target.me or 0) is None:
+            return {"elsewhere": answering, "other_name": True}
+        return None
+
+    # --- answering ---
+
+    def _authenticate(self, asked: HttpCall, route: HttpRoute | None, target: Target) -> Caller:
+        """The sender of a request. ClientError if it may not make the request, or see its stored answer."""
+        if route is not None:
+            return self._users.authenticate(target.name, asked.login) if route.is_users else WEBHOOK_CALLER
+        caller = self._users.authenticate(target.name, asked.login)
+        method = self._group.plugins.methods.get(asked.call)
+        if method is None:
+            raise ClientError("unknown_method", f"there is no method {asked.call}")
+        if method.room:
+            reason = f"{asked.call} is for members of a room, and an HTTP request has no session"
+            raise ClientError("forbidden", reason)
+        if (error := missing_role(method, caller)) is not None:
+            raise error
+        return caller
+
+    def _run(self, asked: HttpCall, route: HttpRoute | None, target: Target, caller: Caller) -> Outcome:
+        dispatcher, now = self._group.dispatcher, self._group.now
+        if route is None:
+            return dispatcher.call(asked.call, asked.arguments, me=caller.user, caller=caller, now=now)
+        outcome = dispatcher.http(
+            route,
+            _shown(asked),
+            partition=target.partition,
+            me=target.me,
+            named=target.name if route.run.create else "",
+            caller=caller,
+            now=now,
+        )
+        if target.me is not None and not route.run.create:
+            name_missing_object(outcome, dispatcher, target.me, target.name)
+        return outcome
+
+
+def refusal(error: ClientError) -> bytes:
+    """The packed reply to a request that was not answered."""
+    return pack_reply(HTTP, None, {**error.fields()})
+
+
+def _place(asked: HttpCall, route: HttpRoute | None, key: Key, target: Target) -> Place:
+    scope = asked.call if route is None else route.key_scope
+    return place_of(target.partition, f"{scope} {target.me} {key.text}")
+
+
+def _content_of(asked: HttpCall) -> int:
+    """A hash of what a request sent; the order of arguments does not matter."""
+    sent = json.dumps(asked.arguments, sort_keys=True).encode() if asked.call else asked.body
+    sent += asked.target.encode()
+    return int.from_bytes(blake2b(sent, digest_size=7).digest(), "big")
+
+
+def _shown(asked: HttpCall) -> HttpRequest:
+    return HttpRequest(asked.method, asked.target, asked.headers, asked.body)

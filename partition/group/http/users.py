@@ -1,0 +1,97 @@
+"""The users who send HTTP requests with a token. They get an object as at a login, but no session.
+
+Invariant: a request that fails leaves no new user behind. If something has happened to the new user
+meanwhile, it stays, and the `on_http` hooks run so that plugins can let it expire.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+from connserver.cluster.messages import Image
+from connserver.errors import ClientError
+from connserver.limits import GUEST_ROLE
+from connserver.protocol.ids import named_id
+from connserver.protocol.model import Message
+from connserver.protocol.records import replace
+from partition.callbacks.effects import SYSTEM_CALLER, Caller
+from partition.group.sessions.pending_requests import PendingRequest
+from partition.objects.kinds import USER
+
+if TYPE_CHECKING:
+    from partition.group.group import Group
+
+
+@dataclass(slots=True)
+class _NewUser:
+    """A user none of whose requests has succeeded yet: its initial object, and its requests in flight."""
+
+    image: Image | None
+    requests: int = 0
+
+
+class HttpUsers:
+    """Authenticates the senders of HTTP requests, and creates and deletes their objects."""
+
+    def __init__(self, group: Group) -> None:
+        self._group = group
+        self._new: dict[int, _NewUser] = {}
+
+    def authenticate(self, name: str, login: Message) -> Caller:
+        """The caller for a token; ClientError if the login would be refused. Creates no user."""
+        group, user = self._group, named_id(USER, name)
+        given, error = group.logins.authenticate(user, name, login)
+        if error is not None and error.error == "bad_argument":  # such as a password in place of a token
+            raise ClientError("unauthorized", error.reason)
+        if error is not None:
+            raise error
+        roles = given.roles | group.roles.of(user)
+        if GUEST_ROLE in roles:
+            raise ClientError("forbidden", "guests need a session: connect as a client")
+        return Caller(user=user, session=0, name=name, roles=roles, http=True)
+
+    def open(self, caller: Caller) -> bool:
+        """Create the caller's object if it is missing; ClientError if that is refused.
+
+        Returns whether the user is new, for `PendingRequest.new_user`.
+        """
+        group = self._group
+        created = group.dispatcher.open_user(caller.user, caller.name)
+        group.outcomes.apply(created, SYSTEM_CALLER)
+        if created.error is not None:
+            raise created.error
+        if created.images:
+            self._new[caller.user] = _NewUser(group.store.image(caller.user))
+        if (new := self._new.get(caller.user)) is not None:
+            new.requests += 1
+        return new is not None
+
+    def succeeded(self, caller: Caller) -> None:
+        """A request of this user has succeeded."""
+        self._new.pop(caller.user, None)
+        self._run_hooks(caller)
+
+    def failed(self, caller: Caller, request: PendingRequest, *, is_resumable: bool) -> None:
+        """A request of this user has failed. `is_resumable`: a retry needs the user's object."""
+        if not request.new_user:
+            return
+        group, new = self._group, self._new.get(caller.user)
+        if new is not None and new.requests > 1 and not is_resumable:
+            new.requests -= 1  # a concurrent request still needs the object, and decides when it ends
+            return
+        self._new.pop(caller.user, None)
+        is_untouched = new is not None and group.store.image(caller.user) == new.image
+        if is_untouched and not is_resumable and not group.sessions.of_user(caller.user):
+            deleted = group.dispatcher.admin_delete(caller.user, SYSTEM_CALLER, "logout")
+            deleted.is_temporary_user = True
+            group.outcomes.apply(deleted, SYSTEM_CALLER)
+        else:
+            self._run_hooks(caller)
+
+    def _run_hooks(self, caller: Caller) -> None:
+        group = self._group
+        caller = replace(caller, action=b"", depth=0)  # the hooks are no part of a payment
+        for method in group.plugins.hooks.get("on_http", ()):
+            if group.dispatcher.user_name(caller.user) is not None:  # the request may have deleted its user
+                group.outcomes.apply(group.dispatcher.hook(method, caller.user, caller, group.now), caller)

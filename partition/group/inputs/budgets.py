@@ -1,0 +1,52 @@
+"""Keeps one user's expensive inputs from delaying everybody else in the group.
+
+Inputs get no reply, so nothing else slows their sender down. While the worker is behind, it drops the inputs
+of users who have taken more than their share of its time. Times are by the dispatcher's clock.
+"""
+
+from __future__ import annotations
+
+from math import inf
+from typing import Final
+
+from connserver.runtime.rate_limits import Buckets
+
+EXPENSIVE_S: Final = 0.001
+"""A shorter input is not counted; the gateways' message rate limits those."""
+
+SHARE: Final = 0.2
+BURST_S: Final = 0.2
+"""The part of the worker's time that one user's inputs can take, and how much at once."""
+
+MAX_CHARGE_S: Final = 0.15
+"""Less than BURST_S, so that one stall of the process costs an innocent user nothing."""
+
+BEHIND_S: Final = 0.025
+"""The worker is behind once the inputs of one room have taken this long, and for RECOVERY_S afterwards."""
+RECOVERY_S: Final = 1.0
+
+MAX_RUN_S: Final = 0.5
+"""After this time, the rest of a room's inputs is dropped, so that slow handlers cannot add up to a hang."""
+
+_MAX_LEVEL: Final = 5 * BURST_S / SHARE
+
+
+class InputBudgets:
+    """The time that each user's inputs have taken. `behind_until`: until when it is limited."""
+
+    def __init__(self) -> None:
+        self.behind_until = -inf
+        self._used = Buckets[int]()
+
+    def fall_behind(self, now: float) -> None:
+        """Note that other work has had to wait."""
+        self.behind_until = now + RECOVERY_S
+
+    def charge(self, user: int, seconds: float, now: float) -> None:
+        """Count an input that has taken this long."""
+        level = self._used.level(user, _MAX_LEVEL, now)
+        self._used.fill(user, level + min(seconds, MAX_CHARGE_S) / SHARE, now)
+
+    def is_exhausted(self, user: int, now: float) -> bool:
+        """Whether this user's inputs are dropped now."""
+        return now < self.behind_until and self._used.level(user, _MAX_LEVEL, now) > BURST_S / SHARE

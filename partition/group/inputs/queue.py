@@ -1,0 +1,42 @@
+"""The inputs of one room that wait for its tick."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from partition.callbacks.batches import Step
+from partition.group.messaging.operations import Binding
+
+INPUTS_PER_MEMBER: Final = 16
+"""How many inputs of one member wait at most: a quarter of a second at 60 Hz."""
+
+
+class InputQueue:
+    """Inputs in the order of their arrival. `since`: when the first arrived, in Unix seconds.
+
+    `departures`: `Room.departures` at that time. `acks`: the number of each connection's last input, even if
+    that was dropped or rejected; it is acknowledged once the inputs before it have run.
+    """
+
+    __slots__ = ("_counted", "_counts", "acks", "departures", "since", "steps")
+
+    def __init__(self, since: float, departures: int) -> None:
+        self.since = since
+        self.departures = departures
+        self.steps: list[Step] = []
+        self.acks: dict[Binding, int] = {}
+        self._counts: dict[int, int] = {}
+        self._counted = 0
+
+    def count(self, user: int) -> int:
+        """The number of this user's inputs. Most queues are so short that nobody asks."""
+        for step in self.steps[self._counted :]:
+            self._counts[step.caller.user] = self._counts.get(step.caller.user, 0) + 1
+        self._counted = len(self.steps)
+        return self._counts.get(user, 0)
+
+    def drop_oldest(self, user: int) -> None:
+        """After `count`, remove the first input of this user."""
+        del self.steps[next(index for index, step in enumerate(self.steps) if step.caller.user == user)]
+        self._counts[user] -= 1
+        self._counted -= 1

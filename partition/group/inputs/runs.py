@@ -1,0 +1,193 @@
+"""Queues the inputs of each room, and runs them with its next tick.
+
+Invariants: a room's inputs run in the order of their arrival, and before any later call, leave or disconnect
+in that room. Only those in a jitter buffer wait longer, in the order of their member. A subscriber's `acked`
+changes only together with the state that its inputs have produced.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from math import inf
+from typing import Final
+
+from connserver.cluster.messages.inputs import MAX_INPUT_DELAY_S
+from partition.callbacks.batches import Batch, Step
+from partition.group.inputs.budgets import BEHIND_S, EXPENSIVE_S, MAX_RUN_S, InputBudgets
+from partition.group.inputs.jitter_buffer import BufferedInput, JitterBuffer
+from partition.group.inputs.queue import INPUTS_PER_MEMBER, InputQueue
+from partition.group.messaging.call_routing import CallRouter
+from partition.group.outcomes import Outcomes
+from partition.group.rooms.room import Room, Viewer
+from partition.group.rooms.room_registry import RoomRegistry
+from partition.group.turn import TurnBuilder
+
+OVERDUE_S: Final = 2 * MAX_INPUT_DELAY_S
+"""Inputs wait this long only if the worker is overloaded."""
+
+BUFFERED_INPUTS: Final = 2 * INPUTS_PER_MEMBER
+"""The size of a jitter buffer, which also holds the burst after a stall of the network."""
+
+
+class InputRuns:
+    """The waiting inputs of a group's rooms. `dropped`: how many were dropped under overload."""
+
+    def __init__(
+        self, rooms: RoomRegistry, outcomes: Outcomes, router: CallRouter, turn: TurnBuilder
+    ) -> None:
+        self.dropped = 0
+        self.budgets: InputBudgets | None = None
+        """Set by a worker. Without it, as in a TestWorld, nothing depends on how long handlers take."""
+        self._rooms = rooms
+        self._outcomes = outcomes
+        self._dispatcher = outcomes.dispatcher
+        self._router = router
+        self._turn = turn
+
+    def add(self, room: Room, viewer: Viewer, step: Step | None, number: int = 0) -> bool:
+        """Queue an input, or without `step` only its acknowledgement. Returns whether handlers have run."""
+        if (room.jitter_buffers or (step is not None and step.method.step_hz)) and self._buffer(
+            room, viewer, step, number
+        ):
+            return False
+        queue, runs_now = room.inputs, False
+        if queue is None:
+            queue = room.inputs = InputQueue(self._turn.now, room.departures)
+            runs_now = self._dispatcher.next_room_tick(room.kind) - queue.since > MAX_INPUT_DELAY_S
+        if number:
+            queue.acks[viewer.binding] = number
+        if step is not None:
+            queue.steps.append(step)
+            if len(queue.steps) > INPUTS_PER_MEMBER and queue.count(step.caller.user) > INPUTS_PER_MEMBER:
+                # A burst loses nothing. Under overload, running it would take the time that the ticks need.
+                if self._turn.now - queue.since > OVERDUE_S:
+                    queue.drop_oldest(step.caller.user)
+                    self.dropped += 1
+                else:
+                    runs_now = True
+        if runs_now:
+            self.run(room)
+        return runs_now
+
+    def _buffer(self, room: Room, viewer: Viewer, step: Step | None, number: int) -> bool:
+        """Put an input into its member's jitter buffer if it is a step, or must not overtake one."""
+        buffer = room.jitter_buffers.get(viewer.user)
+        if step is not None and step.method.step_hz:
+            if buffer is None:
+                period_s = self._dispatcher.plugins.rooms[room.kind].tick_period_s
+                buffer = JitterBuffer(step.method.step_hz, period_s, self._turn.now)
+                room.jitter_buffers[viewer.user] = buffer
+        elif buffer is None or not buffer.inputs:
+            return False
+        buffer.add(BufferedInput(step, viewer.binding, number))
+        if len(buffer.inputs) > BUFFERED_INPUTS:
+            self.dropped += 1
+            self._enqueue(room, [buffer.pop()._replace(step=None)])
+        return True
+
+    def release(self, room: Room) -> None:
+        """A room is about to tick: queue the buffered inputs that are due."""
+        for buffer in room.jitter_buffers.values():
+            self._enqueue(room, buffer.take_due(self._turn.now))
+
+    def _enqueue(self, room: Room, inputs: Iterable[BufferedInput]) -> None:
+        for step, sender, number in inputs:
+            viewer = room.by_binding.get(sender)
+            if viewer is None or (step is not None and step.caller.session != viewer.session):
+                continue  # it must not run after `on_lost`
+            if room.inputs is None:
+                room.inputs = InputQueue(self._turn.now, room.departures)
+            if number:
+                room.inputs.acks[sender] = number
+            if step is not None:
+                room.inputs.steps.append(step)
+
+    def up_to_date(self, name: str) -> Room | None:
+        """The room with this name, after its waiting inputs have run; they can have closed it."""
+        room = self._rooms.get(name)
+        if room is None or room.inputs is None or self._router.quarantined:
+            return room
+        self.run(room)
+        return self._rooms.get(name)
+
+    def run_all(self) -> None:
+        """Run the waiting inputs of all rooms now."""
+        for room in self._rooms.with_objects():
+            for buffer in room.jitter_buffers.values():
+                self._enqueue(room, buffer.inputs)
+            room.jitter_buffers.clear()
+            self.run(room)
+            self._turn.end_if_large()
+
+    def run(self, room: Room, tick: Step | None = None) -> bool:
+        """Run a room's waiting inputs, with `tick` in the same transaction if possible.
+
+        Returns whether the tick has run. If not, the caller runs it alone, which also reports its failure.
+        """
+        queue, room.inputs = room.inputs, None
+        if queue is None:
+            return False
+        ticked = self._run_steps(room, queue, tick)
+        if queue.acks:
+            for binding, number in queue.acks.items():
+                viewer = room.by_binding.get(binding)
+                if viewer is not None:
+                    viewer.acked = number
+            self._dispatcher.store.changed_fast.setdefault(room.object, {})
+        return ticked
+
+    def _run_steps(self, room: Room, queue: InputQueue, tick: Step | None) -> bool:
+        dispatcher, steps, departures = self._dispatcher, queue.steps, queue.departures
+        if tick is not None:
+            steps.append(tick)
+        first, end, alone_until = 0, len(steps), 0
+        budgets, began = self.budgets, dispatcher.clock()
+        until, expensive_s = (inf, inf) if budgets is None else (began + MAX_RUN_S, EXPENSIVE_S)
+        must_filter = budgets is not None and began < budgets.behind_until
+        while True:
+            if must_filter or departures != room.departures:
+                steps, departures = self._still_to_run(room, steps[first:], tick, until), room.departures
+                first, end, alone_until = 0, len(steps), max(alone_until - first, 0)
+            if first == len(steps) or steps[first] is tick:
+                return False
+            batch = Batch(steps, first, first + 1 if first < alone_until else end, until, expensive_s)
+            outcome = dispatcher.run_batch(batch, room.object, self._turn.now)
+            last, step = batch.last, steps[batch.last]
+            if not batch.rolled_back or last == first:
+                self._outcomes.apply(outcome, step.caller)
+                if step is tick:
+                    return True
+                self._router.deliver_local()  # if the input has closed the room, the tick must not follow
+                first, end = last + 1, len(steps)
+            elif batch.raised:
+                # The steps before it finish on their own, and it begins the next transaction.
+                end = last
+                if batch.is_reported:
+                    del steps[last]
+            else:
+                alone_until = last + 1
+            must_filter = budgets is not None and self._charge(budgets, step, batch.last_s, began)
+
+    def _charge(self, budgets: InputBudgets, step: Step, seconds: float, began: float) -> bool:
+        """Count the last step of a transaction, and return whether further inputs may have to be dropped."""
+        now = self._dispatcher.clock()
+        if now - began > BEHIND_S:
+            budgets.fall_behind(now)
+        if seconds > EXPENSIVE_S and step.caller.user:
+            budgets.charge(step.caller.user, seconds, now)
+            return now - began > MAX_RUN_S or budgets.is_exhausted(step.caller.user, now)
+        return now - began > MAX_RUN_S
+
+    def _still_to_run(self, room: Room, steps: list[Step], tick: Step | None, until: float) -> list[Step]:
+        """The steps without those of sessions that have left, and those for which there is no time."""
+        steps = [step for step in steps if step is tick or step.caller.session in room.viewers]
+        budgets, now = self.budgets, self._dispatcher.clock()
+        if budgets is None:
+            return steps
+        kept = [
+            step
+            for step in steps
+            if step is tick or not (now > until or budgets.is_exhausted(step.caller.user, now))
+        ]
+        self.dropped += len(steps) - len(kept)
+        return kept

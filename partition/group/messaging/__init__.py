@@ -1,0 +1,1 @@
+"""Messages between partition groups: operations, their routing, the outbox and `ctx.call`."""

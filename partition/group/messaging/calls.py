@@ -1,0 +1,208 @@
+"""`ctx.call`, on both sides: running the called method, and its `then` callback with the result.
+
+A *continuation* is a stored object that says what to do with the result. Invariant: it runs in the entry that
+deletes it; if it fails, it is parked for an operator, never dropped.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, ClassVar
+
+import msgspec
+
+from connserver.errors import ClientError
+from connserver.plugin import Result
+from connserver.plugin.http import Envelope
+from connserver.protocol.ids import format_oid, partition_of
+from partition.callbacks.effects import Call, Caller, Outcome
+from partition.callbacks.http_results import is_body
+from partition.callbacks.missing_objects import name_missing_object
+from partition.group.messaging.call_routing import CallRouter
+from partition.group.messaging.operations import CallObject, Refusal, Return, error_of
+from partition.group.outcomes import Outcomes
+from partition.group.sessions.pending_requests import PendingRequest
+from partition.group.system_objects import Fields, StoredRecord, SystemObjects
+
+
+class Parked(msgspec.Struct):
+    """The result with which a continuation has failed, and why."""
+
+    incident: str | None
+    reason: str = ""
+    value: Any = None
+    error: Refusal | None = None
+    is_body: bool = False
+
+
+class Continuation(StoredRecord):
+    """What waits for the result of a call. `parked`: it has failed, with this result."""
+
+    KIND: ClassVar[str] = "cs.call"
+
+    origin: int
+    then: str
+    arguments: Fields
+    caller: Caller
+    question: PendingRequest | None
+    parked: Parked | None = None
+
+
+class Calls:
+    """Sends calls and carries out those that arrive."""
+
+    def __init__(self, objects: SystemObjects, router: CallRouter, outcomes: Outcomes) -> None:
+        self.parked = 0
+        """Number of parked continuations."""
+        self._objects = objects
+        self._router = router
+        self._in_memory: dict[int, Callable[[Result], None]] = {}
+        self._outcomes = outcomes
+        self.on_http_result: Callable[[PendingRequest, Return, bool], None] = lambda *_: None
+        """Called before the outcome of a continuation is applied: (request, result, whether it is parked)."""
+        router.handle(CallObject, self._on_call)
+        router.handle(Return, self._on_return)
+        outcomes.handle(Call, self.send)
+
+    def load(self) -> None:
+        """Count the parked continuations."""
+        self.parked = sum(1 for _, kept in self._objects.all(Continuation) if kept.parked)
+
+    def send(self, call: Call, caller: Caller, request: PendingRequest | None) -> None:
+        """Send a call; if its result is needed, store a continuation first."""
+        question = request if call.deferred else None
+        stored = {name: value for name, value in call.arguments.items() if name not in call.sensitive}
+        oid = self.wait(call.origin, call.then, stored, caller, question)
+        self._send(call, caller, oid)
+
+    def send_from_memory(self, call: Call, caller: Caller, on_result: Callable[[Result], None]) -> None:
+        """Send a call whose continuation is not stored, so a crash discards it.
+
+        An empty continuation reserves the ID. Otherwise the next primary could assign it to another call,
+        which would then receive this call's result.
+        """
+        oid = self._objects.allocate(partition_of(call.origin))
+        self._objects.put(oid, Continuation(call.origin, "", {}, caller, None))
+        self._in_memory[oid] = on_result
+        self._send(call, caller, oid)
+
+    def _send(self, call: Call, caller: Caller, continuation: int) -> None:
+        operation = CallObject(call.target, call.method, call.arguments, caller, continuation, call.named)
+        self._router.send(call.target, operation)
+
+    def wait(
+        self,
+        origin: int,
+        then: str,
+        arguments: Fields,
+        caller: Caller,
+        question: PendingRequest | None = None,
+    ) -> int:
+        """Store what waits for a result; returns the id of its continuation, 0 if nothing does.
+
+        Callbacks for HTTP requests can have no `origin`. Then it is stored beside the answer.
+        """
+        if not then and question is None:
+            return 0
+        oid = self._objects.allocate(partition_of(origin or (question.session if question else 0)))
+        self._objects.put(oid, Continuation(origin, then, arguments, caller, question))
+        return oid
+
+    def _on_call(self, call: CallObject) -> None:
+        quarantined = self._router.quarantined
+        outcome = Outcome(error=quarantined)
+        if outcome.error is None:
+            outcome = self._outcomes.dispatcher.internal(
+                call.method, call.arguments, me=call.target, caller=call.caller, now=self._outcomes.now
+            )
+            name_missing_object(outcome, self._outcomes.dispatcher, call.target, call.named)
+        self._outcomes.apply(outcome, call.caller)
+        if call.continuation:
+            result = Return(call.continuation, outcome.result, Refusal.of(outcome.error))
+            if call.caller.http:
+                result = msgspec.structs.replace(
+                    result, is_body=is_body(outcome.result), unchanged=not outcome.is_durable
+                )
+            self._router.send(call.continuation, result)
+        elif outcome.error is not None and quarantined is None:
+            self._outcomes.dispatcher.report_unheard(call.method, call.target, call.caller, outcome.error)
+
+    def _on_return(self, result: Return) -> None:
+        if (on_result := self._in_memory.pop(result.continuation, None)) is not None:
+            self._objects.delete(result.continuation, Continuation.KIND)
+            on_result(Result.of(result.value, error_of(result.error)))
+            return
+        continuation = self._objects.get(result.continuation, Continuation)
+        if continuation is None:
+            return
+        error, quarantined = error_of(result.error), self._router.quarantined
+        caller, question, value = continuation.caller, continuation.question, result.value
+        if caller.http and isinstance(value, dict) and not result.is_body:
+            value = Envelope(value)
+        if caller.action:
+            caller = msgspec.structs.replace(caller, depth=caller.depth + 1)  # after the call itself
+        if not continuation.then:
+            outcome = Outcome(result=value, error=error)
+        elif quarantined is not None:
+            outcome = Outcome(error=quarantined)
+        else:
+            outcome = self._outcomes.dispatcher.internal(
+                continuation.then,
+                continuation.arguments,
+                me=continuation.origin,
+                caller=caller,
+                now=self._outcomes.now,
+                result=Result.of(value, error),
+            )
+        failure = outcome.error if outcome.failed or quarantined is not None else None
+        if failure is not None:
+            self._park(continuation, result, failure)
+        else:
+            self._objects.delete(result.continuation, Continuation.KIND)
+        if question is not None and question.has_key:
+            self.on_http_result(question, msgspec.structs.replace(result, value=value), failure is not None)
+        self._outcomes.apply(outcome, caller, question)
+
+    def _park(self, continuation: Continuation, result: Return, error: ClientError) -> None:
+        """Store a failed continuation with its result and incident, so that an operator can retry it.
+
+        It keeps an HTTP request that has an idempotency key, so that the operator's retry completes the
+        request and the sender's next attempt does not run it a second time.
+        """
+        self.parked += 1
+        parked = Parked(error.incident, error.reason, result.value, result.error, result.is_body)
+        question = continuation.question
+        if question is not None and not question.has_key:
+            question = None
+        kept = msgspec.structs.replace(continuation, question=question, parked=parked)
+        self._objects.put(result.continuation, kept)
+
+    def discard(self, oid: int) -> None:
+        """Delete a parked continuation, because a retry of its HTTP request takes its place."""
+        kept = self._objects.get(oid, Continuation)
+        if kept is not None and kept.parked is not None:
+            self.parked -= 1
+            self._objects.delete(oid, Continuation.KIND)
+
+    def retry(self, oid: int) -> None:
+        """Run a parked continuation again; ValueError if there is none with this id."""
+        kept = self._objects.get(oid, Continuation)
+        if kept is None or kept.parked is None:
+            raise ValueError(f"no parked call has the id {format_oid(oid)}")
+        self.parked -= 1
+        self._on_return(Return(oid, kept.parked.value, kept.parked.error, kept.parked.is_body))
+
+    def describe_parked(self) -> list[dict[str, Any]]:
+        """The parked continuations for an operator, in the order of ids."""
+        return [
+            {
+                "call": format_oid(oid),
+                "object": format_oid(kept.origin),
+                "then": kept.then,
+                "user": kept.caller.name,
+                "incident": kept.parked.incident or "",
+                "reason": kept.parked.reason,
+            }
+            for oid, kept in self._objects.all(Continuation)
+            if kept.parked is not None
+        ]

@@ -1,0 +1,183 @@
+"""Parcels, the calls between groups: numbered when they are sent, and carried out exactly once.
+
+* A parcel gets its number in the log entry that causes it.
+* The target accepts only the number after its *cursor*, and stores the new cursor in the entry with the
+  effects.
+* The source deletes a parcel after that entry has committed.
+
+A group that lost its log continues from the archive and may have forgotten its last parcels or cursors. So
+each new stream begins with the target's cursor and the source's first parcel: what one side has forgotten,
+the other skips, and no number is used twice. Parcels wait for this exchange.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+
+from msgspec import Struct, field
+
+from connserver.protocol.ids import ObjectId, object_id
+from connserver.storage.kept_calls import CURSOR, OUTBOX, PARCEL
+from partition.group.system_objects import Fields, SystemObjects
+
+OUTBOX_LOCAL = 0x1_0000
+CURSOR_LOCAL = 0x2_0000
+"""First local ids, in the group's first partition, of the last number and the cursor for each other group."""
+
+
+class _Target(Struct):
+    """The parcels to one group. `last`: the last number given; `unconfirmed`: (number, object id, body)."""
+
+    last: int = 0
+    loaded: int = 0
+    """Numbers up to this one were given before this worker became primary."""
+    synchronized: bool = False
+    """Whether this primary has received the target's cursor."""
+    unconfirmed: deque[tuple[int, int, bytes]] = field(default_factory=deque)
+
+
+class Outbox:
+    """All parcels that a group has sent and not got confirmed, and its cursors for those that it receives."""
+
+    def __init__(self, objects: SystemObjects, partition: int) -> None:
+        self._objects = objects
+        self._partition = partition
+        self._targets: dict[int, _Target] = {}
+        self._cursors: dict[int, int] = {}
+
+    def load(self) -> None:
+        """Load parcels and cursors from the group's objects."""
+        for _, kept in self._objects.of_kind(OUTBOX):
+            self._targets[kept["target"]] = _Target(kept["last"], kept["last"])
+        for _, kept in self._objects.of_kind(CURSOR):
+            self._cursors[kept["source"]] = kept["number"]
+        parcels = sorted(self._objects.of_kind(PARCEL), key=lambda item: item[1]["number"])
+        for oid, kept in parcels:
+            target = self._targets.setdefault(kept["target"], _Target())
+            target.unconfirmed.append((kept["number"], oid, kept["body"]))
+            target.last = target.loaded = max(target.last, kept["number"])  # its counter may be damaged
+
+    # --- sending ---
+
+    def send(self, target: int, body: bytes) -> None:
+        """Number a parcel, store it and send it once this turn has committed."""
+        group = self._targets.setdefault(target, _Target())
+        group.last += 1
+        oid = self._objects.allocate(self._partition)
+        self._write(target, group.last, oid, body)
+        group.unconfirmed.append((group.last, oid, body))
+        self._objects.turn.parcel(target, group.last, body)
+
+    def _write(self, target: int, number: int, oid: int, body: bytes) -> None:
+        fields: Fields = {"target": target, "number": number, "body": body}
+        self._objects.write(ObjectId(oid), PARCEL, fields)
+        self._write_last(target, number)
+
+    def _write_last(self, target: int, number: int) -> None:
+        counter = object_id(self._partition, OUTBOX_LOCAL + target)
+        self._objects.write(counter, OUTBOX, {"target": target, "last": number})
+
+    def synchronize(self, target: int, cursor: int) -> bool:
+        """A stream to the target begins, which has carried out all parcels up to `cursor`.
+
+        If that is more than this group remembers, an earlier primary gave the numbers up to there, and its
+        log was lost. Then the unconfirmed parcels get new numbers and are sent again in this turn; returns
+        True.
+        """
+        group = self._targets.setdefault(target, _Target())
+        renumber = not group.synchronized and cursor > group.loaded
+        if not renumber:
+            self.confirmed(target, cursor)
+        else:
+            self.confirmed(target, group.loaded)
+            parcels = [(oid, body) for _, oid, body in group.unconfirmed]
+            group.unconfirmed = deque((n, oid, body) for n, (oid, body) in enumerate(parcels, cursor + 1))
+            for number, oid, body in group.unconfirmed:
+                self._write(target, number, oid, body)
+                self._objects.turn.parcel(target, number, body)
+            group.last = cursor + len(parcels)
+        group.synchronized = True
+        return renumber
+
+    def take_back(self, target: int, cursor: int) -> list[bytes]:
+        """A stream to the target begins, which was divided, and carries out nothing that was sent before.
+
+        Returns the parcels after `cursor`, the last one that it has carried out. Those that are sent to it
+        from now on get the same numbers.
+        """
+        group = self._targets.setdefault(target, _Target())
+        self.confirmed(target, cursor if group.synchronized else min(cursor, group.loaded))
+        bodies = [body for _, _, body in group.unconfirmed]
+        self.confirmed(target, group.last)
+        self._targets[target] = _Target(cursor, cursor, synchronized=True)
+        self._write_last(target, cursor)
+        return bodies
+
+    def is_confirmed(self, target: int) -> bool:
+        """Whether the target has confirmed all parcels."""
+        return target not in self._targets or not self._targets[target].unconfirmed
+
+    @property
+    def all_confirmed(self) -> bool:
+        """Whether all targets have."""
+        return all(map(self.is_confirmed, self._targets))
+
+    def unconfirmed(self) -> list[tuple[int, int, bytes]]:
+        """The parcels that a new primary of their target must get again: (target, number, body)."""
+        return [
+            (target, number, body)
+            for target, group in sorted(self._targets.items())
+            for number, _, body in group.unconfirmed
+        ]
+
+    def confirmed(self, target: int, upto: int) -> None:
+        """The target has committed the effects of all parcels up to this number: delete them."""
+        group = self._targets.get(target)
+        while group is not None and group.unconfirmed and group.unconfirmed[0][0] <= upto:
+            _, oid, _ = group.unconfirmed.popleft()
+            self._objects.delete(oid, PARCEL)
+
+    # --- receiving ---
+
+    def skip_forgotten(self, source: int, first: int) -> int:
+        """A stream of the source begins with the parcel `first`: all before it were confirmed.
+
+        Moves the cursor there if this group has forgotten some of them; returns how many.
+        """
+        forgotten = max(0, first - 1 - self.cursor(source))
+        if forgotten:
+            self._move_cursor(source, first - 1)
+        return forgotten
+
+    def cursor(self, source: int) -> int:
+        """The number of the last parcel of a source that was carried out here."""
+        return self._cursors.get(source, 0)
+
+    def accept(self, source: int, number: int) -> bool:
+        """Whether this parcel is the source's next; then the cursor moves to it, in this turn's entry."""
+        cursor = self._cursors.get(source, 0)
+        if number <= cursor:
+            self._objects.turn.confirm_parcels(source, cursor)
+            return False
+        if number != cursor + 1:
+            return False
+        self._move_cursor(source, number)
+        self._objects.turn.confirm_parcels(source, number)
+        return True
+
+    def _move_cursor(self, source: int, number: int) -> None:
+        self._cursors[source] = number
+        self._objects.write(
+            object_id(self._partition, CURSOR_LOCAL + source), CURSOR, {"source": source, "number": number}
+        )
+
+    def all_received(self, own: int) -> bool:
+        """Whether every parcel of this group to itself was carried out."""
+        group = self._targets.get(own)
+        return group is None or group.last <= self.cursor(own)
+
+    def check_invariants(self) -> None:
+        """The unconfirmed numbers for each target have no gaps and end at the last one given."""
+        for group in self._targets.values():
+            numbers = [number for number, _, _ in group.unconfirmed]
+            assert numbers == list(range(group.last - len(numbers) + 1, group.last + 1)), numbers

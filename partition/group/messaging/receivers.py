@@ -1,0 +1,61 @@
+"""Which object an operation is for. It decides which group gets it, also after groups have changed."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from connserver.protocol.ids import Groups, named_id, object_id
+from connserver.protocol.records import pack_record, replace
+from partition.group.messaging import operations as op
+
+
+def receiver_of(operation: op.Operation) -> int | None:
+    """The object to whose group an operation is sent; None for what only concerns the present processes."""
+    match operation:
+        case (
+            op.Join() | op.Leave() | op.Resume() | op.Lose() | op.Close()
+            | op.ShowProfile() | op.Send() | op.Who() | op.CallRoom() | op.Update() | op.Look()
+        ):  # fmt: skip
+            return named_id("room", operation.room)
+        case op.Joined() | op.Removed() | op.LookAround() | op.Hear():
+            return operation.session
+        case op.Find() | op.Report():
+            return operation.search
+        case op.Move() | op.TellUser() | op.Welcomed() | op.KickUser() | op.ProfileChanged():
+            return operation.user
+        case op.Answered():
+            return operation.question.session
+        case op.ActAsBot() | op.UpdateAsBot() | op.EraseUser():
+            return named_id("user", operation.name)
+        case op.CallObject():
+            return operation.target
+        case op.Return():
+            return operation.continuation
+        case op.Sweep():
+            return object_id(operation.partition, 0)
+        case op.Undo():
+            return operation.reversals[operation.at].oid
+        case op.EraseEvents():
+            return operation.first
+        case op.Undone() | op.EventsErased():
+            return operation.record
+        case _:
+            assert isinstance(operation, op.Lacks | op.Wake), operation
+            return None
+
+
+def distributed(body: bytes, groups: Groups, former: int) -> Iterator[tuple[int, bytes]]:
+    """The groups that get a parcel which was for a group that was divided, each with its part of it.
+
+    What is for no object stays with the `former` one.
+    """
+    operation = op.read_operation(body)
+    if isinstance(operation, op.Lacks):
+        by_group: dict[int, list[int]] = {}
+        for session in operation.sessions:
+            by_group.setdefault(groups.of(session), []).append(session)
+        for group, sessions in by_group.items():
+            yield group, pack_record(replace(operation, sessions=sessions))
+        return
+    receiver = receiver_of(operation)
+    yield (former if receiver is None else groups.of(receiver)), body

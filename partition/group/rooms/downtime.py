@@ -1,0 +1,173 @@
+"""Deadlines of rooms wait while their group stands still: from a crash or a stop until its members are back.
+
+While members of rooms with deadlines are connected, the group stores the time: with everything else that it
+stores, and once a second. A new primary adds what has passed since to the deadlines that were still ahead,
+and to the rooms' timers. The connections of many members have ended, too. So it goes on adding until they
+have others, but not for long, because some do not come back.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from math import inf
+from typing import Any, ClassVar, Final
+
+from connserver.errors import PluginLoadError
+from connserver.protocol.ids import object_id
+from partition.callbacks.effects import SYSTEM_CALLER
+from partition.callbacks.plugin_table import PluginTable
+from partition.group.faults.crash_guard import CrashGuard
+from partition.group.outcomes import Outcomes
+from partition.group.rooms.room import NOT_CONNECTED
+from partition.group.rooms.room_registry import RoomRegistry
+from partition.group.scheduling.timers import Timers
+from partition.group.system_objects import StoredRecord, SystemObjects
+from partition.objects.kinds import TIME
+
+TIME_LOCAL: Final = 0x8_0000
+"""Local id of the object, in the group's first partition."""
+NOTE_S: Final = 1.0
+RETURN_S: Final = 10.0
+"""How long rooms wait for their members once clients can connect again. Client libraries try again after 5 s
+at the latest."""
+LOOK_S: Final = 0.25
+RESTART_S: Final = 2.0
+"""After a longer standstill, members that were lost before it are awaited, too: when a cluster stops in
+order, its gateways are the first."""
+
+
+class StoredTime(StoredRecord):
+    """When the group was executed last, while rooms with deadlines had members."""
+
+    KIND: ClassVar[str] = TIME
+
+    at: float
+
+
+class Standstill:
+    """The deadlines of the rooms of a group."""
+
+    def __init__(
+        self,
+        objects: SystemObjects,
+        first_partition: int,
+        rooms: RoomRegistry,
+        outcomes: Outcomes,
+        timers: Timers,
+    ) -> None:
+        self._objects = objects
+        self._turn = objects.turn
+        self._oid = object_id(first_partition, TIME_LOCAL)
+        self._rooms = rooms
+        self._outcomes = outcomes
+        self._timers = timers
+        self._noted = 0.0
+        self._gateways: set[int] = set()
+        """Those with a connection to this worker."""
+        self._waiting: set[int] = set()
+        """The objects of rooms that still stand still."""
+        self._looked, self._until = 0.0, 0.0
+        self._was_restart = False
+        self._plugins: PluginTable | None = None
+        self._kinds: tuple[str, ...] = ()
+
+    def load(self) -> None:
+        """Load when the former primary has executed something."""
+        kept = self._objects.get(self._oid, StoredTime)
+        self._noted = kept.at if kept is not None else 0.0
+
+    # --- while the group is executed ---
+
+    def _with_deadlines(self) -> Iterable[int]:
+        """The objects of rooms that have deadlines and members."""
+        if self._plugins is not self._outcomes.plugins:
+            self._plugins = self._outcomes.plugins
+            kinds = self._plugins.rooms.items()
+            self._kinds = tuple(name for name, one in kinds if one.kind is not None and one.kind.deadlines)
+        for name in self._kinds:
+            yield from self._rooms.occupied(name)
+
+    def _is_used(self) -> bool:
+        """Whether a member of such a room is connected."""
+        if not self._kinds and self._plugins is self._outcomes.plugins:
+            return False  # asked for each log entry, and most games have no deadlines
+        rooms = map(self._rooms.of_object, self._with_deadlines())
+        return any(room is not None and room.connections() for room in rooms)
+
+    def note(self) -> None:
+        """Store the time with this turn, if it matters."""
+        if self._noted != self._turn.now and self._is_used():
+            self._noted = self._turn.now
+            self._objects.put(self._oid, StoredTime(self._noted))
+
+    def next_due(self) -> float:
+        """When `run` is needed."""
+        if self._waiting:
+            return self._looked + LOOK_S
+        return self._noted + NOTE_S if self._is_used() else inf
+
+    def run(self, guard: CrashGuard, has_time: Callable[[], bool]) -> None:
+        """Store the time, and let the rooms go on whose members are back."""
+        now = self._turn.now
+        if not self._gateways:
+            self._until = now + RETURN_S
+        if self._waiting and now - self._looked >= LOOK_S:
+            since, self._looked = self._looked, now
+            self._waiting = {oid for oid in self._waiting if now < self._until and self._lacks_members(oid)}
+            self._delay(self._waiting, since)
+        if now - self._noted >= NOTE_S:
+            self.note()
+
+    # --- after a standstill ---
+
+    def go_on(self) -> None:
+        """The group is executed again, and nothing has run yet."""
+        rooms = {*self._with_deadlines()}
+        if rooms and 0 < self._noted < self._turn.now:
+            self._was_restart = self._turn.now - self._noted > RESTART_S
+            self._delay(rooms, self._noted)
+            self._waiting, self._looked = rooms, self._turn.now
+            self._until = self._turn.now + RETURN_S
+
+    def gateway_connected(self, gateway: int) -> None:
+        """The connections at this gateway reach their clients."""
+        self._gateways.add(gateway)
+
+    def _lacks_members(self, oid: int) -> bool:
+        """Whether a member has lost its connection by the standstill, and has no other one yet."""
+        room = self._rooms.of_object(oid)
+        return room is not None and any(
+            viewer.lost and self._was_restart
+            if viewer.binding == NOT_CONNECTED
+            else viewer.binding[0] not in self._gateways
+            for viewer in room.viewers.values()
+        )
+
+    def _delay(self, rooms: set[int], since: float) -> None:
+        """Add the time since then to the deadlines of rooms that were still ahead."""
+        dispatcher, seconds = self._outcomes.dispatcher, self._turn.now - since
+        for oid in sorted(rooms):
+            try:
+                room = dispatcher.store.live(oid)
+                kind = dispatcher.plugins.kinds.of_class(type(room)) if room is not None else None
+            except PluginLoadError:
+                continue  # each callback on the object fails with an incident that has the reason
+            if room is None or kind is None:
+                continue
+            values = {name: room.__dict__[name] for name in kind.deadlines}
+            later = {name: _later(value, since, seconds) for name, value in values.items()}
+            changed = {name: value for name, value in later.items() if value != values[name]}
+            if changed:
+                outcome = dispatcher.admin_put(oid, kind.name, changed, None, SYSTEM_CALLER, "deadline")
+                self._outcomes.apply(outcome, SYSTEM_CALLER)
+                self._turn.end_if_large()
+        self._timers.delay(rooms, since, seconds)
+
+
+def _later(value: Any, since: float, seconds: float) -> Any:
+    """A deadline, or several, with those later that are after `since`."""
+    if isinstance(value, dict):
+        return {name: _later(one, since, seconds) for name, one in value.items()}
+    if isinstance(value, list):
+        return [_later(one, since, seconds) for one in value]
+    return value + seconds if type(value) in (int, float) and value > since else value

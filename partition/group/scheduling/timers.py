@@ -1,0 +1,202 @@
+"""Durable timers on objects: they are stored when they are set, so that a crash does not lose them."""
+
+from __future__ import annotations
+
+import heapq
+from collections import deque
+from collections.abc import Callable, Iterator, Set
+from functools import partial
+from math import inf
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from connserver.protocol.ids import format_oid, partition_of
+from connserver.protocol.model import Message
+from partition.callbacks.effects import SYSTEM_CALLER, SetTimer
+from partition.group.faults.crash_guard import CrashGuard
+from partition.group.faults.suspects import key_of
+from partition.group.messaging.call_routing import CallRouter
+from partition.group.outcomes import Outcomes
+from partition.group.system_objects import SystemObjects
+from partition.group.turn import TurnBuilder
+from partition.objects.kinds import TIMER
+
+SLACK = 1_024
+"""Most outdated entries in the queue, besides as many as there are timers; then it is built again."""
+
+
+class Timer(Struct, frozen=True):
+    """`method` of the object `target` runs at `due` (Unix seconds) with `arguments`."""
+
+    oid: int
+    target: int
+    name: str
+    method: str
+    due: float
+    arguments: Message
+
+
+def _stored(timer: Timer) -> Message:
+    return {
+        "target": timer.target,
+        "name": timer.name,
+        "method": timer.method,
+        "due": timer.due,
+        "arguments": timer.arguments,
+    }
+
+
+class Timers:
+    """All timers of a group's objects. Setting a timer replaces the one with the same object and name."""
+
+    def __init__(self, objects: SystemObjects) -> None:
+        self._objects = objects
+        self._by_name: dict[tuple[int, str], Timer] = {}
+        self._queue: list[tuple[float, int]] = []
+        self._by_oid: dict[int, Timer] = {}
+        self._held: list[tuple[float, int]] = []
+        """(due, id) of overdue timers that may not run; some may have been replaced since."""
+
+    def __len__(self) -> int:
+        return len(self._by_oid)
+
+    def load(self) -> None:
+        """Load the timers from the group's objects."""
+        for oid, kept in self._objects.of_kind(TIMER):
+            self._add(
+                Timer(oid, kept["target"], kept["name"], kept["method"], kept["due"], kept["arguments"])
+            )
+
+    def apply(self, change: SetTimer) -> None:
+        """Set, replace or cancel a timer."""
+        former = self._by_name.get((change.oid, change.name))
+        if change.cancel:
+            if former:
+                self._remove(former)
+            return
+        oid = former.oid if former else self._objects.allocate(partition_of(change.oid))
+        timer = Timer(oid, change.oid, change.name, change.method, change.due, change.arguments)
+        self._objects.write(oid, TIMER, _stored(timer))
+        self._add(timer)
+
+    def delay(self, targets: Set[int], since: float, seconds: float) -> None:
+        """Let the timers of these objects that were due after `since` be due so much later."""
+        found = [one for one in self._by_oid.values() if one.target in targets and one.due > since]
+        for timer in found:
+            later = replace(timer, due=timer.due + seconds)
+            self._objects.write(later.oid, TIMER, _stored(later))
+            self._add(later)
+
+    def of_objects(self, targets: Set[int]) -> list[Timer]:
+        """Return the pending timers of these objects."""
+        return [timer for timer in self._by_oid.values() if timer.target in targets]
+
+    def reverse(self, oid: int, after: Message | None, before: Message | None) -> str:
+        """Cancel the timer `after` and set `before` again; returns why that is impossible, or ""."""
+        if after is not None:
+            present = self._by_oid.get(oid)
+            if present is None or _stored(present) != after:
+                return "has run or was changed"
+            self._remove(present)
+        if before is not None and (before["target"], before["name"]) not in self._by_name:
+            self._objects.write(oid, TIMER, before)
+            self._add(Timer(oid, **before))  # type: ignore[arg-type]
+        return ""
+
+    @property
+    def next_due(self) -> float:
+        """When the first timer may be due; infinity if there is none."""
+        return self._queue[0][0] if self._queue else inf
+
+    def due(self, now: float, may_run: Callable[[Timer], bool]) -> Iterator[Timer]:
+        """Remove and return the timers that are due, one by one, so that each runs in the entry of its
+        removal.
+
+        One that may not run is held until `release`.
+        """
+        due_now: deque[tuple[float, int]] = deque()
+        while self._queue and self._queue[0][0] <= now:
+            due_now.append(heapq.heappop(self._queue))
+        try:
+            while due_now:
+                due, oid = due_now.popleft()
+                timer = self._by_oid.get(oid)  # an earlier one may have cancelled or replaced it
+                if timer is None or timer.due != due:
+                    continue
+                if may_run(timer):
+                    self._remove(timer)
+                    yield timer
+                else:
+                    self._held.append((due, oid))
+        finally:
+            for entry in due_now:  # the caller has no more time
+                heapq.heappush(self._queue, entry)
+
+    def release(self) -> None:
+        """Try the held timers again: other plugins are attached now, or a quarantine has ended."""
+        for entry in self._held:
+            heapq.heappush(self._queue, entry)
+        self._held.clear()
+
+    @property
+    def held(self) -> list[Timer]:
+        """Overdue timers that may not run."""
+        found = ((due, self._by_oid.get(oid)) for due, oid in self._held)
+        return [timer for due, timer in found if timer is not None and timer.due == due]
+
+    def _add(self, timer: Timer) -> None:
+        self._by_name[timer.target, timer.name] = timer
+        self._by_oid[timer.oid] = timer
+        heapq.heappush(self._queue, (timer.due, timer.oid))
+        if len(self._queue) > 2 * len(self._by_oid) + SLACK:
+            # most are of timers that were replaced before they were due
+            held = set(self._held)
+            self._queue = [
+                entry for one in self._by_oid.values() if (entry := (one.due, one.oid)) not in held
+            ]
+            heapq.heapify(self._queue)
+
+    def _remove(self, timer: Timer) -> None:
+        del self._by_name[timer.target, timer.name]
+        del self._by_oid[timer.oid]
+        self._objects.delete(timer.oid, TIMER)
+
+
+class TimerRuns:
+    """Runs the methods of timers that are due."""
+
+    def __init__(self, timers: Timers, outcomes: Outcomes, router: CallRouter, turn: TurnBuilder) -> None:
+        self._timers = timers
+        self._outcomes = outcomes
+        self._router = router
+        self._turn = turn
+        outcomes.handle(SetTimer, lambda effect, caller, request: timers.apply(effect))
+
+    def run(self, guard: CrashGuard, has_time: Callable[[], bool]) -> None:
+        """Run what is due, as long as there is time."""
+        for timer in self._timers.due(self._turn.now, partial(self._may_run, guard)):
+            guard.begins(self._key(timer))
+            outcome = self._outcomes.dispatcher.internal(
+                timer.method, timer.arguments, me=timer.target, caller=SYSTEM_CALLER, now=self._turn.now
+            )
+            self._outcomes.apply(outcome, SYSTEM_CALLER)
+            self._router.deliver_local()  # while the crash guard still has its key
+            self._turn.end_if_large()
+            if not has_time():
+                break
+
+    def next_due(self) -> float:
+        """When the first timer may be due; infinity if there is none."""
+        return self._timers.next_due
+
+    def _may_run(self, guard: CrashGuard, timer: Timer) -> bool:
+        method = self._outcomes.plugins.internals.get(timer.method)
+        if method is None or not method.signature.fits(timer.arguments):
+            return False
+        return guard.allows(self._key(timer), timer.method, method.plugin, method.version)
+
+    def _key(self, timer: Timer) -> int:
+        """The key of a timer; another version of the plugin may run it again."""
+        method = self._outcomes.plugins.internals[timer.method]
+        return key_of("timer", format_oid(timer.oid), method.plugin, method.version)

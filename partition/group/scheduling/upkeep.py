@@ -1,0 +1,114 @@
+"""Regular work of the server itself: it ends what is over, and writes what changes too often to be written at
+once.
+
+Views and transient fields are written every WRITE_INTERVAL_S, so a failover sets them back by at most half a
+second.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+from math import inf
+
+from partition.group.faults.crash_guard import CrashGuard
+from partition.group.messaging.call_routing import CallRouter
+from partition.group.rooms.members import Members
+from partition.group.rooms.room_registry import RoomRegistry
+from partition.group.sessions.endings import Endings
+from partition.group.sessions.session_registry import SessionRegistry
+from partition.group.transients import Transients
+from partition.group.turn import TURN_BYTES, TurnBuilder
+
+EXPIRY_S = 1.0
+"""Interval of ending idle rooms and expired sessions."""
+
+WRITE_INTERVAL_S = 0.4
+"""Longest time from the start of one pass over the changed views and transient fields to the end of the next.
+The rest of half a second is left for a late tick and the commit."""
+
+MIN_INTERVAL_S = 0.1
+"""Shortest time between the starts of two passes, however long they take."""
+
+SHARE_TICK_S = 0.01
+SHARE_ENTRY_S = 0.05
+"""How much earlier a pass may start to share a tick, or a log entry, that happens anyway."""
+
+OBJECTS_PER_TICK = 1_024
+"""One tick of a pass writes this many objects, and more only while it has time."""
+
+ALL = 1 << 32
+
+
+class Expiry:
+    """Ends idle rooms and expired sessions."""
+
+    def __init__(self, members: Members, endings: Endings, router: CallRouter, turn: TurnBuilder) -> None:
+        self._members = members
+        self._endings = endings
+        self._router = router
+        self._turn = turn
+        self._at = 0.0
+
+    def run(self, guard: CrashGuard, has_time: Callable[[], bool]) -> None:
+        """End what is over; if some are left, the next tick continues."""
+        if self._turn.now - self._at < EXPIRY_S:
+            return
+        all_rooms = self._members.delete_unused(guard)
+        if self._endings.expire(guard, self._router) and all_rooms:
+            self._at = self._turn.now
+
+    def next_due(self) -> float:
+        """When something may be over; infinity if nothing is known yet."""
+        due = min(self._members.next_unused(), self._endings.next_expiry())
+        return max(due, self._at + EXPIRY_S)
+
+
+class DelayedWrites:
+    """Writes changed views and transient fields in passes, each of which may take several ticks."""
+
+    def __init__(self, sessions: SessionRegistry, rooms: RoomRegistry, transients: Transients) -> None:
+        self._sessions = sessions
+        self._rooms = rooms
+        self._transients = transients
+        self._turn = sessions.turn
+        self._started_at = self._due = 0.0
+        self._is_writing = self._has_views_left = False
+        self._partitions: deque[int] = deque()
+        """The partitions that this pass has yet to save."""
+
+    def run(self, guard: CrashGuard, has_time: Callable[[], bool]) -> None:
+        """Start a pass if it is time, or continue one."""
+        turn = self._turn
+        if not self._is_writing:
+            if turn.now < self._due - (SHARE_ENTRY_S if turn.has_changes else SHARE_TICK_S):
+                return
+            self._started_at, self._has_views_left = turn.now, True
+            self._partitions.extend(self._transients.unsaved)
+        if self._has_views_left:
+            self._has_views_left = not self._rooms.write_views(self._sessions.write_views(OBJECTS_PER_TICK))
+        saved = 0
+        while self._partitions and turn.size < TURN_BYTES and (saved < OBJECTS_PER_TICK or has_time()):
+            saved += self._transients.save(self._partitions.popleft(), retry=True)
+        self._is_writing = self._has_views_left or bool(self._partitions)
+        duration = turn.now - self._started_at
+        self._due = self._started_at + max(WRITE_INTERVAL_S - duration, MIN_INTERVAL_S)
+        if self._has_views_left and not self._partitions and turn.now >= self._due:
+            self._is_writing = (
+                False  # views that change faster than they are written must not hold up the rest
+            )
+
+    def write_all(self) -> None:
+        """Write everything now: the group is about to be handed over."""
+        self._sessions.write_views(ALL)
+        self._rooms.write_views(ALL)
+        for partition in list(self._transients.unsaved):
+            self._turn.end_if_large()
+            self._transients.save(partition, retry=True)
+
+    def next_due(self) -> float:
+        """When there is something to write; infinity if nothing has changed."""
+        if self._is_writing:
+            return 0.0
+        has_changes = self._transients.unsaved or self._sessions.has_changed_views
+        return self._due if has_changes or self._rooms.has_changed_views else inf

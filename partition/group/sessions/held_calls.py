@@ -1,0 +1,62 @@
+"""Joins that wait (`WelcomeRates.must_wait`), and the calls behind them.
+
+Nothing of this is stored: if the worker crashes, the gateway sends the calls to the next one.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+from math import inf
+
+from connserver.cluster.messages import RequestKind
+from partition.group.faults.crash_guard import CrashGuard
+from partition.group.messaging.operations import Binding
+from partition.group.turn import TurnBuilder
+
+_CALL = int(RequestKind.CALL)
+
+RETRY_S = 0.05
+"""How often the first call of each connection is tried."""
+
+
+class HeldCalls:
+    """The waiting calls of each connection, in order. `request`: that of the group."""
+
+    __slots__ = ("_request", "_tried_at", "_turn", "calls")
+
+    def __init__(
+        self, turn: TurnBuilder, request: Callable[[int, int, int, int, bytes, float], None]
+    ) -> None:
+        self._turn = turn
+        self._request = request
+        self.calls: dict[Binding, deque[tuple[int, bytes]]] = {}
+        self._tried_at = 0.0
+
+    def hold(self, binding: Binding, sequence: int, body: bytes) -> None:
+        """Let a call wait, and all that follow on its connection."""
+        self.calls.setdefault(binding, deque()).append((sequence, body))
+
+    def mentions(self, binding: Binding, room: str) -> bool:
+        """Whether a waiting call of this connection may be about this room."""
+        name = room.encode()
+        return any(name in body for _, body in self.calls.get(binding, ()))
+
+    def drop(self, binding: Binding) -> None:
+        """The connection is closed. The client sends the calls again when it resumes."""
+        self.calls.pop(binding, None)
+
+    def run(self, guard: CrashGuard, has_time: Callable[[], bool]) -> None:
+        """Run the calls again; the first one may have to wait longer."""
+        self._tried_at = self._turn.now
+        for binding in list(self.calls):
+            calls = self.calls.pop(binding)
+            while calls and binding not in self.calls and has_time():
+                self._request(*binding, _CALL, *calls.popleft(), self._turn.now)
+                self._turn.end_if_large()
+            if calls:
+                self.calls.setdefault(binding, deque()).extend(calls)
+
+    def next_due(self) -> float:
+        """When to try again; infinity if nothing waits."""
+        return self._tried_at + RETRY_S if self.calls else inf

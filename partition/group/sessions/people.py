@@ -1,0 +1,79 @@
+"""What callbacks can ask about people: who is connected, who is in their room, and what they saw."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any
+
+from connserver.plugin.rooms import Member
+from connserver.protocol.model import Message
+from connserver.protocol.objects import Object
+from partition.callbacks.context_views import Smoothing
+from partition.callbacks.effects import Caller
+from partition.group.rooms.attendance import Attendance
+from partition.group.rooms.room_registry import RoomRegistry
+from partition.group.sessions.session import NO_ROLES
+from partition.group.sessions.session_registry import SessionRegistry
+from partition.group.sync.rewind import rewound
+
+
+class People:
+    """The answers for the dispatcher of a group."""
+
+    def __init__(self, sessions: SessionRegistry, rooms: RoomRegistry, attendance: Attendance) -> None:
+        self._rooms = rooms
+        self._sessions = sessions
+        self._attendance = attendance
+        self._request_address = ""
+
+    def is_online(self, user: int) -> bool:
+        """Whether a client of a user of this group is connected."""
+        sessions, leaving = self._sessions.of_user(user), self._sessions.leaving
+        return any(session.binding is not None and session is not leaving for session in sessions)
+
+    def members(self, room: str) -> list[Member]:
+        """The members of a room in the order of their names."""
+        return self._attendance.all(room)
+
+    def member(self, room: str, user: int) -> Member | None:
+        """A user as a member of a room; None if it is none."""
+        return self._attendance.one(room, user)
+
+    def spectators(self, room: str) -> list[Member]:
+        """Those of a room, in the order of their names."""
+        return self._attendance.spectators(room)
+
+    def rewind(self, room: Object, smoothing: Smoothing, at: float, now: float) -> dict[str, Any]:
+        """Copies of the entries of a room's fast field, as its clients drew them at a time."""
+        registered = self._rooms.of_object(room.oid)
+        return rewound(registered.past if registered is not None else None, room, smoothing, at, now)
+
+    def roles(self, user: int) -> frozenset[str]:
+        """The roles that a user of this group has from its logins, and from operators."""
+        given = self._sessions.granted_roles.get(user, NO_ROLES)
+        return given.union(*(session.roles for session in self._sessions.of_user(user)))
+
+    @contextmanager
+    def request_from(self, address: str) -> Iterator[None]:
+        """Give this address to the callbacks that run meanwhile without a session: for a login or HTTP."""
+        self._request_address = address
+        try:
+            yield
+        finally:
+            self._request_address = ""
+
+    def address(self, caller: Caller) -> str:
+        """The IP address of the client that caused a callback, or "".
+
+        It is not a field of `Caller`, because callers are stored with continuations and outbox messages.
+        """
+        if not caller.session:
+            return self._request_address
+        session = self._sessions.get(caller.session)
+        return session.address if session is not None else ""
+
+    def claims(self, session: int) -> Message:
+        """What the login of a session of this group says about its user."""
+        found = self._sessions.get(session)
+        return found.claims if found is not None else {}

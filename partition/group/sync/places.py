@@ -1,0 +1,120 @@
+"""Interest management for fast fields: which entries each subscriber with a view has and gets next."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Any
+
+from connserver.protocol.model import Message, Value
+from partition.group.rooms.room import Viewer
+from partition.group.sync.grid import Point, View, is_inside
+from partition.group.sync.sight import Seen, Sight
+from partition.group.sync.visibility import Part, Parts
+
+
+class Places:
+    """The entries of one field with places, for those clients that do not see all of them."""
+
+    def __init__(self, field: str, at: tuple[str, str]) -> None:
+        self.field = field
+        self._at = at
+        self._sight: Sight[str] | None = None
+        """None until a viewer has a view."""
+        self.used = False
+        """Whether a client may have only some of the entries."""
+
+    def begin(self, entries: Value, viewers: Iterable[Viewer]) -> None:
+        """Some of the viewers have a view, and all of them have all entries."""
+        assert isinstance(entries, dict)
+        self._sight, self.used = Sight(), True
+        for key, entry in entries.items():
+            self._sight.put(key, self._place(entry))
+        for viewer in viewers:
+            self.look(viewer)
+
+    def look(self, viewer: Viewer) -> None:
+        """A viewer may have another view."""
+        assert self._sight is not None
+        self._sight.set_view(viewer.session, viewer.view)
+
+    def leave(self, session: int) -> None:
+        """A viewer has left."""
+        if self._sight is not None:
+            self._sight.forget(session)
+
+    def add_parts(self, entries: Any, parts: Parts, own: dict[int, list[Part]]) -> None:
+        """Add to `own` the part of a change for each session that sees only some of the entries.
+
+        `parts` has the change of the whole field, and gets those parts. Sessions that see the same share one.
+        """
+        sight, field = self._sight, self.field
+        assert sight is not None
+        change: Any = parts.get((field, ""))
+        if change is None and sight.is_idle:
+            return
+        changed, removed = self._apply(change, entries, sight) if change else ({}, {})
+        sight.begin()
+        for session in sight.due():
+            seen = sight.look(session)
+            if seen.entered or seen.left or seen.changed:
+                keys = frozenset(seen.entered), frozenset(seen.left), frozenset(seen.changed), seen.had_all
+                part = field, keys
+                if part not in parts:
+                    parts[part] = self._difference(seen, entries, changed, removed)
+                own.setdefault(session, []).append(part)
+        sight.end()
+        if not sight.has_views:
+            self._sight, self.used = None, False
+
+    def _apply(self, change: Any, entries: Any, sight: Sight[str]) -> tuple[Message, dict[str, list[Value]]]:
+        """Move the entries of a change. Returns their new values, and the paths removed within each."""
+        changed = change["set"][self.field] if "set" in change else {}
+        removed: dict[str, list[Value]] = {}
+        for path in change.get("gone", ()):
+            if len(path) == 2:
+                sight.drop(path[1])
+            elif len(path) > 2:
+                removed.setdefault(path[1], []).append(path)
+        x, y = self._at
+        for key in (*changed, *removed):
+            entry = entries[key]
+            sight.put(key, (entry[x], entry[y]))
+        return changed, removed
+
+    def _difference(
+        self, seen: Seen[str], entries: Message, changed: Message, removed: dict[str, list[Value]]
+    ) -> Message:
+        field, values = self.field, {}
+        # what the client has of an entry is replaced if that is unknown
+        gone = seen.left | seen.entered if seen.had_all else seen.left
+        paths: list[Value] = [[field, key] for key in sorted(gone)] if gone else []
+        for key in sorted(seen.entered):
+            values[key] = entries[key]
+        for key in sorted(seen.changed):
+            if key in changed:
+                values[key] = changed[key]
+            if key in removed:
+                paths += removed[key]
+        difference: Message = {"gone": paths} if paths else {}
+        if values:
+            difference["set"] = {field: values}
+        return difference
+
+    def inside(self, session: int, view: View, entries: Value, present: Value) -> Message:
+        """The entries that a viewer gets when it joins or resumes: those in its view.
+
+        `entries`: those of the last tick. `present`: the present ones if they are others, else None.
+        """
+        assert isinstance(entries, dict) and self._sight is not None
+        self._sight.set_view(session, view, fresh=True)
+        if isinstance(present, dict):
+            entries = present
+            near = {key for key, entry in entries.items() if is_inside(self._place(entry), view)}
+            self._sight.has_now(session, near)
+        else:
+            near = self._sight.all_for(session) or set()
+        return {key: entries[key] for key in sorted(near)}
+
+    def _place(self, entry: Any) -> Point:
+        x, y = self._at
+        return entry[x], entry[y]

@@ -1,0 +1,107 @@
+"""Sends the volatile values and fast fields that no tick has published, at each room's `send_hz`.
+
+Rooms with the same rate are published together in one *round* per slot (see `rooms/updates.py`), so that they
+share a wake-up. There are no rounds while nothing has changed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from math import inf
+
+from connserver.limits import DEFAULT_SEND_HZ
+from partition.callbacks.dispatch import Dispatcher
+from partition.callbacks.plugin_table import PluginTable
+from partition.group.faults.crash_guard import CrashGuard
+from partition.group.rooms.room import Room
+from partition.group.sync.room_states import RoomStates
+from partition.group.sync.room_values import RoomValues
+from partition.group.sync.shared_state import SharedState
+from partition.group.sync.updates import slot_at
+from partition.group.turn import TurnBuilder
+
+EARLY_S = 0.0002
+"""A round can begin this much early, with a tick that is due at the same time except for rounding."""
+
+PAUSE_FACTOR = 2
+"""The next round begins no earlier than this many times the duration of a round after its beginning."""
+
+
+class Publishing:
+    """Decides when rooms send what has changed. `clock`: seconds, to measure durations."""
+
+    def __init__(
+        self,
+        values: RoomValues,
+        room_states: RoomStates,
+        shared: SharedState,
+        dispatcher: Dispatcher,
+        turn: TurnBuilder,
+    ) -> None:
+        self.clock: Callable[[], float] = float
+        self._values = values
+        self._room_states = room_states
+        self._shared = shared
+        self._dispatcher = dispatcher
+        self._turn = turn
+        self._plugins: PluginTable | None = None
+        self._rates: dict[str, float] = {}
+        """The `send_hz` of each kind of room in `_plugins`."""
+        self._slots: dict[float, int] = {}
+        """For each rate, the slot of its last round."""
+        self._next_slot_at = 0.0
+        self._begun_at = 0.0
+        self._took_s = 0.0
+
+    def run(self, guard: CrashGuard, has_time: Callable[[], bool]) -> None:
+        """Send what has changed, as long as there is time."""
+        if not (self._is_busy or self._has_changes):
+            return
+        started = self.clock()
+        if not (self._is_busy or self._begin_round()):
+            return
+        self._values.publish(has_time)
+        self._room_states.publish_fast(has_time)
+        self._took_s += self.clock() - started
+
+    def _begin_round(self) -> bool:
+        """Queue the rooms of all rates that have reached a new slot; False if there are no such rates."""
+        now = self._turn.now
+        if now < self.next_due() - EARLY_S:
+            return False
+        if self._plugins is not self._dispatcher.plugins:
+            self._plugins = self._dispatcher.plugins
+            self._rates = {name: kind.declared.send_hz for name, kind in self._plugins.rooms.items()}
+        slots = {rate: slot_at(now, rate) for rate in (DEFAULT_SEND_HZ, *self._rates.values())}
+        due = {rate for rate, slot in slots.items() if self._slots.get(rate) != slot}
+        if not due:
+            return False
+        self._slots, self._begun_at, self._took_s = slots, now, 0.0
+        self._next_slot_at = min((slot + 1) / rate for rate, slot in slots.items())
+
+        def is_due(room: Room) -> bool:
+            return self._rates.get(room.kind, DEFAULT_SEND_HZ) in due
+
+        self._shared.refresh_some()
+        self._values.begin(is_due)
+        self._room_states.begin(is_due)
+        return True
+
+    @property
+    def _is_busy(self) -> bool:
+        """Whether some rooms are left from the last round."""
+        return self._values.is_busy or self._room_states.is_busy
+
+    @property
+    def _has_changes(self) -> bool:
+        return self._room_states.has_changes or self._values.has_changes or self._shared.is_outdated
+
+    def next_due(self) -> float:
+        """When `run` is needed: 0 as soon as possible, infinity if nothing has changed."""
+        if self._is_busy:
+            return 0.0
+        if not self._has_changes:
+            return inf
+        if self._turn.now < self._begun_at:
+            return 0.0  # the clock was set back
+        return max(self._next_slot_at, self._begun_at + PAUSE_FACTOR * self._took_s)

@@ -1,0 +1,302 @@
+"""What the clients in a room have of the shared fields of its object.
+
+Invariant: a client's copy equals what it may see of the object in the last entry of which it has the outputs.
+Of stored fields nothing is kept for that: the store remembers what a change has changed. `fast_fields` has
+the fields that are not stored.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Set
+from math import inf
+
+from connserver.cluster.feature_levels import Level
+from connserver.cluster.messages import OutputKind
+from connserver.errors import PluginLoadError
+from connserver.limits import OBJECT_BYTES
+from connserver.protocol.model import Message, pack
+from connserver.protocol.objects import Object
+from partition.callbacks.dispatch import Dispatcher
+from partition.callbacks.plugin_table import PluginTable, RoomKind
+from partition.group.messaging.operations import Binding
+from partition.group.rooms.room import NOT_CONNECTED, Room, Viewer
+from partition.group.rooms.room_registry import RoomRegistry
+from partition.group.sync.fast_fields import Changes, FastFields, present
+from partition.group.sync.following import move_followers
+from partition.group.sync.rewind import recorded
+from partition.group.sync.updates import Updates
+from partition.group.sync.visibility import Audience, Connections
+from partition.group.sync.whole import Whole, Wholes
+from partition.group.turn import TurnBuilder
+from partition.objects.kinds import Kind
+from partition.objects.shared_change import SharedChange, shared_state
+from partition.objects.store import Entries
+
+_INPUTS_LEVEL = int(Level.INPUTS)
+
+
+class RoomStates:
+    """Sends the shared fields of a group's rooms."""
+
+    def __init__(self, rooms: RoomRegistry, dispatcher: Dispatcher, turn: TurnBuilder) -> None:
+        self.rooms = rooms
+        self._dispatcher = dispatcher
+        self._store = dispatcher.store
+        self._turn = turn
+        self._queue: deque[int] = deque()
+        """The objects of the rooms that are left to publish in this round."""
+
+    def load(self) -> None:
+        """Let the first tick send all fast fields: it is unknown which values the clients have."""
+        for room in self.rooms.with_objects():
+            self._store.fast_changed(room.object, {})
+
+    def gateway_connected(self, gateway: int) -> None:
+        """A gateway has a new connection: updates that were sent on the last one may be lost."""
+        for room in self.rooms.with_objects():
+            if gateway in room.connections():
+                room.fast = None
+                for session in room.at_gateway(gateway):
+                    room.viewers[session].sent_ack = 0
+                self._store.fast_changed(room.object, {})
+
+    def plugins_changed(self, former: PluginTable) -> list[int]:
+        """Other plugins are used; returns the objects of rooms whose whole state has another form now."""
+        plugins, level = self._dispatcher.plugins, self._dispatcher.level
+        changed = {
+            name
+            for name in former.rooms.keys() | plugins.rooms.keys()
+            if _form(former, name, level) != _form(plugins, name, level)
+        }
+        for room in self.rooms.with_objects():
+            room.fast = room.updates = None  # they have the former classes
+            self._store.fast_changed(room.object, {})
+        return [room.object for room in self.rooms.with_objects() if room.kind in changed]
+
+    # --- stored fields ---
+
+    def publish(self, room: Room, kind: Kind, change: SharedChange, newcomers: Set[int]) -> None:
+        """Send what has changed in stored fields, but not to `newcomers`, which get the whole."""
+        if room.closing or not room.connections():
+            return  # members keep what they saw last, while `on_leave` runs for one after the other
+        if change.former is None:
+            self.refresh(room, newcomers)
+            return
+        audience = Audience(kind.shared)
+        parts = audience.split(change.difference(kind))
+        for connections, part in audience.deliveries(room, parts, left_out=newcomers):
+            self._send(connections, {"msg": "room.shared", "room": room.name, **part})
+
+    def refresh(self, room: Room, newcomers: Set[int] = frozenset()) -> None:
+        """Send the whole to all clients."""
+        wholes: Wholes = {}
+        for viewer in room.viewers.values():
+            if viewer.session not in newcomers:
+                self.send_whole(room, viewer, wholes)
+
+    def send_whole(self, room: Room, viewer: Viewer, wholes: Wholes) -> None:
+        """Send a client all that it sees of its room.
+
+        `wholes`: what was sent to others at this moment, so that it is read and packed once for all of them.
+        """
+        if viewer.binding == NOT_CONNECTED:
+            return
+        whole = wholes.get(room.oid)
+        if whole is None:
+            whole = wholes[room.oid] = self._whole(room)
+        # also if nothing is shared: a client waits for it, and learns its key, which needs no join
+        key = room.key(viewer.user, viewer.name)
+        head: Message = {"msg": "room.shared", "room": room.name, "key": key, "seq": room.history.last}
+        updates = self._updates(room)
+        if updates is not None:
+            if updates.declared.declared.live:
+                head["live"] = True
+            if timing := _timing(updates.declared, self._dispatcher.level):
+                head |= {"t": round(updates.state_time(self._turn.now), 3), **timing}
+        viewer.sent_ack, viewer.reads_compact = viewer.acked, True  # until its gateway says otherwise
+        if viewer.acked:
+            head["ack"] = viewer.acked
+        gateway, connection = viewer.binding
+        self._turn.output(gateway, [connection], OutputKind.EVENT, whole.message(head, room, viewer, key))
+
+    def _whole(self, room: Room) -> Whole:
+        kind, live = self._kind_of(room), self._live(room)
+        if kind is None:
+            return Whole(Audience(()), {})
+        whole = Whole(Audience(kind.shared), shared_state(kind, self._store.image(room.object)))
+        if kind.fast and live is not None:
+            move_followers(self.rooms, room, live)  # after a failover they have their stored views
+            whole.fast = room.fast
+            if whole.fast is None:
+                whole.fast = FastFields(kind, live, *self._present(room, kind, live))
+                if sum(map(len, room.connections().values())) == 1:
+                    room.fast = whole.fast  # the others, if there are any, get everything with the next tick
+            if room.object in self._store.changed_fast:
+                whole.changed = self._present(room, kind, live)[0]
+        return whole
+
+    def size_of(self, room: Room) -> int:
+        """About how large the whole is."""
+        return self._store.size_of(room.object)
+
+    # --- fast fields ---
+
+    @property
+    def has_changes(self) -> bool:
+        """Whether fast fields or views have changed."""
+        return bool(self._store.changed_fast or self.rooms.moved_views)
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether some rooms are left to publish."""
+        return bool(self._queue)
+
+    def use_plain_updates(self, name: str, binding: Binding) -> None:
+        """A gateway has said that this connection reads no compact updates of a room."""
+        room = self.rooms.get(name)
+        viewer = room.by_binding.get(binding) if room is not None else None
+        if viewer is not None:
+            viewer.reads_compact = False
+
+    def ticked(self, room: Room) -> None:
+        """A tick of this room has just run: publish its changes if an update is due."""
+        if room.object in self._store.changed_fast or room.name in self.rooms.moved_views:
+            updates = room.updates or self._updates(room)
+            if updates is not None and updates.claim_after_tick(self._turn.now):
+                self._publish_fast(room, updates, self._turn.now)
+
+    def begin(self, is_due: Callable[[Room], bool]) -> None:
+        """Queue the rooms that have changes and are due."""
+        changed = self._store.changed_fast
+        for oid in sorted({*changed, *(room.object for room in self.rooms.moved_views.values())}):
+            room = self.rooms.of_object(oid)
+            if room is None:
+                changed.pop(oid, None)
+            elif is_due(room):
+                self._queue.append(oid)
+        for name in [name for name, room in self.rooms.moved_views.items() if not room.kind]:
+            del self.rooms.moved_views[name]
+
+    def publish_fast(self, has_time: Callable[[], bool]) -> None:
+        """Send the changes of the queued rooms, unless their ticks do that, as long as there is time."""
+        changed, moved = self._store.changed_fast, self.rooms.moved_views
+        while self._queue and has_time():
+            room = self.rooms.of_object(self._queue.popleft())
+            if room is None or not (room.object in changed or room.name in moved):
+                continue
+            updates = room.updates or self._updates(room)
+            if updates is None:
+                changed.pop(room.object, None)
+                moved.pop(room.name, None)
+            elif (time := updates.claim_between_ticks(self._turn.now)) is not None:
+                self._turn.end_if_large()
+                self._publish_fast(room, updates, time)
+
+    def _publish_fast(self, room: Room, updates: Updates, time: float) -> None:
+        """Send what has changed in a room's fast fields, views and acknowledgements."""
+        # A newcomer's whole state would otherwise be made by the first output, halfway through this update.
+        self._turn.send_postponed()
+        entries = self._store.changed_fast.pop(room.object, None) or {}
+        self.rooms.moved_views.pop(room.name, None)
+        if room.closing:
+            return
+        kind, live = updates.declared.kind, self._live(room)
+        if room.followers and live is not None:
+            move_followers(self.rooms, room, live)
+        if kind is not None and live is not None and kind.rewinds:
+            room.past = recorded(room.past, updates.declared, live, entries, round(time, 3))
+        changes: Changes = []
+        if kind is None or live is None or not (kind.fast and room.connections()):
+            room.fast = None
+        else:
+            changes = self._fast_changes(room, kind, live, entries)
+        if self._dispatcher.level >= _INPUTS_LEVEL:
+            updates.send(room, time, changes, self._turn)
+            return
+        for connections, change in changes:
+            message: Message = {"msg": "room.shared", "room": room.name, "t": round(time, 3), **change}
+            self._send(connections, message, OutputKind.VOLATILE)
+
+    def _fast_changes(self, room: Room, kind: Kind, live: Object, entries: Entries) -> Changes:
+        fast = room.fast
+        if fast is None:
+            fast = room.fast = FastFields(kind, live, *self._present(room, kind, live))
+            return list(fast.everything(room))
+        values, size = present(kind, live, entries)
+        fast.most_bytes += size
+        if fast.of is not live or fast.most_bytes > OBJECT_BYTES:
+            fast.of = live
+            values, fast.most_bytes = self._present(room, kind, live)
+            entries = dict.fromkeys(values)
+        return fast.publish(values, entries, room)
+
+    def _present(self, room: Room, kind: Kind, live: Object) -> tuple[Message, int]:
+        """The present fast fields and their size; none, and an incident, if they are too large to be sent."""
+        values, size = present(kind, live)
+        was_oversized, room.is_oversized = room.is_oversized, size > OBJECT_BYTES
+        if not room.is_oversized:
+            return values, size
+        if not was_oversized:
+            self._dispatcher.report(
+                f"room {room.name}: its fast fields have {size} bytes, more than {OBJECT_BYTES}, so members "
+                "see them empty: remove entries that are not needed, or use several rooms"
+            )
+        return {field.name: {} for field in kind.fast}, size
+
+    def _updates(self, room: Room) -> Updates | None:
+        """The updates of a room; None while no plugin declares its kind."""
+        declared = self._dispatcher.plugins.rooms.get(room.kind)
+        if room.updates is None and declared is not None:
+            room.updates = Updates(declared)
+        return room.updates
+
+    # --- objects ---
+
+    def _send(self, connections: Connections, message: Message, kind: OutputKind = OutputKind.EVENT) -> None:
+        body = pack(message)
+        for gateway, targets in connections.items():
+            self._turn.output(gateway, targets, kind, body)
+
+    def _kind_of(self, room: Room) -> Kind | None:
+        found = self._dispatcher.plugins.rooms.get(room.kind)
+        return found.kind if found is not None else None
+
+    def _live(self, room: Room) -> Object | None:
+        """The live object. Reading it finds out whether `Kind.differs`."""
+        try:
+            return self._store.live(room.object)
+        except PluginLoadError:
+            return None  # each callback on the object fails with an incident that has the reason
+
+
+def _form(plugins: PluginTable, name: str, level: int) -> object:
+    room = plugins.rooms.get(name)
+    if room is None or room.kind is None:
+        return None, {}
+    return shared_form(room.kind), _timing(room, level)
+
+
+def _timing(room: RoomKind, level: int) -> Message:
+    """What the whole state says about a kind's rates and inputs; nothing unless the kind is real-time."""
+    has_fast_fields = room.kind is not None and room.kind.fast
+    if not (has_fast_fields or room.declared.ticks or any(method.fast for method in room.methods.values())):
+        return {}
+    timing: Message = {"send_hz": _rate(room.declared.send_hz)}
+    if room.tick_period_s < inf:
+        timing["tick_hz"] = _rate(1 / room.tick_period_s)
+    if level >= Level.INPUTS:
+        timing["inputs"] = [*room.inputs]
+    return timing
+
+
+def _rate(hz: float) -> float:
+    """A rate as it was declared: without the rounding error of its period, and an integer if it is whole."""
+    hz = float(f"{hz:.12g}")
+    return int(hz) if hz.is_integer() else hz
+
+
+def shared_form(kind: Kind) -> object:
+    """What decides how an object looks to clients; None if they see nothing of it."""
+    fields = [(one.name, one.shared, one.type.members) for one in (*kind.shared, *kind.fast)]
+    return (kind.schema, fields) if fields else None

@@ -1,0 +1,169 @@
+"""Sends what clients see of rooms and users: the whole to a newcomer, then what has changed.
+
+Changes and newcomers of a turn wait for the next output, so that those of a moment travel together. So they
+are in one order with everything else that is sent.
+"""
+
+from __future__ import annotations
+
+import itertools
+
+from msgspec import Struct
+
+from connserver.cluster.messages import OutputKind
+from connserver.plugin.rooms import RoomObject
+from partition.callbacks.plugin_table import PluginTable
+from partition.group.outcomes import Outcomes
+from partition.group.rooms.room import NOT_CONNECTED, Room, Viewer
+from partition.group.sessions.initial_state_rates import WelcomeRates
+from partition.group.sessions.kept_replies import RequestSource
+from partition.group.sessions.user_states import UserStates
+from partition.group.sync.room_states import RoomStates
+from partition.group.sync.whole import Wholes
+from partition.group.turn import TurnBuilder
+from partition.objects.shared_change import SharedChange, combined
+
+REFRESHED_PER_TICK = 256
+"""Rooms and users whose clients get the whole in one tick after a change of plugins."""
+
+
+class _Newcomer(Struct, frozen=True):
+    """A session that has joined a room, or has another connection.
+
+    `has_state`: its client has the state already. `events`: past ones. `reply`: to its join, with the
+    request. `resumed`: the client may have volatile values that were removed since.
+    """
+
+    room: Room
+    session: int
+    has_state: bool
+    events: list[bytes]
+    reply: tuple[RequestSource, bytes] | None
+    resumed: bool
+
+
+class SharedState:
+    """The shared fields of a group's rooms and users."""
+
+    def __init__(
+        self,
+        outcomes: Outcomes,
+        room_states: RoomStates,
+        user_states: UserStates,
+        rates: WelcomeRates,
+        turn: TurnBuilder,
+    ) -> None:
+        self._dispatcher = outcomes.dispatcher
+        self._store = outcomes.dispatcher.store
+        self._rooms = room_states.rooms
+        self._room_states = room_states
+        self.user_states = user_states
+        self.rates = rates
+        self._turn = turn
+        self._changes: dict[int, list[SharedChange]] = {}
+        """What has changed since the last output, by object."""
+        self._newcomers: list[_Newcomer] = []
+        """Those since the last output."""
+        self._outdated: dict[int, None] = {}
+        """Rooms and users whose clients have what other plugins shared, by object."""
+        self._send_all = self._send  # the same object each time, as `postpone` demands
+        outcomes.when_shared(self._changed)
+
+    # --- what waits for the next output ---
+
+    def _changed(self) -> None:
+        """Objects that clients see have changed."""
+        changes, self._store.shared_changes = self._store.shared_changes, []
+        for change in changes:
+            self._changes.setdefault(change.image.oid, []).append(change)
+        self._turn.postpone(self._send_all, 0)
+
+    def welcome(
+        self,
+        room: Room,
+        viewer: Viewer,
+        *,
+        has_state: bool = False,
+        history: int = 0,
+        reply: tuple[RequestSource, bytes] | None = None,
+        resumed: bool = False,
+    ) -> None:
+        """Send a viewer the state of its room, the reply to its join, past events and volatile values."""
+        events = room.history.since(room.history.last - history)[1] if history else []
+        newcomer = _Newcomer(room, viewer.session, has_state, events, reply, resumed)
+        self._newcomers.append(newcomer)
+        size = 0 if has_state else self._store.size_of(room.object)
+        self._turn.postpone(self._send_all, size + sum(map(len, events)))
+
+    def _send(self) -> None:
+        changes, self._changes = self._changes, {}
+        newcomers, self._newcomers = self._newcomers, []
+        whole = {(one.room.oid, one.session) for one in newcomers if not one.has_state}
+        for oid, several in changes.items():
+            change = combined(several)
+            kind, room = self._dispatcher.plugins.kinds.of_image(change.image), self._rooms.of_object(oid)
+            if oid in self._outdated:
+                self._refresh(oid)
+            elif kind is not None and not issubclass(kind.cls, RoomObject):
+                self.user_states.publish(kind, change)
+            elif kind is not None and room is not None:
+                left_out = {session for number, session in whole if number == room.oid}
+                self._room_states.publish(room, kind, change, left_out)
+        wholes: Wholes = {}
+        for one in newcomers:
+            place = one.room.oid, one.session
+            self._welcome(one, wholes, send_state=place in whole)
+            whole.discard(place)
+
+    def _welcome(self, one: _Newcomer, wholes: Wholes, *, send_state: bool) -> None:
+        room, viewer, before = one.room, one.room.viewers.get(one.session), self._turn.size
+        if viewer is not None and room.kind and send_state:
+            self._room_states.send_whole(room, viewer, wholes)
+        if one.reply is not None:
+            (gateway, connection, sequence), body = one.reply
+            self._turn.output(gateway, [connection], OutputKind.REPLY, body, sequence)
+        if viewer is None or viewer.binding == NOT_CONNECTED:
+            return
+        gateway, connection = viewer.binding
+        for event in one.events:
+            self._turn.output(gateway, [connection], OutputKind.EVENT, event)
+        resumed = one.resumed or bool(room.kind)
+        if room.volatile is not None or (resumed and room.loaded):
+            volatile = self._rooms.volatile(room)
+            for values in volatile.snapshot(viewer.session, self._turn.now, resumed=resumed):
+                self._turn.output(gateway, [connection], OutputKind.VOLATILE, values)
+        self.rates.add(viewer.user, self._turn.size - before)
+
+    # --- other plugins ---
+
+    def plugins_changed(self, former: PluginTable) -> None:
+        """The group uses other plugins: if they share other fields, clients get the whole again."""
+        changed = self._room_states.plugins_changed(former) + self.user_states.plugins_changed(former)
+        self._outdated.update(dict.fromkeys(changed))
+        self.refresh_some()
+
+    def inputs_enabled(self, plugins: PluginTable) -> None:
+        """An upgrade has finished: clients learn from the whole state which methods accept inputs."""
+        kinds = {name for name, kind in plugins.rooms.items() if kind.inputs}
+        self._outdated.update(
+            {room.object: None for room in self._rooms.with_objects() if room.kind in kinds}
+        )
+
+    @property
+    def is_outdated(self) -> bool:
+        """Whether `refresh_some` has something to do."""
+        return bool(self._outdated)
+
+    def refresh_some(self) -> None:
+        """Send the whole to some of the clients that have what other plugins shared."""
+        for oid in list(itertools.islice(self._outdated, REFRESHED_PER_TICK)):
+            self._refresh(oid)
+
+    def _refresh(self, oid: int) -> None:
+        """Send the whole to all clients that see an object."""
+        self._outdated.pop(oid, None)
+        room = self._rooms.of_object(oid)
+        if room is not None:
+            self._room_states.refresh(room)
+        else:
+            self.user_states.refresh(oid)

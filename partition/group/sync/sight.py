@@ -1,0 +1,273 @@
+"""Which placed entries the viewers of a room have, by their views: the circles in which they see.
+
+Everything that a view limits is one of these: volatile values and the entries of fast fields. A tick looks
+only at viewers that have moved or are near a change: at all entries in their view if they have moved, else at
+those that have changed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Hashable, Iterable
+from dataclasses import dataclass
+from typing import Generic, TypeVar
+
+from msgspec import Struct
+
+from partition.group.sync.grid import Grid, Point, View, cell_size
+
+K = TypeVar("K", bound=Hashable)
+
+MAX_SCANNED_CHANGES = 24
+"""Up to this many changed entries, comparing a view with each is faster than building a grid of them."""
+
+MAX_SCANNED_PAIRS = 600
+"""Up to this many pairs of a view and a changed position, comparing all is faster than using a grid."""
+
+
+@dataclass(slots=True)
+class _Look(Generic[K]):
+    """What one viewer has. `view`: None if it sees everything again since the last tick.
+
+    `had`: the entries that its client has; None for all. `moved`: the view has changed since the last tick.
+    """
+
+    view: View | None
+    had: set[K] | None
+    moved: bool = True
+
+
+class Seen(Struct, Generic[K], gc=False):
+    """What a tick changes for one viewer.
+
+    `entered` are new for its client, `left` it does not see any more, `changed` it has and sees.
+    `had_all`: its client had all entries, also those in `entered`, and `left` are all others.
+    """
+
+    entered: set[K]
+    left: set[K]
+    changed: set[K]
+    had_all: bool = False
+
+
+class Sight(Generic[K]):
+    """Placed entries and those who look at them."""
+
+    def __init__(self) -> None:
+        self.grid: Grid[K] = Grid()
+        """All entries with their places."""
+        self._touched: set[K] = set()
+        """Entries that were placed, moved, changed or removed since the last tick."""
+        self._changed_places: list[Point] = []
+        """Where these entries were at the last tick, and during a tick also where they are."""
+        self._recent: list[tuple[K, Point]] = []
+        """The touched entries that have a place, during a tick."""
+        self._recent_grid: Grid[K] | None = None
+        """A spatial index of those entries, built only when there are many."""
+        self._looks: dict[int, _Look[K]] = {}
+        self._due: set[int] = set()
+        """Viewers whose view has changed or whose client was sent its entries, since the last tick."""
+        self._centers: dict[float, Grid[int]] = {}
+        """The centres of the views, by the cell size that is best for their radius."""
+        self._outdated_centers: set[int] = set()
+        """Viewers that have moved since `_centers` was last needed. Small rooms never need it."""
+        self._has_new_radius = False
+
+    @property
+    def has_views(self) -> bool:
+        """Whether a viewer has a view."""
+        return bool(self._centers)
+
+    def __contains__(self, session: object) -> bool:
+        """Whether this viewer has a view."""
+        look = self._looks.get(session)  # type: ignore[call-overload]
+        return look is not None and look.view is not None
+
+    def sessions(self) -> Iterable[int]:
+        """The viewers that may have only some of the entries."""
+        return list(self._looks)
+
+    # --- entries ---
+
+    def put(self, key: K, point: Point) -> None:
+        """An entry is new, has moved, or has changed there."""
+        former = self.grid.put(key, point)
+        if key not in self._touched:
+            self._touched.add(key)
+            if former is not None:
+                self._changed_places.append(former)
+
+    def drop(self, key: K) -> None:
+        """An entry has no place any more, or is removed."""
+        former = self.grid.place_of(key)
+        if former is not None:
+            self._touched.add(key)
+            self._changed_places.append(former)
+            self.grid.drop(key)
+
+    # --- views ---
+
+    def set_view(self, session: int, view: View | None, *, fresh: bool = False) -> None:
+        """Change a view; None: everything. `fresh`: the client has nothing yet."""
+        look = self._looks.get(session)
+        if look is None and view is None:
+            return
+        if look is not None and view and look.view and view[2] == look.view[2] and not fresh:
+            if view != look.view:
+                look.view, look.moved = view, True
+                self._due.add(session)
+                self._outdated_centers.add(session)
+            return
+        self._move_center(session, look.view if look is not None else None, view)
+        if view is None and (look is None or fresh or look.had is None):
+            self._remove(session)
+            return
+        had = set[K]() if fresh else look.had if look is not None else None
+        self._looks[session] = _Look(view, had)
+        self._due.add(session)
+
+    def _move_center(self, session: int, former: View | None, view: View | None) -> None:
+        self._outdated_centers.discard(session)
+        self._has_new_radius = True
+        size = cell_size(view[2]) if view is not None else 0.0
+        if former is not None and (before := cell_size(former[2])) != size:
+            self._centers[before].drop(session)
+            if not len(self._centers[before]):
+                del self._centers[before]
+        if view is not None:
+            if size not in self._centers:
+                self._centers[size] = Grid(size)
+            self._centers[size].put(session, view[:2])
+
+    def _remove(self, session: int) -> None:
+        self._looks.pop(session, None)
+        self._due.discard(session)
+
+    def _update_centers(self) -> None:
+        while self._outdated_centers:
+            session = self._outdated_centers.pop()
+            view = self._looks[session].view
+            assert view is not None
+            self._centers[cell_size(view[2])].put(session, view[:2])
+
+    def has_now(self, session: int, entries: set[K]) -> None:
+        """The client of a viewer with a view has been sent these entries, and has no others."""
+        self._looks[session].had = entries
+        self._due.add(session)
+
+    def forget(self, session: int) -> None:
+        """A viewer has left."""
+        self.set_view(session, None)
+        self._remove(session)
+
+    def all_for(self, session: int) -> set[K] | None:
+        """The entries that a viewer sees, because its client gets all of them now; None for all there are."""
+        look = self._looks.get(session)
+        if look is None or look.view is None:
+            self._remove(session)
+            return None
+        self.has_now(session, inside := self.grid.within(look.view))
+        return set(inside)
+
+    def has(self, session: int) -> set[K]:
+        """The entries that the client of a viewer with a view has after this tick."""
+        return self._looks[session].had or set()
+
+    # --- ticks ---
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether no entry and no view has changed since the last tick."""
+        return not (self._touched or self._due)
+
+    def begin(self) -> None:
+        """A tick begins."""
+        if self._has_new_radius and self._centers:
+            self._has_new_radius = False
+            size, centers = max(self._centers.items(), key=lambda item: len(item[1]))
+            if len(centers) > 2 * len(self._centers.get(self.grid.size, ())):
+                self.grid.resize(size)  # moving all points needs a majority
+        self._recent, self._recent_grid, place_of = [], None, self.grid.place_of
+        for key in self._touched if self._looks else ():
+            if (point := place_of(key)) is not None:
+                self._recent.append((key, point))
+                self._changed_places.append(point)
+        if len(self._recent) > MAX_SCANNED_CHANGES:
+            self._recent_grid = Grid(self.grid.size)
+            for key, point in self._recent:
+                self._recent_grid.put(key, point)
+
+    def due(self) -> Iterable[int]:
+        """The viewers for which this tick may change something."""
+        places, resting = self._changed_places, len(self._looks) - len(self._due)
+        if len(places) * resting <= MAX_SCANNED_PAIRS:
+            return self._scan() if places else sorted(self._due)
+        if len(places) * len(self._centers) >= resting:
+            return self.sessions()  # this takes less time than finding out
+        self._update_centers()
+        near = (centers.within((*place, size)) for size, centers in self._centers.items() for place in places)
+        return sorted(self._due.union(*near))
+
+    def _scan(self) -> list[int]:
+        due, places, sessions = self._due, self._changed_places, []
+        for session, look in self._looks.items():
+            if session in due or look.view is None:
+                sessions.append(session)
+                continue
+            x, y, radius = look.view
+            square = radius * radius
+            for px, py in places:
+                if (px - x) * (px - x) + (py - y) * (py - y) <= square:
+                    sessions.append(session)
+                    break
+        return sessions
+
+    def look(self, session: int) -> Seen[K]:
+        """What this tick changes for a viewer."""
+        look, touched = self._looks[session], self._touched
+        had = look.had
+        if look.view is None:
+            assert had is not None
+            inside = set(self.grid.keys())
+            return Seen(inside - had, had - inside, touched & inside & had)
+        if look.moved or had is None:
+            look.moved = False
+            inside = look.had = self.grid.within(look.view)
+            if had is None:
+                return Seen(inside, {*self.grid.keys(), *touched} - inside, set(), had_all=True)
+            return Seen(inside - had, had - inside, touched & inside & had)
+        if not touched:
+            return Seen(set(), set(), set())
+        if self._recent_grid is not None:
+            near = self._recent_grid.within(look.view)
+        else:
+            x, y, radius = look.view
+            square = radius * radius
+            near = {
+                key for key, (px, py) in self._recent if (px - x) * (px - x) + (py - y) * (py - y) <= square
+            }
+        left = (had & touched) - near
+        entered, changed = near - had, near & had
+        had -= left
+        had |= entered
+        return Seen(entered, left, changed)
+
+    def end(self) -> None:
+        """The tick has ended: viewers that see everything again have it now."""
+        self._touched, self._changed_places = set(), []
+        due, self._due = self._due, set()
+        for session in due:
+            if self._looks[session].view is None:
+                del self._looks[session]
+
+    def check_invariants(self) -> None:
+        """Viewers have only entries that exist or whose removal is pending."""
+        self.grid.check_invariants()
+        self._update_centers()
+        views = {session: look.view for session, look in self._looks.items() if look.view is not None}
+        centers = {one: grid.place_of(one) for grid in self._centers.values() for one in grid.keys()}  # noqa: SIM118
+        assert centers == {session: view[:2] for session, view in views.items()}
+        assert all(map(len, self._centers.values())) and self._due <= self._looks.keys()
+        for session, look in self._looks.items():
+            assert look.had is None or look.had <= self.grid.keys() | self._touched
+            if session not in self._due and not self._touched:
+                assert look.view is not None and look.had == self.grid.within(look.view)

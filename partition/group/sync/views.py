@@ -1,0 +1,83 @@
+"""Carries out `ctx.view` and `ctx.follow`.
+
+A view belongs to a user: all sessions have the same one, in all their rooms, so a second window reveals
+nothing. The sessions' group passes it on to those rooms. A view that a room's own handler sets applies there
+at once, and is not sent back. Following an entry (`rooms.following`) concerns only that room.
+
+These messages are not logged, and can be lost in a failover.
+"""
+
+from __future__ import annotations
+
+from connserver.protocol.ids import named_id
+from partition.callbacks.effects import Caller, SetView
+from partition.group.messaging.call_routing import CallRouter
+from partition.group.messaging.operations import Look, LookAround
+from partition.group.outcomes import Outcomes
+from partition.group.rooms.room import Room
+from partition.group.rooms.room_registry import RoomRegistry
+from partition.group.sessions.pending_requests import PendingRequest
+from partition.group.sessions.session_registry import SessionRegistry
+from partition.group.sync.following import followed_view
+
+
+class Views:
+    """Sets the views of users, in their sessions and their rooms."""
+
+    def __init__(
+        self, sessions: SessionRegistry, rooms: RoomRegistry, outcomes: Outcomes, router: CallRouter
+    ) -> None:
+        self._sessions = sessions
+        self._rooms = rooms
+        self._store = outcomes.dispatcher.store
+        self._router = router
+        outcomes.handle(SetView, self._set)
+        router.handle(LookAround, self._set_in_sessions)
+        router.handle(Look, self._set_in_room)
+
+    def _set(self, effect: SetView, caller: Caller, request: PendingRequest | None) -> None:
+        room = self._rooms.of_object(effect.room)
+        source = room.name if room is not None and self._set_directly(room, effect) else ""
+        if effect.follow is None:
+            self._router.send_volatile(
+                effect.user, LookAround(effect.session, effect.view, effect.user, source)
+            )
+
+    def _set_directly(self, room: Room, effect: SetView) -> bool:
+        """Apply what a room's handler has set to that room. False if the user is not there."""
+        viewers, follow = room.viewers_of_user(effect.user), effect.follow
+        for viewer in viewers:
+            view, viewer.last_set = effect.view, effect
+            if follow is not None:
+                view = followed_view(self._store.live(room.object), follow, viewer.view)
+            if viewer.view != view:
+                self._rooms.set_view(room, viewer, view)
+            if viewer.follow != follow:
+                self._rooms.set_follow(room, viewer, follow)
+        return bool(viewers)
+
+    def _set_in_sessions(self, look: LookAround) -> None:
+        user, view, source = look.user, look.view, look.source
+        if not user and (named := self._sessions.get(look.session)) is not None:
+            user = named.user  # from release 4ef248e
+        for session in self._sessions.of_user(user):
+            if session.view != view:
+                self._sessions.set_view(session, view)
+            # A view from elsewhere may have reached the source room after it set this one, and replaced it.
+            may_have_crossed, session.view_source = session.view_source != source, source
+            # An unchanged view is sent, too: an earlier message to a room may have been lost.
+            for room in session.rooms:
+                if room != source or may_have_crossed:
+                    self._router.send_volatile(
+                        named_id("room", room), Look(room, session.oid, view, room == source)
+                    )
+
+    def _set_in_room(self, look: Look) -> None:
+        room = self._rooms.get(look.room)
+        viewer = room.viewers.get(look.session) if room is not None else None
+        if room is None or viewer is None or viewer.follow is not None:
+            return
+        # The room may have set newer views while this one was on its way back.
+        view = viewer.last_set.view if look.is_echo and viewer.last_set is not None else look.view
+        if viewer.view != view:
+            self._rooms.set_view(room, viewer, view)

@@ -1,0 +1,307 @@
+"""The volatile values of one room: the latest value of each sender and key, and which members receive it.
+
+A value may have a position; it is then *placed*. A session with a view receives placed values only while they
+are within it, and a removal when they leave it (`sight`). A tick sends only what has changed, packed once for
+all members that receive the same.
+
+Nothing here is in the log. After a failover a room begins without values; `restarted` makes the first message
+say that it is complete (`all: true`), so that clients drop what they had.
+"""
+
+from __future__ import annotations
+
+from itertools import count
+
+import msgpack
+from msgspec import Struct, field
+
+from connserver.limits import ROOM_OWN_VALUES, ROOM_STATE_BYTES, ROOM_VALUES_PER_MEMBER
+from connserver.protocol.model import Value, pack
+from connserver.protocol.packing import array_header
+from partition.group.sync.grid import Point, View
+from partition.group.sync.sight import Sight
+
+ROOM_OWNER = 0
+"""The owner of values that no member has set: they belong to the room and stay until they are removed."""
+
+Name = tuple[str, str]
+"""(sender, key): the name of a value for clients. It belongs to the session of the user that set it last."""
+
+Delivery = tuple[list[int] | None, list[bytes]]
+"""(sessions, or None for all members without a view; the messages for them)."""
+
+_CHANGES = bytes(msgpack.packb("changes"))
+
+
+class RoomValue(Struct):
+    """The latest value of a name. `packed`: the value as an item of `changes`, made when first needed."""
+
+    number: int
+    owner: int
+    key: str
+    sender: str
+    value: Value
+    at: Point | None
+    packed: bytes = b""
+
+    def pack(self) -> bytes:
+        """The value as an item of `changes`."""
+        if not self.packed:
+            self.packed = pack({"from": self.sender, "key": self.key, "value": self.value})
+        return self.packed
+
+    def pack_removal(self) -> bytes:
+        """An item of `changes` by which a client drops the value."""
+        return pack({"from": self.sender, "key": self.key, "value": None})
+
+
+class Change(Struct):
+    """What has happened to a value since the last tick.
+
+    `sent_to_all`: it had no position, so any client may have it; `was_placed`: it had one.
+    """
+
+    value: RoomValue
+    sent_to_all: bool
+    was_placed: bool
+    removed: bool = False
+
+    def pack(self) -> bytes:
+        """The change as an item of `changes`."""
+        return self.value.pack_removal() if self.removed else self.value.pack()
+
+
+class _Tick(Struct):
+    """The changes of one tick, grouped by who receives them."""
+
+    changes: dict[int, Change]
+    common: list[bytes] = field(default_factory=list)
+    """Items for every member."""
+    unplaced: set[int] = field(default_factory=set)
+    """Numbers of the values in `common`."""
+    newly_placed: list[Change] = field(default_factory=list)
+    """Values that every client may have and that now have a position."""
+    all_unplaced: list[bytes] | None = None
+    """Items for all values without a position; made when first needed."""
+
+
+class VolatileValues:
+    """All volatile values of a room."""
+
+    def __init__(self, room: str, *, restarted: bool = False) -> None:
+        self._room = room
+        self._restarted = restarted
+        self._used = restarted
+        """Whether a client may have received values of this room."""
+        self._numbers = count(1)
+        self._values: dict[int, RoomValue] = {}
+        self._by_name: dict[Name, int] = {}
+        self._by_owner: dict[int, dict[Name, int]] = {}
+        self._changes: dict[int, Change] = {}
+        self._removed: dict[Name, int] = {}
+        """The numbers of values that were removed since the last tick."""
+        self._sight: Sight[int] = Sight()
+        self._head: tuple[float, bool, bytes] = (-1.0, False, b"")
+        """The last message head: (time, `all`, bytes)."""
+
+    # --- values ---
+
+    def update(self, owner: int, sender: str, key: str, value: Value, at: Point | None) -> None:
+        """Set the value of a sender's key and make it the owner's; None removes it."""
+        name = sender, key
+        number = self._by_name.get(name)
+        former = self._values[number] if number is not None else None
+        if value is None:
+            if former is not None:
+                self._remove(former)
+            return
+        if former is None or former.owner != owner:
+            number = self._take_name(owner, name, former)
+        assert number is not None
+        self._used = True
+        current = self._values[number] = RoomValue(number, owner, key, sender, value, at)
+        change = self._changes.get(number)
+        if change is None:
+            placed = former is not None and former.at is not None
+            self._changes[number] = Change(current, former is not None and not placed, placed)
+        else:
+            # a snapshot may have sent the former value since the last tick
+            change.sent_to_all |= former is not None and former.at is None
+            change.value, change.removed = current, False
+        if at is not None:
+            self._sight.put(number, at)
+        elif former is not None:
+            self._sight.drop(number)
+
+    def _take_name(self, owner: int, name: Name, former: RoomValue | None) -> int:
+        """Make a name the owner's, new or taken from another; drops the owner's oldest value at the limit."""
+        if former is not None:
+            self._disown(former)
+        owned = self._by_owner.setdefault(owner, {})
+        most = ROOM_VALUES_PER_MEMBER if owner != ROOM_OWNER else ROOM_OWN_VALUES
+        if len(owned) >= most:
+            self._remove(self._values[next(iter(owned.values()))])
+            owned = self._by_owner.setdefault(owner, {})
+        # a value that was removed and set again within one tick keeps its number, so that it has one change
+        number = former.number if former else self._removed.pop(name, 0) or next(self._numbers)
+        owned[name] = self._by_name[name] = number
+        return number
+
+    def _disown(self, value: RoomValue) -> None:
+        owned = self._by_owner[value.owner]
+        del owned[value.sender, value.key]
+        if not owned:
+            del self._by_owner[value.owner]
+
+    def _remove(self, value: RoomValue) -> None:
+        number = value.number
+        self._disown(value)
+        del self._values[number], self._by_name[value.sender, value.key]
+        self._sight.drop(number)
+        change = self._changes.get(number)
+        if change is None:
+            change = self._changes[number] = Change(value, value.at is None, value.at is not None)
+        change.sent_to_all |= value.at is None
+        change.value, change.removed = value, True
+        self._removed[value.sender, value.key] = number
+
+    # --- members ---
+
+    def leave(self, session: int) -> None:
+        """Remove a session's view and its values."""
+        self._sight.forget(session)
+        for number in list(self._by_owner.get(session, {}).values()):
+            self._remove(self._values[number])
+
+    def set_view(self, session: int, view: View | None, *, fresh: bool = False) -> None:
+        """Change the circle in which a member receives placed values; None: it receives all.
+
+        `fresh`: the member's client has none of the room's values.
+        """
+        self._sight.set_view(session, view, fresh=fresh)
+
+    # --- messages ---
+
+    def snapshot(self, session: int, now: float, *, resumed: bool = False) -> list[bytes]:
+        """Messages with all values that a member receives; the first one says that they are complete.
+
+        No messages if there are no values; but after a resume (`resumed`) the client may have values that
+        were removed since, and is sent an empty message.
+        """
+        inside = self._sight.all_for(session)
+        items = [
+            one.pack()
+            for number, one in self._values.items()
+            if inside is None or one.at is None or number in inside
+        ]
+        if not items and not (resumed and self._used):
+            return []
+        return self._messages(items, now, complete=True)
+
+    def publish(self, now: float) -> list[Delivery]:
+        """The changes since the last tick, grouped by the members that receive the same."""
+        self._sight.begin()
+        tick = self._group_changes()
+        for_all = [change.pack() for change in self._changes.values()]
+        complete, self._restarted = self._restarted, False
+        deliveries: list[Delivery] = []
+        equal: dict[tuple[bool, bytes], tuple[list[int], list[bytes]]] = {}
+        concerns_all = complete or tick.common or tick.newly_placed
+        for session in self._sight.sessions() if concerns_all else self._sight.due():
+            if session not in self._sight:  # it sees everything again
+                missing = self._sight.look(session).entered - self._changes.keys()
+                deliveries.append(([session], self._messages(self._pack(missing), now, complete=False)))
+                continue
+            everything, own = self._changes_for(session, tick)
+            if own or tick.common or complete or everything:
+                equal.setdefault((everything, b"".join(own)), ([], own))[0].append(session)
+        if for_all or complete:
+            deliveries.append((None, self._messages(for_all, now, complete=complete)))
+        for (everything, _), (sessions, own) in equal.items():
+            items = own if everything else [*tick.common, *own]
+            deliveries.append((sessions, self._messages(items, now, complete=complete or everything)))
+        self._changes, self._removed = {}, {}
+        self._sight.end()
+        return deliveries
+
+    def _group_changes(self) -> _Tick:
+        tick = _Tick(self._changes)
+        for number, change in self._changes.items():
+            at = None if change.removed else change.value.at
+            if at is not None:
+                if change.sent_to_all:
+                    tick.newly_placed.append(change)
+            elif not change.removed or not change.was_placed or change.sent_to_all:
+                tick.common.append(change.pack())
+                tick.unplaced.add(number)
+        return tick
+
+    def _changes_for(self, session: int, tick: _Tick) -> tuple[bool, list[bytes]]:
+        """What one viewer receives besides `tick.common`; or True and everything that it receives.
+
+        Everything is sent if its client has values that it no longer receives and this is shorter than
+        removing them one by one.
+        """
+        seen = self._sight.look(session)
+        inside = self._sight.has(session)
+        others = len(inside) + len(self._values) - len(self._sight.grid)
+        if seen.had_all or len(seen.left) > others + 1:
+            return True, [*self._all_unplaced(tick), *self._pack(inside)]
+        items = [self._pack_removal(number, tick) for number in sorted(seen.left - tick.unplaced)]
+        for change in tick.newly_placed:
+            if change.value.number not in inside:
+                items.append(change.value.pack_removal())
+        return False, items + self._pack(seen.entered | seen.changed)
+
+    def _pack(self, numbers: set[int]) -> list[bytes]:
+        """Items for these values; always in the same order, so that equal sets give equal messages."""
+        values = self._values
+        return [(one := values[number]).packed or one.pack() for number in sorted(numbers)]
+
+    def _all_unplaced(self, tick: _Tick) -> list[bytes]:
+        if tick.all_unplaced is None:
+            tick.all_unplaced = [one.pack() for one in self._values.values() if one.at is None]
+        return tick.all_unplaced
+
+    def _pack_removal(self, number: int, tick: _Tick) -> bytes:
+        change = tick.changes.get(number)
+        return (change.value if change is not None else self._values[number]).pack_removal()
+
+    def _messages(self, items: list[bytes], now: float, *, complete: bool) -> list[bytes]:
+        """Messages of limited size with these items. `complete`: the client drops all other values."""
+        messages: list[bytes] = []
+        if items and sum(map(len, items)) <= ROOM_STATE_BYTES:
+            return [self._message(items, now, complete)]
+        start = 0
+        while start < len(items) or (complete and not messages):
+            size, end = 0, start
+            while end < len(items) and (end == start or size + len(items[end]) <= ROOM_STATE_BYTES):
+                size += len(items[end])
+                end += 1
+            messages.append(self._message(items[start:end], now, complete and not messages))
+            start = end
+        return messages
+
+    def _message(self, items: list[bytes], now: float, complete: bool) -> bytes:
+        if self._head[:2] != (now, complete):
+            self._head = now, complete, self._make_head(now, complete)
+        return b"".join([self._head[2], array_header(len(items)), *items])
+
+    def _make_head(self, now: float, complete: bool) -> bytes:
+        """A packed message up to its items; most messages of a tick have the same."""
+        head: dict[str, Value] = {"msg": "room.state", "room": self._room, "t": round(now, 3)}
+        if complete:
+            head["all"] = True
+        fields = pack(head)
+        # One more field follows, `changes`, whose items are packed already: the first byte counts the fields.
+        return bytes([fields[0] + 1]) + fields[1:] + _CHANGES
+
+    def check_invariants(self) -> None:
+        """The indexes agree, and viewers have only values that exist or whose removal is pending."""
+        assert {n for owned in self._by_owner.values() for n in owned.values()} == set(self._values)
+        for number, one in self._values.items():
+            assert self._by_owner[one.owner][one.sender, one.key] == number == one.number
+            assert self._by_name[one.sender, one.key] == number
+        assert len(self._by_name) == len(self._values)
+        assert len(self._sight.grid) == sum(1 for one in self._values.values() if one.at is not None)
+        self._sight.check_invariants()

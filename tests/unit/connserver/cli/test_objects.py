@@ -1,0 +1,60 @@
+"""`cs-cluster object delete` tells people what it has deleted, and keeps its output for scripts."""
+
+from contextlib import nullcontext
+from typing import Any
+
+import pytest
+from click.testing import CliRunner, Result
+
+from connserver.cli import objects, output
+from connserver.cli.world import World
+from connserver.protocol.ids import format_oid, named_id
+
+OID = "00fe800000000001"
+
+
+class Cluster:
+    """What the command uses of `Admin`, with one object."""
+
+    def __init__(self) -> None:
+        self.kind, self.oid = "lamp", OID
+        self.is_deleted = False
+
+    def ask(self, command: str, **arguments: Any) -> dict[str, Any]:
+        if command == "object.get":
+            return {"oid": self.oid, "kind": self.kind, "name": "ann b", "fields": {"gold": 5}}
+        self.is_deleted = True
+        return {}
+
+
+@pytest.fixture
+def cluster(monkeypatch: pytest.MonkeyPatch) -> Cluster:
+    fake: Any = Cluster()
+    monkeypatch.setattr(objects, "open_world", lambda context: nullcontext(World(fake)))
+    monkeypatch.setattr(output, "at_terminal", lambda: True)
+    return fake  # type: ignore[no-any-return]
+
+
+def delete(*flags: str) -> Result:
+    return CliRunner().invoke(objects.delete_command, [OID, *flags])
+
+
+def test_a_person_sees_the_deleted_object(cluster: Cluster) -> None:
+    done = delete()
+    assert '"gold": 5' in done.output and f"Deleted the lamp object {OID}." in done.output
+    assert "user delete" not in done.output
+    assert cluster.is_deleted
+
+
+def test_deleting_a_user_points_to_the_erasure(cluster: Cluster) -> None:
+    cluster.kind, cluster.oid = "player", format_oid(named_id("user", "ann b"))
+    assert "`cs-cluster user delete 'ann b' --force`" in delete().stderr
+    assert cluster.is_deleted
+
+
+@pytest.mark.parametrize("redirected", [None, output])
+def test_scripts_get_json(cluster: Cluster, monkeypatch: pytest.MonkeyPatch, redirected: Any) -> None:
+    if redirected:
+        monkeypatch.setattr(redirected, "at_terminal", lambda: False)
+    done = delete() if redirected else delete("--json")
+    assert done.output == "{}\n" and cluster.is_deleted

@@ -1,0 +1,31 @@
+"""What systemd is told about a host whose processes wait for other hosts."""
+
+from __future__ import annotations
+
+import socket
+from pathlib import Path
+
+import pytest
+
+from connserver.cli.host.outlook import Outlook
+from connserver.cli.host.service_reporter import VARIABLE, ServiceReporter
+from connserver.cluster.messages import ProcessRecord
+from connserver.config import ClusterConfig
+
+
+def test_a_host_that_waits_for_others_has_started(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Otherwise a script that starts the machines one after the other would wait for ever."""
+    rows = [ProcessRecord("n1", "gossip", "g-n1", 7, "ready", 0, "", "")]
+    rows += [ProcessRecord("n1", "worker", "w-n1-0", 8, "starting", 0, "", "no primary")]
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
+        manager.bind(str(tmp_path / "notify"))
+        manager.setblocking(False)
+        monkeypatch.setenv(VARIABLE, str(tmp_path / "notify"))
+        reporter = ServiceReporter(ClusterConfig())
+        assert not reporter.starting(rows)
+        assert manager.recv(4096) == b"STATUS=w-n1-0: no primary\nWATCHDOG=1"
+        reporter.cannot_serve(rows, Outlook())
+        reporter.cannot_serve(rows, Outlook(("n2, n3 must run",)))
+        assert manager.recv(4096) == b"READY=1"
+        reporter.starting(rows)
+        assert manager.recv(4096) == b"STATUS=waits: n2, n3 must run; w-n1-0: no primary\nWATCHDOG=1"

@@ -1,0 +1,226 @@
+"""What `up` says if this host's processes cannot listen, or run and cannot serve."""
+
+from __future__ import annotations
+
+import socket
+import subprocess
+import sys
+from contextlib import ExitStack
+from dataclasses import replace
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from connserver.cli.host.outlook import Outlook, read_outlook
+from connserver.cli.host.outside import (
+    exposed_secrets,
+    full_disks,
+    other_game,
+    refuse_renamed_node,
+    remember_file,
+)
+from connserver.cli.host.taken_ports import refuse_taken_endpoints
+from connserver.cli.screen import SLOW_S, Screen
+from connserver.cli.waiting import until_shown
+from connserver.cluster.messages import ProcessRecord
+from connserver.config import (
+    AuthConfig,
+    ClusterConfig,
+    ClusterSection,
+    Endpoint,
+    GatewayConfig,
+    LocalConfig,
+    NodeConfig,
+    StorageConfig,
+)
+from connserver.errors import ClusterError
+from connserver.protocol.records import asdict
+from connserver.runtime import free_space
+from tests.ports import free_ports
+
+FOREIGN = {"about": "storage", "severity": "critical", "text": "The archive belongs to another cluster."}
+REFUSED = {"about": "node:n3", "severity": "critical", "text": "Node n3 has another secret."}
+DEAD = {"about": "node:n3", "severity": "critical", "text": "Node n3 is dead."}
+
+
+def status(
+    *states: str,
+    refusal: str = "",
+    primary: str = "n2",
+    group: str = "ready",
+    alerts: tuple[dict[str, str], ...] = (),
+) -> dict[str, Any]:
+    nodes = [
+        {"name": f"n{number}", "state": state, "refusal": refusal if number == 1 else ""}
+        for number, state in enumerate(states, 1)
+    ]
+    row = {"primary": primary, "state": group if primary else "starting"}
+    return {"nodes": nodes, "groups": [row], "alerts": alerts}
+
+
+@pytest.mark.parametrize(
+    ("given", "expected"),
+    [
+        (status("alive", "alive", "alive"), Outlook()),
+        (status("alive", "alive", "dead", alerts=(DEAD,)), Outlook()),
+        (status("alive", "suspect", "alive", primary=""), Outlook()),
+        (status("alive", "dead", "dead", refusal="start n2, n3"), Outlook(("start n2, n3",))),
+        (
+            status("alive", "stopped", "dead", primary=""),
+            Outlook(("n2, n3 must run before all groups are served",)),
+        ),
+        (
+            status("alive", "dead", "dead", group="unavailable"),
+            Outlook(("n2, n3 must run before all groups are served",)),
+        ),
+        (status("alive", "alive", "refused", alerts=(REFUSED,)), Outlook((), (REFUSED["text"],))),
+        (status("alive", "alive", primary="", alerts=(FOREIGN,)), Outlook((FOREIGN["text"],))),
+        (status("alive", "alive", alerts=(FOREIGN,)), Outlook()),
+    ],
+)
+def test_the_outlook_follows_from_status(given: dict[str, Any], expected: Outlook) -> None:
+    assert read_outlook(given, {"n1"}) == expected
+
+
+def test_a_start_ends_when_every_node_shows_what_it_has_started(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A gateway reports to one gossip process, and the others learn it later."""
+    roles = {"g-n1": "gossip", "g-n2": "gossip", "gw-n1-0": "gateway"}
+    table = [ProcessRecord(name[-2:], role, name, 1, "ready", 0, "", "") for name, role in roles.items()]
+    asked: list[str] = []
+
+    class Admin(ExitStack):
+        def __init__(self, config: ClusterConfig, locations: object) -> None:
+            super().__init__()
+            self.node = config.local.node
+
+        def ask_within(self, timeout_s: float, command: str, *, verbose: bool) -> dict[str, Any]:
+            asked.append(f"{self.node} {command}")
+            gateways = [{"name": "gw-n1-0"}] if asked.count(asked[-1]) == 3 else []
+            return {"processes": [asdict(row) for row in table], "gateways": gateways}
+
+    monkeypatch.setattr("connserver.cli.find.Admin", Admin)
+    until_shown(ClusterConfig(), None, table)
+    assert asked == ["n1 status"] * 3 + ["n2 status"] * 3
+
+
+def test_the_state_of_a_renamed_node_is_named(tmp_path: Path) -> None:
+    (tmp_path / "n1").mkdir()
+    (tmp_path / "n1" / "incarnation").touch()
+    refuse_renamed_node(ClusterConfig(), tmp_path)
+    with pytest.raises(ClusterError, match=r"belongs to node n1, .* there is none of node tokyo"):
+        refuse_renamed_node(ClusterConfig(nodes=(NodeConfig(name="tokyo"),)), tmp_path)
+    # a node that has state of its own beside that of one which was removed
+    (tmp_path / "tokyo").mkdir()
+    (tmp_path / "tokyo" / "incarnation").touch()
+    refuse_renamed_node(ClusterConfig(nodes=(NodeConfig(name="tokyo"),)), tmp_path)
+
+
+def test_a_full_disk_ends_the_first_start_and_later_only_warns(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    config = ClusterConfig(cluster=ClusterSection(name="gems"), local=LocalConfig(state_dir=tmp_path / "new"))
+    assert full_disks(config) == ""
+    monkeypatch.setattr(free_space, "LEAST_BYTES", 1 << 70)
+    with pytest.raises(ClusterError, match=f"^the disk of {tmp_path} is full: make room there, or choose"):
+        full_disks(config)
+    for node in config.nodes:
+        (tmp_path / "new" / "gems" / node.name).mkdir(parents=True)
+        (tmp_path / "new" / "gems" / node.name / "incarnation").touch()
+    assert f"the disk of {tmp_path / 'new' / 'gems'}" in full_disks(config)
+
+
+def test_two_games_with_one_name_are_noticed(tmp_path: Path) -> None:
+    """Both use the same state folder. A game whose folder was moved is no other game."""
+    files = [tmp_path / name / "cluster.toml" for name in ("first", "second")]
+    for file in files:
+        file.parent.mkdir()
+        file.touch()
+    first, second = (
+        ClusterConfig(file=file, cluster=ClusterSection(name="gems"), local=LocalConfig(state_dir=tmp_path))
+        for file in files
+    )
+    assert not other_game(first)
+    (tmp_path / "gems").mkdir()
+    remember_file(first, tmp_path / "gems")
+    assert not other_game(first)
+    assert f"continues the world of {files[0]}, because both clusters are called 'gems'" in other_game(second)
+    files[0].unlink()
+    assert not other_game(second)
+
+
+def test_a_port_that_another_program_uses_is_named_before_the_start(tmp_path: Path) -> None:
+    """The port of the second worker."""
+    port = free_ports(4)[3]
+    with socket.create_server(("127.0.0.1", port)):
+        nodes = tuple(
+            NodeConfig(name=f"n{number}", host=f"127.0.0.{number}", gossip_port=port - 3) for number in (1, 2)
+        )
+        config = ClusterConfig(cluster=ClusterSection(partition_groups=2), nodes=nodes)
+        with pytest.raises(
+            ClusterError, match=f"(?s)node n1 .*127.0.0.1:{port}: another program.*`gossip_port`"
+        ):
+            refuse_taken_endpoints(own := replace(config, local=LocalConfig(node="n1", state_dir=tmp_path)))
+        refuse_taken_endpoints(own, [own])  # n1 itself uses it
+
+
+def test_a_port_of_another_cluster_is_named_with_the_command_that_stops_it(tmp_path: Path) -> None:
+    """Here a supervisor is a process that holds the lock, and has a child that listens."""
+    listens = (
+        "import socket; s = socket.create_server(('127.0.0.1', 0)); print(s.getsockname()[1], flush=True)"
+    )
+    supervisor = (
+        "import subprocess, sys; from pathlib import Path; from connserver.storage.lock import StateLock\n"
+        f"with StateLock(Path({str(tmp_path / 'gems')!r})):\n"
+        f"    subprocess.run([sys.executable, '-c', {listens + '; input()'!r}])"
+    )
+    command = [sys.executable, "-c", supervisor, "up", "gems.toml"]
+    with subprocess.Popen(
+        command, cwd=tmp_path, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
+    ) as running:
+        assert running.stdout is not None
+        endpoint = Endpoint("127.0.0.1", int(running.stdout.readline()))
+        config = ClusterConfig(
+            nodes=(NodeConfig(name="n1", gateways=(endpoint,)),), local=LocalConfig(state_dir=tmp_path)
+        )
+        with pytest.raises(ClusterError) as caught:
+            refuse_taken_endpoints(config)
+        running.communicate("\n")
+    assert "the cluster 'gems' uses it" in str(caught.value)
+    assert f"`cs-cluster --cluster {tmp_path}/gems.toml down`" in str(caught.value)
+
+
+def test_secrets_that_others_can_read_are_noted(tmp_path: Path) -> None:
+    files = [tmp_path / name for name in ("login", "dsn", "key.pem")]
+    for file in files:
+        file.write_text("0123456789abcdef" * 4)
+        file.chmod(0o644)
+    config = ClusterConfig(
+        gateway=GatewayConfig(tls_key_file=files[2]),
+        auth=AuthConfig(provider="hmac", secret_file=files[0]),
+        storage=StorageConfig(dsn_file=files[1]),
+    )
+    note = exposed_secrets(config)[1]
+    assert all(f"run `chmod 600 {file}`" in note for file in files)
+    for file in files:
+        file.chmod(0o600)
+    assert exposed_secrets(config) == ("", "")
+
+
+def test_a_start_that_stands_still_names_the_silent_processes(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """As with an endless loop at the top level of a plugin."""
+    now = 0.0
+    monkeypatch.setattr("connserver.cli.screen.time", SimpleNamespace(monotonic=lambda: now))
+    screen = Screen("game", Path("cluster.toml"))
+    records = [
+        ProcessRecord("n1", "worker", "w-n1-0", 7, "starting", 0, "", ""),
+        ProcessRecord("n1", "gateway", "gw-n1-0", 0, "starting", 0, "", ""),
+    ]
+    screen.show(records)
+    assert capsys.readouterr().out == ""
+    now += SLOW_S
+    screen.show(records)
+    assert capsys.readouterr().out.startswith("still starting: w-n1-0; a worker first imports the plugins")

@@ -1,0 +1,135 @@
+"""`cs-cluster upgrade`: what it does with the running processes, and what it says is next."""
+
+from __future__ import annotations
+
+import os
+import sys
+from dataclasses import replace
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from connserver.cli.host import upgrade
+from connserver.cluster.feature_levels import KNOWN
+from connserver.cluster.release import release
+from connserver.config import ClusterConfig, LocalConfig
+from connserver.errors import ClusterError
+
+NODES = ("n1", "n2", "n3")
+
+
+class Supervisor:
+    """A process as `psutil` shows it."""
+
+    pid = 7
+
+    def __init__(self, *words: str, **variables: str) -> None:
+        self._words, self._variables = words, variables
+
+    def cmdline(self) -> list[str]:
+        return ["/opt/old/bin/python", *self._words]
+
+    def environ(self) -> dict[str, str]:
+        return self._variables
+
+    def username(self) -> str:
+        return "games"
+
+    def uids(self) -> Any:
+        return SimpleNamespace(effective=os.geteuid())
+
+
+def status(*versions: str, replicas: tuple[str, ...] = NODES, gateway: str = "") -> dict[str, Any]:
+    """Nodes with these versions, one group, and a gateway of n1."""
+    return {
+        "nodes": [{"name": name, "version": each} for name, each in zip(NODES, versions, strict=False)],
+        "groups": [{"replicas": [*replicas]}],
+        "gateways": [{"name": "gw-there", "node": "n1", "version": gateway or release()}],
+    }
+
+
+def test_the_others_serve_if_they_have_a_majority_of_each_group() -> None:
+    assert upgrade.serves_without(status(), ["n1"])
+    assert not upgrade.serves_without(status(), ["n1", "n2"])
+    assert not upgrade.serves_without(status(replicas=("n1",)), ["n1"])
+
+
+def test_it_says_what_is_next() -> None:
+    own = release()
+    others = upgrade.other_versions(status(own, "1", ""))
+    assert others == {"n2": "1", "n3": ""}
+    assert "n2 (1) and n3 (unknown) have another version" in upgrade.next_step(others, KNOWN)
+    assert "on the machine of n2." in upgrade.next_step(others, KNOWN)
+    assert upgrade.other_versions(status(own, own, own, gateway="1")) == {"gw-there": "1"}
+    assert upgrade.other_versions(status(own, own, own)) == {}
+    assert "run `cs-cluster upgrade --finish`" in upgrade.next_step({}, KNOWN - 1)
+    assert "--finish" not in upgrade.next_step({}, KNOWN)
+
+
+def test_a_version_that_was_installed_over_the_running_one_is_noticed() -> None:
+    beside, over = Supervisor(), Supervisor()
+    over.cmdline = lambda: [sys.executable]  # type: ignore[method-assign]
+    assert "Install the next version into" not in upgrade.plan(status(), ["n1"], ["1"], beside)  # type: ignore[arg-type]
+    assert "Install the next version into" in upgrade.plan(status(), ["n1"], ["1"], over)  # type: ignore[arg-type]
+
+
+def test_only_what_was_started_in_the_background_is_restarted(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    config = replace(ClusterConfig(), local=LocalConfig(state_dir=tmp_path))
+    system, own = tmp_path / "system", tmp_path / "own"
+    monkeypatch.setattr(upgrade, "system_unit", lambda config: system)
+    monkeypatch.setattr(upgrade, "user_unit", lambda config: own)
+    done: list[object] = []
+    monkeypatch.setattr(upgrade, "install", lambda config, account: done.append(account))
+    monkeypatch.setattr(upgrade, "_restart_detached", lambda config, process: done.append(process))
+
+    def restart(process: Supervisor) -> None:
+        upgrade.restarting(config, process)()  # type: ignore[arg-type]
+
+    with pytest.raises(ClusterError, match=r"\(pid 7\) was not started by `up --detach`"):
+        restart(Supervisor("up"))
+    in_background = Supervisor("up", "--report-fd", "3")
+    restart(in_background)
+    service = Supervisor("up", NOTIFY_SOCKET="/run/systemd/notify")
+    with pytest.raises(ClusterError, match="so only you can replace it"):
+        restart(service)  # of a unit that is not ours
+    own.touch()
+    restart(service)
+    system.touch()
+    monkeypatch.setattr(os, "geteuid", lambda: 0)
+    restart(service)
+    monkeypatch.setattr(os, "geteuid", lambda: 1000)
+    with pytest.raises(ClusterError, match="run this as root"):
+        restart(service)
+    assert done == [in_background, None, "games"]
+
+
+def test_a_failure_says_how_to_go_back(tmp_path: Path) -> None:
+    class Rollout:
+        def wait(self, before: object, node: str) -> None:
+            raise ClusterError("n1 is not complete again")
+
+    config = replace(ClusterConfig(), local=LocalConfig(state_dir=tmp_path, node="n1"))
+    back = upgrade.way_back(config, Supervisor(), tmp_path)  # type: ignore[arg-type]
+    alone = status(replicas=("n1",))
+    with pytest.raises(ClusterError) as caught:
+        upgrade.replace(Rollout(), alone, ["n1"], lambda: None, back)  # type: ignore[arg-type]
+    assert "run `/opt/old/bin/cs-cluster --cluster" in str(caught.value)
+    assert str(caught.value).endswith(f"--state-dir {tmp_path} --node n1 up --detach`")
+
+
+def test_the_new_supervisor_keeps_the_environment_but_not_the_previous_program(tmp_path: Path) -> None:
+    (tmp_path / "old" / "connserver").mkdir(parents=True)
+    (tmp_path / "old" / "connserver" / "__init__.py").touch()
+    running = {"PAY_SECRET": "live", "REGION": "eu", "PYTHONPATH": "old:/libraries", "VIRTUAL_ENV": "/old"}
+    shell = {"REGION": "test", "ADDED": "1", "PYTHONPATH": "/new"}
+    assert upgrade.upgraded_environment(running, shell, tmp_path) == {
+        "PAY_SECRET": "live",
+        "REGION": "eu",
+        "ADDED": "1",
+        "PYTHONPATH": "/new:/libraries",
+    }
+    assert upgrade.upgraded_environment({"PYTHONPATH": "old"}, {}, tmp_path) == {}

@@ -1,0 +1,26 @@
+"""A game with `Accounts`, in a world with so many groups that the objects of one account are apart."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from unittest.mock import patch
+
+import pytest
+
+from connserver.parts import passwords
+from partition.testing import TestWorld
+from tests.unit.connserver.parts.accounts.game import new_game
+
+
+@pytest.fixture(autouse=True)
+def cheap_hashes() -> Iterator[None]:
+    with patch.object(passwords, "_PARAMETERS", "m=8,t=1,p=1"):
+        yield
+
+
+@pytest.fixture
+def world() -> Iterator[TestWorld]:
+    world = TestWorld([new_game()], partitions=16)
+    yield world
+    assert not world.incidents
+    world.check()

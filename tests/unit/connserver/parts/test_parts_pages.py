@@ -1,0 +1,139 @@
+"""docs/players.md, docs/chat.md and docs/seasons.md: their Python code does what the pages say.
+
+The rest of the first one runs in `tests/integration`.
+"""
+
+from __future__ import annotations
+
+import re
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from connserver.errors import ClientError
+from connserver.parts.identity_providers import IdentityProvider
+from partition.testing import TestWorld
+from tests.unit.connserver.parts.social_game import lines
+
+MONDAY = datetime(2026, 3, 23, 12, tzinfo=UTC).timestamp()
+MORE = """
+from connserver import Context, Member, Object, Refused, Reply, RoomObject, method, shared
+from connserver.parts import Blocks, Chat, IdentityProvider, Leaderboard, Profiles
+
+best = Leaderboard(plugin, "best")
+
+@plugin.kind("player")
+class Player(Object):
+    ship: str = "sloop"
+
+@plugin.method("game.win")
+def win(ctx: Context, me: Player) -> None:
+    best.submit(ctx, me.named, 1, profile=profiles.of(ctx, me))
+
+@plugin.method("game.challenge")
+def challenge(ctx: Context, me: Player, sender: str) -> Reply:
+    return ctx.call(ctx.objects.user("ann"), challenged, sender=sender)
+"""
+
+
+GAME = """
+from connserver import *
+from connserver.parts import *
+
+plugin = Plugin("game", "1.0")
+profiles = Profiles(plugin, "profile")
+
+@plugin.kind("player")
+class Player(Object):
+    gold: int = 0
+"""
+
+
+def blocks(page: str) -> list[str]:
+    text = (Path(__file__).parents[4] / "docs" / page).read_text(encoding="utf-8")
+    return re.findall(r"^```python$\n(.*?)^```$", text, flags=re.MULTILINE | re.DOTALL)
+
+
+def test_players() -> None:
+    accounts, providers, hours = blocks("players.md")
+    lobby, ship, chat, _, blocking = blocks("chat.md")
+    names: dict[str, Any] = {"OPENING": 999_999_999}
+    for code in (accounts, MORE, lobby, ship, chat, blocking, hours):
+        exec(code, names)
+    world = TestWorld([names["plugin"]], check_logins=False)
+    guest, ann = world.login("player-uzbnpnn5zrvqnmwihqxfvvmh", roles=["guest"]), world.login("ann")
+    for client in (guest, ann):
+        client.join("lobby")
+        client.call("game.win")
+    assert ann.call("profile.set", name="Sharky", picture="fox")["status"] == 0
+    ann.call("shop.sail", ship="brig")
+    ann.call("lobby.say", room="lobby", text="hi")
+    assert guest.shared("lobby")["online"]["ann"] == {"name": "Sharky", "picture": "fox", "ship": "brig"}  # type: ignore[index,call-overload]
+    assert guest.events()[-1]["name"] == "Sharky"
+    assert ann.call("blocks.add", name=guest.user)["status"] == 0
+    ann.events()
+    for sender in (guest.user, "eve"):
+        assert guest.call("game.challenge", sender=sender)["status"] == 0
+    assert [event["by"] for event in ann.events()] == ["eve"]
+    ann.join("chat:trade")
+    ann.call("chat.say", room="chat:trade", text="damn cheap")
+    (line,) = ann.shared("chat:trade")["lines"].values()  # type: ignore[union-attr,call-overload,index]
+    assert (line["name"], line["text"]) == ("Sharky", "**** cheap")
+    world.login("bob").call("game.cheat")
+    with pytest.raises(ClientError, match="cheating"):
+        world.login("bob")
+    names["OPENING"] = 1_000_000_060
+    with pytest.raises(ClientError, match="we open on Friday") as refused:
+        world.login("eve")
+    assert refused.value.code == "closed" and refused.value.retry_after_ms == 60_000
+    assert [row["name"] for row in ann.call("best.top")["rows"]] == [guest.user, "ann"]  # type: ignore[union-attr,index,call-overload]
+    world.check()
+    other: dict[str, Any] = {}
+    exec(accounts.partition("accounts =")[0] + "from connserver.parts import *\n" + providers, other)
+    assert isinstance(other["google"], IdentityProvider) and other["plugin"].logins
+
+
+def test_guild_members_return_to_their_channel_and_its_lines() -> None:
+    names: dict[str, Any] = {}
+    exec("from typing import Literal" + GAME.partition("@plugin.kind")[0] + blocks("chat.md")[3], names)
+    world, room = TestWorld([names["plugin"]], partitions=3), "chat-private:red"
+    ann = world.login("ann")
+    ann.call("guild.switch", guild="red")
+    ann.call("chat.say", room=room, text="hello")
+    phone = world.login("ann")
+    assert [text for _, text in lines(phone, room)] == ["hello"]
+    for client in (ann, phone):
+        client.call("logout")
+    world.advance(6 * 86_400)
+    ann = world.login("ann")
+    assert [text for _, text in lines(ann, room)] == ["hello"]
+    ann.call("guild.switch", guild="blue")
+    assert ann.call("room.join", room=room)["error"] == "forbidden"
+    world.check()
+
+
+def test_seasons() -> None:
+    names: dict[str, Any] = {}
+    exec(GAME, names)
+    for code in blocks("seasons.md"):
+        exec(code, names)
+    world = TestWorld([names["plugin"]], now=MONDAY)
+    ann, bob = world.login("ann"), world.login("bob")
+    ann.join("lobby")
+    for client, points in ((ann, 3), (bob, 2), (bob, 2)):
+        client.call("quest.done", points=points)
+    row = {"place": 1, "name": "bob", "score": 4, "shown": "bob", "picture": ""}
+    assert ann.call("week.top")["rows"][0] == row  # type: ignore[index,call-overload]
+    world.advance(4 * 86_400 + 6 * 3600)
+    assert ann.events()[-1]["text"] == "Happy hour!"
+    world.advance(3 * 86_400)
+    assert [world.fields(one)["gold"] for one in (ann, bob)] == [10 + 50, 10 + 100]
+    assert world.login("ann").call("week.top", previous=True)["players"] == 2
+    assert world.fields(ann)["gold"] == 10 + 50 + 10, "she has missed six days"
+    admin = world.login("dot", roles=["admin"])
+    admin.call("shop.gift", gold=1000)
+    world.advance(1)
+    assert admin.events()[-1]["players"] == 3 and world.fields(bob)["gold"] == 10 + 100 + 1000
+    world.check()

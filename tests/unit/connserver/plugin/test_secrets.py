@@ -1,0 +1,243 @@
+"""Plugin secrets: how plugins read them, how groups store them, and where they must not appear."""
+
+import json
+from functools import partial
+from pathlib import Path
+from random import Random
+from typing import Any
+
+import pytest
+from click.testing import CliRunner
+
+from connserver import Context, HttpRequest, Plugin, Reply, secret
+from connserver.cli import keygen, plugin_secrets
+from connserver.cluster.feature_levels import Level
+from connserver.config import load_cluster
+from connserver.errors import TRY_AGAIN, ClusterError
+from connserver.plugin.secret_cipher import decrypt, encrypt
+from connserver.plugin.secrets import SecretUnavailable
+from connserver.protocol.ids import even_groups
+from connserver.telemetry.lines import hide, prepare, scrub
+from partition.callbacks.incident_file import IncidentFile
+from partition.group.administration.plugin_secrets import EncryptedSecret, PluginSecrets, StoredSecrets
+from partition.regrouping import regrouped
+from partition.serving.operator_requests import operate
+from partition.testing import TestWorld
+
+ONE_MACHINE = '[cluster]\nname = "x"\n[[nodes]]\nname = "n1"\n'
+
+
+def test_plugins_read_their_worlds_secret_or_else_the_environment(monkeypatch: pytest.MonkeyPatch) -> None:
+    plugin = Plugin("game", "1.0")
+
+    @plugin.http("GET", "/key")
+    def show(ctx: Context, request: HttpRequest) -> str | Reply:
+        return ctx.background(fetch) if request.query else secret("API_KEY")
+
+    @plugin.background
+    def fetch() -> str:
+        return secret("API_KEY")
+
+    world, other = TestWorld([plugin], secrets={"API_KEY": "stored-value"}), TestWorld([plugin])
+    monkeypatch.setattr("connserver.plugin.secrets._source", None)  # other tests promote workers
+    monkeypatch.setenv("API_KEY", "")
+    assert other.http("GET", "/key").status == 500
+    with pytest.raises(SecretUnavailable, match="inside the function that uses it"):
+        secret("API_KEY")
+    monkeypatch.setenv("API_KEY", "inherited-value")
+    assert [world.http("GET", path).body for path in ("/key", "/key?thread")] == [b"stored-value"] * 2
+    assert other.http("GET", "/key").body == b"inherited-value"
+
+
+def test_values_are_redacted_in_every_spelling(tmp_path: Path) -> None:
+    value = 'first/"line"\nsecond-é-line'
+    hide(value)
+    texts = [value, repr(value), repr(value.encode()), json.dumps(value), *value.splitlines()]
+    logged = prepare({"texts": texts, "bytes": value.encode(), "map": {value: 1}})
+    IncidentFile(tmp_path, "n1").record("n1-1", "\n".join(texts))
+    for output in (str(logged), (tmp_path / "incidents-n1.log").read_text()):
+        assert "[redacted]" in output and "first" not in output and "second" not in output
+
+
+def test_truncated_values_are_redacted() -> None:
+    value = Random(1).randbytes(202).hex()
+    hide(value)
+    with pytest.raises(ValueError, match="invalid literal") as raised:
+        int(value)
+    assert scrub(str(raised.value)) == "invalid literal for int() with base 10: '[redacted]"
+    for padding in ("-" * length for length in range(10)):
+        for fragment in (value[:16], value[101:150], value[-17:]):
+            assert scrub(f"{padding}{fragment}…{fragment}") == f"{padding}[redacted]…[redacted]"
+        assert scrub(padding + value[:15]) == padding + value[:15]
+
+
+# --- the key ---
+
+
+def run_keygen(folder: Path, *flags: str) -> None:
+    done = CliRunner().invoke(keygen.keygen_command, [str(folder / "cluster.toml"), *flags], obj={})
+    assert done.exit_code == 0, done.output
+
+
+def test_secrets_stay_readable_during_and_after_rotations(tmp_path: Path) -> None:
+    file, stale_copy = tmp_path / "cluster.secret", tmp_path / "stale"
+    run_keygen(tmp_path)
+    stale_copy.touch(0o600)
+    stale_copy.write_bytes(file.read_bytes())
+    before = encrypt(file, "A", "value")
+    run_keygen(tmp_path, "--rotate")
+    assert decrypt(stale_copy, "A", encrypt(file, "A", "value")) == "value", "before the file is copied"
+    for flag in ("--finish", "--rotate", "--finish"):
+        run_keygen(tmp_path, flag)
+    assert decrypt(file, "A", before) == "value"
+    for key_file, name, ciphertext in ((stale_copy, "A", encrypt(file, "A", "value")), (file, "B", before)):
+        with pytest.raises(SecretUnavailable, match=f"`cs-cluster secret set {name}` again"):
+            decrypt(key_file, name, ciphertext)
+
+
+def group_secrets(file: Path) -> PluginSecrets:
+    secrets = TestWorld([])._cluster.groups[0].secrets
+    secrets.decrypt = partial(decrypt, file)
+    return secrets
+
+
+def test_the_advice_for_a_missing_key_is_safe_after_another_secret_was_set(tmp_path: Path) -> None:
+    file, original = tmp_path / "cluster.secret", tmp_path / "original"
+    keygen.create(original, ["x" * 40])
+    restored = encrypt(original, "OLD", "old value")
+    advice = "Append the lines of the original .* copy it there if that file does not exist"
+    with pytest.raises(SecretUnavailable, match=advice):
+        decrypt(file, "OLD", restored)
+    keygen.create(file, ["y" * 40])
+    new = encrypt(file, "NEW", "new value")
+    with pytest.raises(SecretUnavailable, match=advice):
+        decrypt(file, "OLD", restored)
+    file.write_text(file.read_text() + original.read_text())
+    assert (decrypt(file, "OLD", restored), decrypt(file, "NEW", new)) == ("old value", "new value")
+    file.chmod(0o644)
+    with pytest.raises(SecretUnavailable, match=r"run `chmod 600 \S+`$"):
+        decrypt(file, "OLD", restored)
+
+
+def test_the_list_follows_the_key_file_while_plugins_keep_their_values(tmp_path: Path) -> None:
+    file = tmp_path / "cluster.secret"
+    keygen.create(file, ["x" * 40])
+    secrets = group_secrets(file)
+    read = secrets.source()
+    for value in ("first", "second"):
+        secrets.set("A", EncryptedSecret(encrypt(file, "A", value), 1.0))
+        assert read("A") == value
+    keygen.replace(file, ["y" * 40])
+    assert "cannot be decrypted" in str(secrets.describe()[0]["problem"]) and read("A") == "second"
+    read_after_restart = secrets.source()
+    with pytest.raises(SecretUnavailable):
+        read_after_restart("A")
+    keygen.replace(file, ["y" * 40, "x" * 40])
+    assert not secrets.describe()[0]["problem"] and read_after_restart("A") == "second"
+
+
+def test_no_key_file_is_created_where_it_would_do_harm(tmp_path: Path) -> None:
+    (tmp_path / "plugin.toml").write_text('name = "game"\nversion = "1"\n')
+    several = '[cluster]\nname = "x"\ninsecure_network = true\n[storage]\ndsn = "postgresql://db.test/x"\n'
+    several += "".join(f'[[nodes]]\nname = "n{n}"\nhost = "192.0.2.{n}"\n' for n in (1, 2, 3))
+    for text, problem in (
+        (f'{ONE_MACHINE}[[plugins]]\npath = "."\n', "plugin's directory"),
+        (several, "keygen"),
+    ):
+        (tmp_path / "cluster.toml").write_text(text)
+        with pytest.raises(ClusterError, match=problem):
+            plugin_secrets._prepare_key_file(load_cluster(tmp_path / "cluster.toml"))
+    assert not (tmp_path / "cluster.secret").exists()
+
+
+# --- the groups ---
+
+
+class Operator:
+    """What the commands use of `Admin`, for a TestWorld. `errors`: those of the next requests, by group."""
+
+    def __init__(self) -> None:
+        self.world = TestWorld([], partitions=2)
+        self.cluster = self.world._cluster
+        self.errors: dict[int, str] = {}
+
+    @property
+    def groups(self) -> list[Any]:
+        return self.cluster.groups
+
+    def ask(self, command: str, *, group: int, **arguments: Any) -> Any:
+        if group in self.errors:
+            raise ClusterError(self.errors.pop(group))
+        self.groups[group].secrets.decrypt = lambda name, ciphertext: ciphertext.decode()
+        answer = operate(self.groups[group], command, arguments, self.cluster.now)
+        self.cluster.settle()
+        return answer
+
+    def run(self, action: str, **arguments: Any) -> list[Any]:
+        return plugin_secrets.ask_all_groups(self, action, **arguments)  # type: ignore[arg-type]
+
+    def problems(self) -> dict[str, str]:
+        rows = plugin_secrets.merged([answer["secrets"] for answer in self.run("list")])
+        return {row["name"]: row["problem"] for row in rows}
+
+
+def test_every_group_has_the_secrets_after_a_failover_a_split_and_a_restart() -> None:
+    operator = Operator()
+    operator.errors[1] = f"group 1 is starting; {TRY_AGAIN}"
+    operator.run("set", name="A", ciphertext=b"value", updated=1.0)
+    operator.cluster.divide(1)
+    operator.world.restart(seconds=1)
+    assert operator.problems() == {"A": ""}
+    assert [group.secrets.source()("A") for group in operator.groups] == ["value"] * 3
+    operator.run("remove", name="A")
+    operator.world.restart(seconds=1)
+    assert operator.problems() == {}
+
+
+def test_an_interrupted_change_is_reported() -> None:
+    operator = Operator()
+    operator.run("set", name="A", ciphertext=b"old", updated=1.0)
+    for name in ("A", "B"):
+        operator.errors[1] = "group 1 is unavailable"
+        with pytest.raises(ClusterError, match="Only 1 of the partition groups have the change"):
+            operator.run("set", name=name, ciphertext=b"new", updated=2.0)
+        assert "has not reached all partition groups" in operator.problems()[name]
+
+
+def test_nothing_is_stored_that_the_previous_release_or_this_worker_cannot_read() -> None:
+    operator = Operator()
+    arguments = {"name": "A", "ciphertext": b"value", "updated": 1.0}
+    with pytest.raises(ValueError, match="the worker cannot decrypt"):
+        operate(operator.groups[0], "worker.secret.set", arguments, 0.0)
+    operator.cluster.set_level(Level.DIVISION)
+    with pytest.raises(ValueError, match="upgrade --finish"):
+        operator.run("set", **arguments)
+    assert operator.problems() == {}
+
+
+@pytest.mark.parametrize("groups", [1, 2, 5])
+def test_a_restore_into_any_number_of_groups_keeps_the_secrets(groups: int) -> None:
+    operator = Operator()
+    operator.run("set", name="A", ciphertext=b"value", updated=1.0)
+    stored = [image for group in operator.groups for image in group.store.images(StoredSecrets.KIND)]
+    images = {
+        image.oid: image for image in (*stored, *regrouped(stored, even_groups(2), even_groups(groups), 5))
+    }
+    copies = {oid >> 48: image.data for oid, image in images.items() if image.kind == StoredSecrets.KIND}
+    assert {first: data for first, data in copies.items() if data} == dict.fromkeys(
+        even_groups(groups).firsts, stored[0].data
+    )
+
+
+def test_a_value_is_never_taken_from_the_command_line() -> None:
+    for arguments in (["PAY_SECRET=hunter2"], ["PAY_SECRET", "hunter2"]):
+        assert CliRunner().invoke(plugin_secrets.set_command, arguments).exit_code == 2
+
+
+@pytest.mark.parametrize(
+    ("content", "problem"), [(b"\n", "is empty"), (b"\xff", "not UTF-8"), (b"x" * 9000, "too long")]
+)
+def test_unusable_values_are_refused(tmp_path: Path, content: bytes, problem: str) -> None:
+    (tmp_path / "value").write_bytes(content)
+    with pytest.raises(ClusterError, match=problem):
+        plugin_secrets._read_value("A", tmp_path / "value")

@@ -1,0 +1,52 @@
+"""Packers that are used again after an exception, also after a MemoryError in a process at its limit."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+
+import msgpack
+import pytest
+
+from connserver.protocol.packing import array_header, map_header, reusable_packer
+
+AT_THE_LIMIT = """
+import resource
+from connserver.protocol.packing import reusable_packer
+
+pack = reusable_packer()
+pack({"text": "x" * (8 << 20)})  # its buffer is large enough from now on
+with open("/proc/self/statm") as file:
+    used = int(file.read().split()[5]) * resource.getpagesize()
+text = "x" * (8 << 20)
+resource.setrlimit(resource.RLIMIT_DATA, (used + (12 << 20), -1))
+failed, held = 0, []
+while not failed:
+    try:
+        held.append(pack({"text": text}))
+    except MemoryError:
+        failed += 1
+held.clear()
+print(pack({"bag": ["sword"]}).hex())
+"""
+
+
+def test_nothing_of_a_result_that_did_not_fit_is_in_the_next_one() -> None:
+    done = subprocess.run([sys.executable, "-c", AT_THE_LIMIT], capture_output=True, text=True, timeout=60)
+    assert done.stdout.strip() == msgpack.packb({"bag": ["sword"]}).hex(), done.stderr
+
+
+def test_a_value_that_cannot_be_packed_leaves_nothing_either() -> None:
+    pack = reusable_packer()
+    with pytest.raises(TypeError):
+        pack(["text", object()])
+    assert pack(1) == b"\x01"
+
+
+@pytest.mark.parametrize("size", [0, 1, 15, 16, 65_535, 65_536])
+def test_headers_are_those_of_msgpack(size: int) -> None:
+    assert msgpack.packb([None] * size).startswith(array_header(size))
+    assert msgpack.unpackb(array_header(size) + b"\xc0" * size) == [None] * size
+    pairs = b"".join(msgpack.packb(number) + b"\xc0" for number in range(size))
+    assert msgpack.unpackb(map_header(size) + pairs, strict_map_key=False) == dict.fromkeys(range(size))
+    assert msgpack.packb(dict.fromkeys(range(size))) == map_header(size) + pairs

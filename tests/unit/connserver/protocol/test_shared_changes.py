@@ -1,0 +1,79 @@
+"""Differences of shared state: a client that applies them has exactly the server's state."""
+
+from __future__ import annotations
+
+import copy
+import itertools
+
+import pytest
+from hypothesis import given, strategies
+
+from connserver.protocol.model import pack
+from connserver.protocol.shared_changes import Combined, apply, difference
+
+NAMES = strategies.sampled_from(["a", "b", "c", "d"])
+VALUES = strategies.recursive(
+    strategies.sampled_from([None, True, False, 0, 1, 1.0, "x", ""]),
+    lambda inner: strategies.lists(inner, max_size=4) | strategies.dictionaries(NAMES, inner, max_size=3),
+    max_leaves=12,
+)
+STATES = strategies.dictionaries(NAMES, VALUES, max_size=4)
+
+
+def exactly(state: object) -> object:
+    """The state in a form in which 1, True and 1.0 differ, and the order of a map does not count."""
+    if isinstance(state, dict):
+        return {name: exactly(value) for name, value in state.items()}
+    if isinstance(state, list):
+        return [exactly(value) for value in state]
+    return pack({"": state})
+
+
+@given(STATES, STATES)
+def test_applying_a_difference_gives_the_new_state(old: dict, new: dict) -> None:
+    client, kept = copy.deepcopy(old), copy.deepcopy(new)
+    change = difference(old, new)
+    apply(client, copy.deepcopy(change))
+    assert exactly(client) == exactly(new) == exactly(kept)
+    assert bool(change) == (exactly(old) != exactly(new))
+    assert difference(new, copy.deepcopy(new)) == {}
+
+
+@given(strategies.lists(STATES, min_size=2, max_size=5))
+def test_combined_differences_have_the_effect_of_all(states: list[dict]) -> None:
+    combined = Combined()
+    for old, new in itertools.pairwise(states):
+        following = difference(old, new, splice=False)
+        kept = copy.deepcopy(following)
+        combined.add(following)
+        assert following == kept
+    client = copy.deepcopy(states[0])
+    apply(client, combined.difference)
+    assert exactly(client) == exactly(states[-1])
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "change"),
+    [
+        (
+            {"p": {"ann": {"x": 1, "y": 2}}},
+            {"p": {"ann": {"x": 5, "y": 2}}},
+            {"set": {"p": {"ann": {"x": 5}}}},
+        ),
+        ({"p": {"ann": 1, "bob": 2}}, {"p": {"bob": 2}}, {"gone": [["p", "ann"]]}),
+        ({"l": [1, 2, 3]}, {"l": [1, 9, 3]}, {"splice": [[["l"], 1, 1, [9]]]}),
+        ({"l": [1, 2]}, {"l": [1, 2, 3]}, {"splice": [[["l"], 2, 0, [3]]]}),
+        ({}, {"a": {"b": [1]}}, {"set": {"a": {"b": [1]}}}),
+    ],
+)
+def test_a_difference_has_only_what_changed(old: dict, new: dict, change: dict) -> None:
+    assert difference(old, new) == change
+
+
+@pytest.mark.parametrize(
+    "change", [{"gone": [[], 5, ["x", "y"]]}, {"set": 5}, {"splice": [[["n"], 0, 1, []], []]}]
+)
+def test_a_change_that_does_not_fit_changes_nothing(change: dict) -> None:
+    state = {"n": 1}
+    apply(state, change)
+    assert state == {"n": 1}

@@ -1,0 +1,135 @@
+"""Names are looked up in threads, within time limits, and the last good addresses are kept."""
+
+from __future__ import annotations
+
+import socket
+import subprocess
+import sys
+from errno import EAFNOSUPPORT
+from itertools import pairwise
+from pathlib import Path
+from threading import Event
+
+import pytest
+
+from connserver.util import resolver
+from connserver.util.resolver import AGAIN_S, REFRESH_S, Resolver, Schedule
+from tests.unit.connserver.fake_names import FakeNames
+
+NAME = "n1.test"
+
+
+@pytest.fixture
+def names(monkeypatch: pytest.MonkeyPatch) -> FakeNames:
+    monkeypatch.setattr(resolver, "FAILED_S", 0)
+    return FakeNames(monkeypatch)
+
+
+def test_the_last_good_addresses_count_until_there_are_new_ones(names: FakeNames, tmp_path: Path) -> None:
+    first, other = Resolver(tmp_path), Resolver(tmp_path)
+    assert first.find(NAME) == () == other.known(NAME)
+    names.addresses[NAME] = ["10.0.0.1"]
+    assert first.find(NAME) == ("10.0.0.1",) == other.known(NAME)
+    del names.addresses[NAME]
+    assert first.find(NAME) == ("10.0.0.1",) == Resolver(tmp_path).find(NAME)
+    names.addresses[NAME] = ["10.0.0.2"]
+    assert other.find(NAME) == ("10.0.0.2",) == first.known(NAME)
+
+
+def test_a_silent_server_delays_only_those_who_need_its_answer(
+    names: FakeNames, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(resolver, "KNOWN_S", 0.01)
+    names.addresses = {NAME: ["10.0.0.1"], "n2.test": ["10.0.0.2"]}
+    asking = Resolver()
+    assert asking.find(NAME) == ("10.0.0.1",)
+    answer = names.held[NAME] = Event()
+    assert asking.find(NAME) == ("10.0.0.1",)
+    assert asking.find("n2.test") == ("10.0.0.2",)
+    waiting = asking.look_up(NAME)
+    assert asking.look_up(NAME) is waiting and names.asked.count(NAME) == 2  # one question at a time
+    assert Resolver().find(NAME, unknown_s=0.01) == ()
+    names.addresses[NAME] = ["10.0.0.3"]
+    answer.set()
+    assert waiting.result(30) == ("10.0.0.3",) == asking.known(NAME)
+
+
+def test_a_process_exits_while_a_name_is_looked_up() -> None:
+    program = """
+import socket, threading
+from connserver.util.resolver import Resolver
+asked = threading.Event()
+socket.getaddrinfo = lambda *_, **__: asked.set() or threading.Event().wait()
+Resolver().look_up("n1.test")
+asked.wait()
+"""
+    subprocess.run([sys.executable, "-c", program], check=True, timeout=60)
+
+
+def test_a_failure_counts_for_all_who_ask_at_the_same_time(
+    names: FakeNames, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(resolver, "FAILED_S", 60)
+    asking = Resolver()
+    assert asking.find(NAME) == () == asking.find(NAME)
+    assert names.asked == [NAME]
+
+
+def test_a_damaged_file_is_ignored(names: FakeNames, tmp_path: Path) -> None:
+    for content in (b"", b"\xff", b"10.0.0.1 n2.test"):
+        (tmp_path / NAME).write_bytes(content)
+        assert Resolver(tmp_path).known(NAME) == ()
+
+
+def test_of_several_addresses_the_one_that_accepts_connections_is_used(
+    names: FakeNames, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    silent, refusing, accepting, other = "fd00::1", "fd00::2", "10.0.0.3", "10.0.0.4"
+    listening = {accepting, other}
+
+    def connect(address: tuple[str, int], timeout: float) -> socket.socket:
+        if address[0] == refusing:
+            raise ConnectionRefusedError
+        if address[0] not in listening:
+            raise TimeoutError
+        return socket.socket()
+
+    monkeypatch.setattr(socket, "create_connection", connect)
+    names.addresses[NAME] = [silent, refusing, accepting, other]
+    asking = Resolver()
+    assert asking.find(NAME, 9400)[0] == accepting
+    names.addresses[NAME].reverse()
+    assert asking.find(NAME, 9400)[0] == accepting  # what works is not changed
+    listening.discard(accepting)
+    assert asking.find(NAME, 9400)[0] == other
+    listening.clear()
+    assert asking.find(NAME, 9400)[0] == refusing  # its host runs, and the process will
+    assert sorted(asking.known(NAME)) == sorted(names.addresses[NAME])
+
+
+def test_a_host_that_is_away_is_looked_up_ever_more_rarely() -> None:
+    schedule = Schedule()
+    times = [now for now in range(1_000, 1_600) if schedule.connecting(now)]
+    gaps = [later - earlier for earlier, later in pairwise(times)]
+    assert gaps == [1, 2, 4, 8, *[AGAIN_S.longest] * (len(gaps) - 4)]
+    assert schedule.connecting(times[-1] + REFRESH_S) and schedule.connecting(times[-1] + REFRESH_S + 1)
+
+
+def test_the_processes_of_a_machine_refresh_a_name_together() -> None:
+    one, other = Schedule(), Schedule()
+    assert one.connecting(1_000) and other.connecting(1_000)
+    assert not one.tick(1_000 + REFRESH_S - 1, 1_000, is_known=True)
+    assert one.tick(1_000 + REFRESH_S, 1_000, is_known=True)
+    assert not other.tick(1_001 + REFRESH_S, 1_000 + REFRESH_S, is_known=True)  # it has the answer
+    assert other.tick(1_002 + REFRESH_S, 1_000 + REFRESH_S, is_known=False)
+
+
+def test_all_addresses_are_those_that_the_machine_can_have(monkeypatch: pytest.MonkeyPatch) -> None:
+    assert Resolver().own_address("::") == "::"
+
+    def refuse(family: int, kind: int) -> None:
+        assert family == socket.AF_INET6
+        raise OSError(EAFNOSUPPORT, "Address family not supported by protocol")
+
+    monkeypatch.setattr(socket, "socket", refuse)
+    assert Resolver().own_address("::") == "0.0.0.0"
