@@ -117,10 +117,10 @@ def alerts() -> Iterator[Name]:
 def system_objects() -> Iterator[Name]:
     """Yield the reserved `cs.` names, with the stored fields of the kinds that are declared as records."""
     yield from _string_literals(r"cs(\.[a-z_]+)+")
-    for record in record_classes():
-        for value in vars(record).values():
+    for cls in record_classes():
+        for value in vars(cls).values():
             if isinstance(value, str) and value.startswith("cs."):
-                yield Name(value, frozenset(record.__struct_encode_fields__))
+                yield Name(value, frozenset(cls.__struct_encode_fields__))
 
 
 def _plugin_with_every_part() -> Plugin:
@@ -259,12 +259,13 @@ def missing(expected: Iterable[Name], present: Iterable[Name]) -> list[str]:
     ]
 
 
-def record_additions() -> None:
-    for list_name, collect in COLLECTORS.items():
-        lines = {*recorded(list_name), *collect()}
-        widest = [line for line in lines if missing([line], lines - {line})]
-        (FOLDER / f"{list_name}.txt").write_text("".join(sorted(f"{line}\n" for line in widest)))
+def record(list_name: str, names: Iterable[Name]) -> None:
+    """Add names to a list. A line is dropped only if another one includes it."""
+    lines = {*recorded(list_name), *names}
+    widest = [line for line in lines if missing([line], lines - {line})]
+    (FOLDER / f"{list_name}.txt").write_text("".join(sorted(f"{line}\n" for line in widest)))
 
 
 if __name__ == "__main__":
-    record_additions()
+    for list_name, collect in COLLECTORS.items():
+        record(list_name, collect())
