@@ -10,6 +10,9 @@
     ├── StorageError           PostgreSQL cannot be started, reached or used
     │   └── Fenced             a newer view or era owns the rows that were to be written
     ├── ClusterError           the running cluster cannot do what a command requested
+    │   ├── Retryable          nothing was changed, and a retry is likely to succeed
+    │   ├── OutcomeUnknown     the request may or may not have been executed
+    │   └── NotFound           the object, user or room does not exist
     ├── Unreachable            a client could not log in through any gateway
     └── SessionOver            a client's session has ended; says whether the call may have run
         ├── SessionExpired     no client was connected for too long, or the cluster lost the session
@@ -23,7 +26,7 @@ State machines return expected outcomes as values; exceptions are for the interf
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Final
+from typing import ClassVar, Final
 
 ERROR_CODES: Final = frozenset(
     {"bad_message", "unknown_method", "bad_argument", "unauthorized", "forbidden", "not_found"}
@@ -171,8 +174,7 @@ class StorageError(ConnServerError):
 OUTCOME_UNKNOWN = "a change may or may not have been made"
 """Part of every error after which a change may have been made.
 
-Commands look for this sentence and for TRY_AGAIN in errors from nodes, which may run another version. Never
-change them.
+Earlier releases have no error codes, and look for this sentence and for TRY_AGAIN instead. Never change them.
 """
 
 OUTCOME_UNKNOWN_CHECK_FIRST = f"{OUTCOME_UNKNOWN}: look before you repeat it"
@@ -188,6 +190,27 @@ TRY_AGAIN = "try again in a moment"
 
 class ClusterError(ConnServerError):
     """The running cluster cannot do what was requested; the message says what to do."""
+
+    code: ClassVar[str] = ""
+    """Identifies a subclass in an `AdminReply`."""
+
+
+class Retryable(ClusterError):
+    """Nothing was changed, and a retry is likely to succeed. The message contains TRY_AGAIN."""
+
+    code = "retryable"
+
+
+class OutcomeUnknown(ClusterError):
+    """The request may or may not have been executed. The message contains OUTCOME_UNKNOWN."""
+
+    code = "outcome_unknown"
+
+
+class NotFound(ClusterError):
+    """The object, user or room that a request names does not exist."""
+
+    code = "not_found"
 
 
 class Unreachable(ConnServerError):

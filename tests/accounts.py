@@ -9,8 +9,8 @@ from unittest.mock import patch
 
 import pytest
 
+from connserver.admin.client import Admin
 from connserver.auth.player_keys import player_of
-from connserver.cli.find import Admin
 from connserver.cli.world import World
 from connserver.errors import ClientError, ClusterError
 from connserver.protocol.ids import Groups

@@ -105,7 +105,6 @@ CHANGING: Final[dict[str, tuple[str, ...]]] = {
     "object": ("put", "delete", "call"),
     "session": ("kick",),
     "user": ("role", "token", "key", "ban", "unban", "mute", "unmute", "dismiss", "delete", "export"),
-    "room": ("close",),
     "board": ("remove",),
     "call": ("retry",),
     "undo": (),

@@ -5,8 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Any, Final
 
+from connserver.admin.client import Admin
 from connserver.auth.player_keys import is_player_name
-from connserver.cli.find import Admin
 from connserver.errors import ClusterError
 from connserver.limits import ADMIN_ROWS
 from connserver.protocol.ids import format_oid, named_id

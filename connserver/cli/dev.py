@@ -36,7 +36,7 @@ from connserver.plugin.invisible_fields import InvisibleField
 from connserver.supervisor.events import LAST_LINE
 
 if TYPE_CHECKING:
-    from connserver.cli.find import Admin
+    from connserver.admin.client import Admin
     from connserver.cli.pages import PageServer
     from connserver.config import ClusterConfig
     from connserver.supervisor.shell import Supervisor
@@ -359,7 +359,7 @@ class Reloader:
     @contextlib.contextmanager
     def _served(self) -> Iterator[Admin]:
         """The running game; NotServed if a group has no primary."""
-        from connserver.cli.find import Admin
+        from connserver.admin.client import Admin
         from connserver.config import Locations
 
         try:

@@ -9,7 +9,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from connserver.cli.find import admin, listens, load
+from connserver.admin.client import listens
+from connserver.cli.find import admin, load
 from connserver.cli.output import console, echo, json_option, print_json, table
 from connserver.cli.waiting import until
 from connserver.errors import ClusterError

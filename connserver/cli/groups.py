@@ -18,7 +18,8 @@ from typing import Any, Final
 
 import click
 
-from connserver.cli.find import Admin, admin, load
+from connserver.admin.client import Admin
+from connserver.cli.find import admin, load
 from connserver.cli.group_ports import described, next_ports, refuse_blocked_ports
 from connserver.cli.output import echo, json_option, print_json
 from connserver.cli.waiting import confirm, until

@@ -11,7 +11,8 @@ from typing import Any, Final
 import click
 from click.core import ParameterSource
 
-from connserver.cli.find import load, login_name
+from connserver.admin.roles import login_name
+from connserver.cli.find import load
 from connserver.errors import ConnServerError
 
 ROLE: Final = "operator"
@@ -53,7 +54,7 @@ def _kept(function: Callable[..., Any], name: str) -> Callable[..., Any]:
 
 
 def _add(context: click.Context, name: str, error: str) -> None:
-    from connserver.cli.operator_log import OperatorLog
+    from connserver.admin.operator_log import OperatorLog
     from connserver.config import Locations
 
     with contextlib.suppress(ConnServerError, OSError):  # the command has said what is wrong

@@ -3,97 +3,22 @@
 from __future__ import annotations
 
 import heapq
-import json
-import re
 import time
-from collections.abc import Iterable, Iterator
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
 import click
 
+from connserver.admin.log_files import TAIL_BYTES, TIME_PREFIX, Line, LogFile, lines, parse
 from connserver.cli.find import load
 from connserver.cli.output import echo, json_option, on_one_line, print_json
 from connserver.errors import ClusterError
 
 FOLLOW_S: Final = 0.1
 """Interval for reading new lines."""
-TAIL_BYTES: Final = 4 << 20
-"""The end of each file that is read at first."""
 INCIDENT: Final = "plugin.incident"
 LINE_BYTES: Final = 1_000
 """More than most lines have."""
-
-_PAIR = re.compile(r'([A-Za-z0-9_.-]+)=("(?:[^"\\]|\\.)*"|\S*)')
-_TIME = re.compile(r'(?:time=|\{"time":")(\d{4}-\d\d-\d\dT[0-9:.]+Z)')
-
-
-@dataclass(frozen=True, slots=True, order=True)
-class Line:
-    """A line of a log. A line without a time, as in a traceback, has that of the line before."""
-
-    time: str
-    process: str
-    number: int
-    text: str
-
-
-def parse(text: str) -> dict[str, Any]:
-    """The fields of a line in logfmt or JSON; any other line becomes a field `message`."""
-    if text.startswith("{"):
-        try:
-            document = json.loads(text)
-        except ValueError:
-            return {"message": text}
-        return document if isinstance(document, dict) else {"message": text}
-    if not _TIME.match(text):
-        return {"message": text}
-    return {key: _value(value) for key, value in _PAIR.findall(text)}
-
-
-def _value(text: str) -> Any:
-    if text.startswith('"') or re.fullmatch(r"-?\d+(\.\d+)?|true|false|null", text):
-        try:
-            return json.loads(text)
-        except ValueError:
-            return text
-    return text
-
-
-def lines(process: str, texts: Iterable[str], *, last: str = "") -> Iterator[Line]:
-    """The lines of one file with their times; `last` is the time before the first."""
-    for number, text in enumerate(texts):
-        found = _TIME.match(text)
-        last = found[1] if found else last
-        yield Line(last, process, number, text)
-
-
-class LogFile:
-    """The log of one process, from its last `tail_bytes` on. Each `read` continues where the last one has
-    ended."""
-
-    def __init__(self, path: Path, tail_bytes: int = TAIL_BYTES) -> None:
-        self.path = path
-        self._position = max(0, path.stat().st_size - tail_bytes)
-        self._cut = self._position > 0 and tail_bytes > 0
-        self._last = ""
-
-    def read(self) -> list[Line]:
-        """The complete lines since the last call."""
-        if self.path.stat().st_size < self._position:
-            self._position = 0  # the file was rotated
-        with self.path.open("rb") as stream:
-            stream.seek(self._position)
-            data = stream.read()
-        whole = data[: data.rfind(b"\n") + 1]
-        self._position += len(whole)
-        texts = whole.decode("utf-8", "replace").split("\n")[:-1]
-        if self._cut:
-            texts, self._cut = texts[1:], False
-        found = list(lines(self.path.stem, texts, last=self._last))
-        self._last = found[-1].time if found else self._last
-        return found
 
 
 @click.command("logs")
@@ -167,7 +92,7 @@ def _show(found: list[Line], *, as_json: bool) -> None:
         if as_json:
             print_json({"process": line.process, **parse(line.text)}, pretty=False)
         else:
-            echo(line.text if _TIME.match(line.text) else f"[{line.process}] {line.text}")
+            echo(line.text if TIME_PREFIX.match(line.text) else f"[{line.process}] {line.text}")
 
 
 def last_lines(folder: Path, processes: tuple[str, ...], count: int) -> list[Line]:

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
-from connserver.cli.find import Admin
+from connserver.admin.client import Admin
 from connserver.cli.host.outside import few_nodes
 from connserver.cli.node_outlook import LIVING, current_move, outlook_of
 from connserver.cli.output import echo

@@ -12,8 +12,9 @@ from typing import Any
 
 import click
 
+from connserver.admin.client import RetryingAdmin
 from connserver.cli import output
-from connserver.cli.find import PatientAdmin, admin, load
+from connserver.cli.find import admin, load
 from connserver.cli.history.times import Moment
 from connserver.cli.output import echo, json_option, on_one_line, print_json
 from connserver.cli.world import find_object, open_world
@@ -224,7 +225,7 @@ def history_command(context: click.Context, oid: str, at: datetime | None, limit
         raise click.BadParameter(str(error), param_hint="OID") from None
     config = load(context)
     locations = Locations(config)
-    with PatientAdmin(config, locations) as cluster, open_history(config, locations, cluster) as history:
+    with RetryingAdmin(config, locations) as cluster, open_history(config, locations, cluster) as history:
         if at is not None:
             print_json(state_of(history, number, at), pretty=not as_json)
             return

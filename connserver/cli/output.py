@@ -77,10 +77,10 @@ def words(text: str = "", style: str = "") -> Text:
 
 
 def print_json(document: Any, *, pretty: bool = True) -> None:
-    """Print one JSON document on standard output. Bytes are written as base64, as for clients."""
-    from connserver.protocol.conversion import to_text
+    """Print a record or other value as one JSON document. Bytes are written as base64, as for clients."""
+    from connserver.cluster.admin_api.base import json_default
 
-    echo(json.dumps(document, indent=2 if pretty else None, ensure_ascii=False, default=to_text))
+    echo(json.dumps(document, indent=2 if pretty else None, ensure_ascii=False, default=json_default))
 
 
 def at_terminal() -> bool:
@@ -120,6 +120,31 @@ class ChangingText:
             self._live.update("", refresh=True)
             self._live.stop()
             self._live = None
+
+
+class TerminalProgress(ChangingText):
+    """The `Progress` of a command, as a context manager. With `quiet`, as for `--json`, it prints nothing."""
+
+    def __init__(self, *, quiet: bool = False) -> None:
+        super().__init__()
+        self._quiet = quiet
+
+    def __enter__(self) -> TerminalProgress:
+        return self
+
+    def __exit__(self, *exception: object) -> None:
+        self.clear()
+
+    def say(self, line: str) -> None:
+        """Print a step."""
+        if not self._quiet:
+            self.clear()
+            echo(line)
+
+    def show(self, text: str) -> None:
+        """Replace the text below the steps."""
+        if not self._quiet:
+            super().show(text)
 
 
 def styled(state: str) -> RenderableType:

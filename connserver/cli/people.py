@@ -8,9 +8,12 @@ from typing import Any, Final
 
 import click
 
+from connserver.admin.calls import list_parked_calls
+from connserver.admin.client import RetryingAdmin
+from connserver.admin.rooms import close_room, get_room
 from connserver.auth.player_keys import player_of
 from connserver.cli.account_names import account_of, find_account
-from connserver.cli.find import PatientAdmin, load
+from connserver.cli.find import admin, load
 from connserver.cli.history.times import Moment
 from connserver.cli.output import console, counted, echo, json_option, print_json, table
 from connserver.cli.screen import as_typed
@@ -332,7 +335,7 @@ def user_history_command(
 
     config = load(context)
     locations = Locations(config)
-    with PatientAdmin(config, locations) as cluster, open_history(config, locations, cluster) as history:
+    with RetryingAdmin(config, locations) as cluster, open_history(config, locations, cluster) as history:
         oid = named_id("user", World(cluster).stored_name(user))
         if at is not None:
             print_json(state_of(history, oid, at), pretty=not as_json)
@@ -411,14 +414,14 @@ def close_command(context: click.Context, room: str, as_json: bool) -> None:
     Example:
       cs-cluster room close match:k3f9
     """
-    with open_world(context) as world:
-        events = world.room(room)["kept"]
-        answer = world.close_room(room)
+    with admin(context) as cluster:
+        events = get_room(cluster, room).kept
+        closed = close_room(cluster, room)
     if as_json:
-        print_json(answer)
+        print_json(closed)
     else:
-        members, deleted = counted(answer["members"], "member"), counted(events, "stored event")
-        echo(f"{answer['room']}: closed, with {members}; deleted {deleted}")
+        members, deleted = counted(closed.members, "member"), counted(events, "stored event")
+        echo(f"{closed.room}: closed, with {members}; deleted {deleted}")
 
 
 @click.group("call")
@@ -444,13 +447,13 @@ def list_calls_command(context: click.Context, as_json: bool) -> None:
     Example:
       cs-cluster call list
     """
-    with open_world(context) as world:
-        rows = list(world.rows("worker.parked", "calls"))
+    with admin(context) as cluster:
+        parked = list_parked_calls(cluster)
     if as_json:
-        print_json({"calls": rows})
+        print_json(parked)
         return
-    shown = [(row["call"], row["then"], row["object"], row["user"], row["incident"]) for row in rows]
-    console().print(table(("call", "then", "object", "user", "incident"), shown))
+    rows = [(call.call, call.then, call.object, call.user, call.incident) for call in parked.calls]
+    console().print(table(("call", "then", "object", "user", "incident"), rows))
     if rows:
         text = (
             "`cs-cluster logs --incident N` shows the error; `cs-cluster call retry CALL` runs a call again"

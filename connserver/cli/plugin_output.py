@@ -17,7 +17,7 @@ from heapq import merge
 from pathlib import Path
 from typing import Any, Final
 
-from connserver.cli.logs import LogFile, parse
+from connserver.admin.log_files import LogFile, parse
 
 PAUSE_S: Final = 1.0
 LONGEST_PAUSE_S: Final = 64.0

@@ -16,7 +16,8 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from connserver.cli.find import FAILOVER_S, Admin, load
+from connserver.admin.client import FAILOVER_TIMEOUT_S, Admin
+from connserver.cli.find import load
 from connserver.cli.output import ChangingText, console, echo, json_option, print_json, table
 from connserver.cli.waiting import at_terminal, until
 from connserver.errors import OUTCOME_UNKNOWN, TRY_AGAIN, ClusterError
@@ -215,7 +216,7 @@ def _ask_patiently(cluster: Admin, command: str, group: int, arguments: dict[str
                 return None
             raise
 
-    (answer,) = until(ask, FAILOVER_S) or [cluster.ask(command, group=group, **arguments)]
+    (answer,) = until(ask, FAILOVER_TIMEOUT_S) or [cluster.ask(command, group=group, **arguments)]
     return answer
 
 

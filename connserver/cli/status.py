@@ -8,7 +8,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from connserver.cli.find import Admin, admin
+from connserver.admin.client import Admin
+from connserver.cli.find import admin
 from connserver.cli.output import console, echo, json_option, print_json, table, words
 from connserver.cli.screen import as_typed
 from connserver.errors import ClusterError

@@ -15,7 +15,7 @@ import click
 from connserver.errors import ClusterError
 
 if TYPE_CHECKING:
-    from connserver.cli.find import Admin
+    from connserver.admin.client import Admin
     from connserver.cluster.messages import ProcessRecord
     from connserver.config import ClusterConfig, Locations
 
@@ -41,7 +41,7 @@ def until(poll: Callable[[], T | None], timeout_s: float, every_s: float | None 
 
 def until_shown(config: ClusterConfig, locations: Locations, started: Sequence[ProcessRecord]) -> None:
     """Wait until `cs-cluster status` shows these processes and gateways, whichever node answers."""
-    from connserver.cli.find import Admin
+    from connserver.admin.client import Admin
 
     ready = [row for row in started if row.state == "ready"]
     processes = {(row.name, row.pid, row.state) for row in ready}

@@ -13,11 +13,14 @@ from typing import Any, Final
 
 import click
 
+from connserver.admin.client import Admin
+from connserver.admin.roles import login_name
+from connserver.admin.rooms import stored_room_name
 from connserver.cli.account_names import CURSOR_PREFIX, find_account, name_kind, search_accounts
-from connserver.cli.find import Admin, load, login_name
+from connserver.cli.find import load
 from connserver.errors import ClusterError
 from connserver.protocol.ids import format_oid, is_oid, named_id, parse_oid
-from connserver.protocol.names import RESET_PASSWORD, composed, forms_of
+from connserver.protocol.names import RESET_PASSWORD, forms_of
 
 PAGE_S: Final = 0.25
 """A search that has found too little by then returns that. The next page continues it."""
@@ -173,41 +176,20 @@ class World:
 
     # --- rooms ---
 
-    def _stored_room(self, room: str) -> str:
-        """Like `stored_name`. Earlier releases kept what was typed."""
-        new = composed(room)
-        if new == room:
-            return room
-        answer = self.cluster.ask("worker.members", group=self.home("room", room), room=room, after="")
-        return room if answer["members"] else new
-
-    def room(self, room: str) -> dict[str, Any]:
-        """A room, as in lists of rooms; ClusterError if there is none."""
-        room = self._stored_room(room)
-        for row in self.rows("worker.rooms", "rooms", [self.home("room", room)], room=room):
-            if row["room"] == room:  # the worker of an earlier release returns all
-                return dict(row)
-        raise ClusterError(f"there is no room {room}")
-
     def members(self, room: str, *, spectators: bool = False) -> dict[str, Any]:
         """The names of all members of a room, or of its spectators."""
-        room = self._stored_room(room)
+        room = stored_room_name(self.cluster, room)
         wanted = {"spectators": True} if spectators else {}
         found = self.rows("worker.members", "members", [self.home("room", room)], room=room, **wanted)
         return {"room": room, "members": list(found)}
 
     def some_members(self, room: str, after: str, limit: int, *, spectators: bool = False) -> dict[str, Any]:
         """The same in pages of up to `limit` names, each after the last one of the page before."""
-        room = self._stored_room(room)
+        room = stored_room_name(self.cluster, room)
         home = self.home("room", room)
         wanted = {"spectators": True} if spectators else {}
         answer = self.cluster.ask("worker.members", group=home, room=room, after=after, limit=limit, **wanted)
         return {"room": room, **answer}
-
-    def close_room(self, room: str) -> dict[str, Any]:
-        """Take all members out of a room and delete it."""
-        room = self._stored_room(room)
-        return {"room": room, **self.cluster.ask("worker.close", group=self.home("room", room), room=room)}
 
     # --- parked calls ---
 

@@ -13,8 +13,12 @@ import os
 import stat
 from pathlib import Path
 from types import TracebackType
+from typing import TYPE_CHECKING
 
-from connserver.errors import StorageError
+from connserver.errors import ClusterError, StorageError
+
+if TYPE_CHECKING:
+    import psutil
 
 LOCK_FILE = "lock"
 PID_BYTES = 32
@@ -64,10 +68,10 @@ class StateLock:
         try:
             fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
-            holder = _holder(descriptor)
+            pid = _holder(descriptor)
             os.close(descriptor)
             raise StorageError(
-                f"a cluster already runs on this state folder (pid {holder}): {self.path}; "
+                f"a cluster already runs on this state folder (pid {pid}): {self.path}; "
                 "stop it with `cs-cluster down`, or choose another state_dir for the new one"
             ) from None
         except OSError as error:
@@ -141,3 +145,23 @@ def _write_pid(descriptor: int, pid: str) -> None:
 def _holder(descriptor: int) -> str:
     text = os.pread(descriptor, 32, 0).decode("ascii", "replace").strip()
     return text if text.isdigit() else "unknown"
+
+
+def holder(lock: Path) -> psutil.Process:
+    """The process that holds the lock. The pid in the file can be outdated, so its open files are checked."""
+    import psutil
+
+    try:
+        process = psutil.Process(int(lock.read_text()))
+        opened = {file.path for file in process.open_files()}
+    except (OSError, ValueError, psutil.Error) as error:
+        raise ClusterError(
+            f"{lock} is held by a process that cannot be identified ({error}); run this command as the "
+            "owner of that file"
+        ) from None
+    if str(lock.resolve()) not in opened:
+        raise ClusterError(
+            f"{lock} is locked, but not by the process whose pid it contains ({process.pid}); find the one "
+            f"that has it open with `fuser {lock}`"
+        )
+    return process

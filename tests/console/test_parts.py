@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from connserver.cli.console.access import OPERATOR, Operator
+from connserver.admin.roles import OPERATOR, Operator
 from connserver.cli.console.jobs import Job, Jobs
 from connserver.cli.console.live import Rates
 from connserver.cli.console.measures import BOUNDS, methods_of

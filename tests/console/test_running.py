@@ -15,6 +15,7 @@ import pytest
 
 from tests.integration.cluster import PATIENT, ROOT, Cluster, new_cluster, wait_for
 from tests.integration.voices import login
+from tests.support.admin_api import check_declarations
 
 pytestmark = pytest.mark.integration
 
@@ -119,6 +120,27 @@ def test_commands_are_kept_like_what_is_done_here(page: Page, running: Cluster) 
     assert (put["operation"], put["error"]) == ("object.put", "")
     assert put["operator"] == getuser() and put["arguments"]["fields"] == ["gold"]
     assert kick["operation"] == "session.kick" and "has no session" in kick["error"]
+
+
+def test_a_room_is_closed_from_both_sides_with_one_audit_entry_each(page: Page, running: Cluster) -> None:
+    with login(running.gateways[0], "Ivo") as ivo, login(running.gateways[0], "Ines") as ines:
+        ivo.good("chat.join", room="one", id=1)
+        ines.good("chat.join", room="two", id=1)
+        assert page.call("room.close", room="chat:one") == {"room": "chat:one", "members": 1}
+        assert running.ask("room", "close", "chat:two") == {"room": "chat:two", "members": 1}
+    assert page.call("call.list") == running.ask("call", "list") == {"calls": []}
+    entries = [row for row in page.call("operator.history")["operations"] if row["operation"] == "room.close"]
+    assert [(row["operator"], row["arguments"]) for row in entries] == [
+        (getuser(), {"room": "chat:two"}),
+        ("anna", {"room": "chat:one"}),
+    ]
+
+
+def test_the_admin_api_declares_what_the_cluster_answers(running: Cluster) -> None:
+    assert running.cli("secret", "set", "API_KEY", given="value").returncode == 0
+    with login(running.gateways[0], "Jo") as voice, running.admin() as admin:
+        voice.good("chat.join", room="hall", id=1)
+        check_declarations(admin, user="Jo", room="chat:hall", plugin=ROOT / "plugins" / "chat")
 
 
 def test_plugins_are_reloaded_and_rolled_back(page: Page, tmp_path: Path) -> None:

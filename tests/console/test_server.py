@@ -12,16 +12,8 @@ from typing import Any
 
 import pytest
 
-from connserver.cli.console.access import (
-    MODERATOR,
-    OPERATOR,
-    PASS_S,
-    ROLES,
-    TOKEN_S,
-    VIEWER,
-    Access,
-    Operator,
-)
+from connserver.admin.roles import MODERATOR, OPERATOR, ROLES, VIEWER, Operator
+from connserver.cli.console.access import PASS_S, TOKEN_S, Access
 from connserver.cli.console.caller import Console
 from connserver.cli.console.operations import OPERATIONS
 from connserver.cli.console.server import ConsoleServer

@@ -11,7 +11,7 @@ import os
 import signal
 from typing import Any, Final
 
-from connserver.cli.find import PatientAdmin
+from connserver.admin.client import RetryingAdmin
 from connserver.errors import ConnServerError
 from tests.failures.line import Line
 from tests.failures.nodes import World, until
@@ -64,7 +64,7 @@ Objects = dict[str, tuple[str, Fields]]
 def inventory(world: World, *kinds: str) -> Objects:
     """Object id → (kind, fields), of all objects of these kinds (default: all kinds) in all groups."""
     found: Objects = {}
-    with world.nodes["n1"].admin(PatientAdmin) as admin:
+    with world.nodes["n1"].admin(RetryingAdmin) as admin:
         for kind in kinds or ALL_KINDS:
             for group in admin.groups:
                 after: str | None = None

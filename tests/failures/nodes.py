@@ -28,8 +28,8 @@ from typing import Any, Final
 
 import psutil
 
+from connserver.admin.client import Admin
 from connserver.cli import keygen
-from connserver.cli.find import Admin
 from connserver.config import ClusterConfig, Locations, Overrides, find_secret_file, load_cluster
 from connserver.errors import ConnServerError
 from tests.failures.database import Database

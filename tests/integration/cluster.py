@@ -27,7 +27,7 @@ import psutil
 import psycopg
 import pytest
 
-from connserver.cli.find import Admin
+from connserver.admin.client import Admin
 from connserver.client.blocking import Client
 from connserver.config import Locations, Overrides, load_cluster
 from connserver.errors import ClusterError

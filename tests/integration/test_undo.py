@@ -14,7 +14,7 @@ from unittest.mock import patch
 
 import pytest
 
-from connserver.cli.find import Admin
+from connserver.admin.client import Admin
 from connserver.cli.history import reading as history_reading
 from connserver.cli.history.declarations import Declarations
 from connserver.cli.history.plan import UNFINISHED, Options

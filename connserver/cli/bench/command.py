@@ -11,7 +11,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from connserver.cli.find import Admin, load
+from connserver.admin.client import Admin
+from connserver.cli.find import load
 from connserver.cli.output import json_option, print_json
 from connserver.cli.output_files import refuse_foreign_file, save
 from connserver.errors import ClusterError

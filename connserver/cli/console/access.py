@@ -10,7 +10,6 @@ from __future__ import annotations
 import secrets
 import time
 from collections.abc import Callable
-from dataclasses import dataclass
 from threading import Lock
 from typing import Any, Final
 
@@ -18,10 +17,9 @@ from joserfc import jwt
 from joserfc.errors import JoseError
 from joserfc.jwk import OctKey
 
+from connserver.admin.roles import Operator
 from connserver.errors import ClusterError
 
-VIEWER, MODERATOR, OPERATOR = ROLES = ("viewer", "moderator", "operator")
-"""Each role may do what those before it may."""
 TOKEN_S: Final = 600
 PASS_S: Final = 12 * 3_600
 ALGORITHM: Final = "HS256"
@@ -30,18 +28,6 @@ AGAIN: Final = "run `cs-cluster console` to get a new login URL"
 
 class LoginNeeded(ClusterError):
     """The token or pass does not count. The text says what to do."""
-
-
-@dataclass(frozen=True, slots=True)
-class Operator:
-    """Who uses the console."""
-
-    name: str
-    role: str
-
-    def may(self, role: str) -> bool:
-        """Whether this operator may do what needs `role`."""
-        return ROLES.index(self.role) >= ROLES.index(role)
 
 
 class Access:

@@ -6,17 +6,14 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass
 from threading import Lock
-from typing import TYPE_CHECKING, Annotated, Any, Final, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
-import msgspec
-
-from connserver.cli.console.access import Operator
+from connserver.admin.client import Admin, RetryingAdmin
+from connserver.admin.operator_log import OperatorLog
+from connserver.admin.roles import Operator
 from connserver.cli.console.jobs import Job, Jobs
 from connserver.cli.console.live import LiveStatus
-from connserver.cli.find import Admin, PatientAdmin
-from connserver.cli.operator_log import OperatorLog
 from connserver.cli.world import World
-from connserver.limits import ADMIN_ROWS
 
 if TYPE_CHECKING:
     from connserver.cli.history.plan import Plan
@@ -24,11 +21,6 @@ if TYPE_CHECKING:
     from connserver.cli.history.undo import Undos
     from connserver.config import ClusterConfig, Locations
 
-Text: TypeAlias = Annotated[str, msgspec.Meta(max_length=4_096)]
-Name: TypeAlias = Annotated[str, msgspec.Meta(min_length=1, max_length=4_096)]
-Limit: TypeAlias = Annotated[int, msgspec.Meta(ge=1, le=ADMIN_ROWS)]
-Group: TypeAlias = Annotated[int, msgspec.Meta(ge=0)]
-Seconds: TypeAlias = Annotated[float, msgspec.Meta(gt=0)]
 Fields: TypeAlias = dict[str, Any]
 Answer: TypeAlias = Mapping[str, Any]
 
@@ -74,8 +66,8 @@ class Caller:
 
     @contextmanager
     def cluster(self) -> Iterator[Admin]:
-        """A connection to the cluster."""
-        with Admin(self.console.config, self.console.locations) as cluster:
+        """This operator's connection to the cluster, which is opened by the first request."""
+        with Admin(self.console.config, self.console.locations, self.operator, lazy=True) as cluster:
             yield cluster
 
     @contextmanager
@@ -90,7 +82,7 @@ class Caller:
         from connserver.cli.history.reading import open_history
 
         config, locations = self.console.config, self.console.locations
-        with PatientAdmin(config, locations) as cluster, open_history(config, locations, cluster) as history:
+        with RetryingAdmin(config, locations) as cluster, open_history(config, locations, cluster) as history:
             yield World(cluster), history
 
     @contextmanager
@@ -100,7 +92,7 @@ class Caller:
         from connserver.config.in_force import active_config
 
         config, locations = self.console.config, self.console.locations
-        with PatientAdmin(config, locations) as cluster:
+        with RetryingAdmin(config, locations) as cluster:
             yield Undos(active_config(config), locations, cluster, say, self.operator.name)
 
     def start(self, operation: str, work: Callable[[Job], Any]) -> Answer:

@@ -7,7 +7,8 @@ from typing import Annotated, Any, Final, Literal
 
 import msgspec
 
-from connserver.cli.console.caller import Answer, Caller, Group, Limit, Name
+from connserver.admin.operations import Group, Limit, Name
+from connserver.cli.console.caller import Answer, Caller
 from connserver.cli.console.jobs import Job
 from connserver.cli.console.measures import methods_of, node_usage
 from connserver.cli.host.deletions import room_deletions
@@ -167,7 +168,8 @@ def logs_incident(caller: Caller, incident: Name) -> Answer:
 
 
 def logs(caller: Caller, process: Name | None = None, lines: Limit = 100) -> Answer:
-    from connserver.cli.logs import last_lines, parse
+    from connserver.admin.log_files import parse
+    from connserver.cli.logs import last_lines
 
     found = last_lines(caller.console.locations.log_dir, (process,) if process else (), lines)
     return {"lines": [{"time": line.time, **parse(line.text), "process": line.process} for line in found]}

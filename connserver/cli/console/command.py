@@ -7,7 +7,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from connserver.cli.find import admin, load, login_name
+from connserver.admin.roles import login_name
+from connserver.cli.find import admin, load
 from connserver.cli.output import echo, json_option, open_page, print_json
 from connserver.cli.waiting import until
 from connserver.errors import ClusterError
@@ -50,7 +51,8 @@ def console_command(context: click.Context, name: str | None, role: str, stop: b
       cs-cluster console
       cs-cluster console --as ben --role moderator
     """
-    from connserver.cli.console.access import TOKEN_S, Access, Operator
+    from connserver.admin.roles import Operator
+    from connserver.cli.console.access import TOKEN_S, Access
     from connserver.config import Endpoint, Locations
     from connserver.supervisor.wanted_console import end, read_wanted, want
 

@@ -9,7 +9,7 @@ from threading import Lock, Thread
 from typing import Any, Final
 
 from connserver import telemetry
-from connserver.cli.console.access import Operator
+from connserver.admin.roles import Operator
 from connserver.errors import ClusterError, ConnServerError
 from connserver.telemetry.lines import timestamp
 

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping
 from itertools import accumulate
 from typing import Any, Final
 
-from connserver.cli.find import Admin
+from connserver.admin.client import Admin
 from connserver.errors import ClusterError
 from connserver.runtime.metric_catalogue import METRICS
 

@@ -19,12 +19,14 @@ from pathlib import Path
 from typing import Any, Final
 
 from connserver import telemetry
-from connserver.cli.console.access import VIEWER, Access, LoginNeeded, Operator
+from connserver.admin.operations import audited
+from connserver.admin.roles import Operator
+from connserver.cli.console.access import Access, LoginNeeded
 from connserver.cli.console.caller import Caller, Console
 from connserver.cli.console.operations import OPERATIONS
+from connserver.cluster.admin_api.base import json_default
 from connserver.config import Endpoint
 from connserver.errors import ConnServerError
-from connserver.protocol.conversion import to_text
 from connserver.protocol.model import unique_map
 from connserver.runtime.web_files import find, media_type
 from connserver.runtime.web_server import REQUEST_S, WebHandler, WebServer
@@ -132,7 +134,9 @@ class _Handler(WebHandler):
             log.error("console.failed", path=self.path, **telemetry.describe(error))
             text = f"{type(error).__name__}: {error}; see `cs-cluster logs --process console`"
             status, answer = HTTPStatus.INTERNAL_SERVER_ERROR, {"error": text, "code": "failed"}
-        content = json.dumps(answer, ensure_ascii=False, default=to_text).encode("utf-8", "backslashreplace")
+        content = json.dumps(answer, ensure_ascii=False, default=json_default).encode(
+            "utf-8", "backslashreplace"
+        )
         self.respond(status, JSON, content, HEADERS)
 
     def _arguments(self) -> dict[str, Any]:
@@ -181,30 +185,19 @@ class _Handler(WebHandler):
 def allowed(operator: Operator) -> list[dict[str, Any]]:
     """The operations that an operator may use."""
     return [
-        {"name": one.name, "harms": one.harms, "arguments": list(one.arguments)}
+        {"name": one.name, "harms": one.harms, "arguments": one.arguments}
         for one in OPERATIONS.values()
         if operator.may(one.role)
     ]
 
 
 def carry_out(caller: Caller, name: str, given: Mapping[str, Any]) -> Any:
-    """Carry out an operation of the table, and keep who has done what, unless it only reads."""
+    """Check the operator's role, run an operation, and record it in the audit log."""
     operation = OPERATIONS.get(name)
     if operation is None:
         raise Refused(HTTPStatus.NOT_FOUND, "unknown_operation", f"unknown operation {name[:60]!r}")
     if not caller.operator.may(operation.role):
         text = f"{name} requires the {operation.role} role; your role is {caller.operator.role}"
         raise Refused(HTTPStatus.FORBIDDEN, "forbidden", text)
-    if operation.role == VIEWER:
+    with caller.cluster() as admin, audited(admin, name, operation.role, given):
         return operation.call(caller, given)
-    error = "interrupted"
-    try:
-        result = operation.call(caller, given)
-        error = ""
-        return result
-    except Exception as failure:
-        error = str(failure)
-        raise
-    finally:
-        who = caller.operator
-        caller.console.log.add(who.name, who.role, name, given, error)

@@ -8,7 +8,8 @@ from __future__ import annotations
 from typing import Any
 from uuid import UUID
 
-from connserver.cli.console.caller import Answer, Caller, Fields, Limit, Name, Seconds, Text
+from connserver.admin.operations import Limit, Name, Seconds, Text
+from connserver.cli.console.caller import Answer, Caller, Fields
 from connserver.cli.world import find_object
 from connserver.errors import ClusterError
 from connserver.protocol.ids import format_oid, named_id, parse_oid
@@ -103,26 +104,11 @@ def room_list(caller: Caller, search: Text = "", after: Text = "", limit: Limit 
         return world.page("worker.rooms", "rooms", after, limit, search=search)
 
 
-def room_get(caller: Caller, room: Name) -> Answer:
-    with caller.world() as world:
-        return world.room(room)
-
-
 def room_who(
     caller: Caller, room: Name, after: Text = "", limit: Limit = 100, spectators: bool = False
 ) -> Answer:
     with caller.world() as world:
         return world.some_members(room, after, limit, spectators=spectators)
-
-
-def room_close(caller: Caller, room: Name) -> Answer:
-    with caller.world() as world:
-        return world.close_room(room)
-
-
-def call_list(caller: Caller) -> Answer:
-    with caller.world() as world:
-        return {"calls": list(world.rows("worker.parked", "calls"))}
 
 
 def call_retry(caller: Caller, call: Name) -> Answer:

@@ -17,7 +17,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from connserver.cli.find import Admin, load
+from connserver.admin.client import Admin
+from connserver.cli.find import load
 from connserver.cli.output import echo, json_option, print_json
 from connserver.cli.tokens import guest_tokens
 from connserver.cli.waiting import confirm, until

@@ -9,7 +9,7 @@ from partition.objects.kinds import DETAILS, USER
 from partition.objects.masking import Masking
 
 if TYPE_CHECKING:
-    from connserver.cli.find import Admin
+    from connserver.admin.client import Admin
 
 
 @dataclass(slots=True)

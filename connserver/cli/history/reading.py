@@ -15,7 +15,7 @@ from itertools import islice
 from typing import TYPE_CHECKING, Any, Final, Protocol
 from uuid import UUID
 
-from connserver.cli.find import Admin
+from connserver.admin.client import Admin
 from connserver.cli.history.declarations import Declarations
 from connserver.cli.host.backup import READ_MOMENT
 from connserver.cluster.messages import Image

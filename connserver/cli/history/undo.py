@@ -11,7 +11,9 @@ from uuid import UUID
 
 import click
 
-from connserver.cli.find import Admin, PatientAdmin, load, login_name
+from connserver.admin.client import Admin, RetryingAdmin
+from connserver.admin.roles import login_name
+from connserver.cli.find import load
 from connserver.cli.history.times import Moment, begin_of_action, shown_moment
 from connserver.cli.output import echo, json_option, print_json
 from connserver.cli.waiting import confirm
@@ -98,7 +100,7 @@ def undo_command(
         raise click.UsageError("write --user NAME --since TIME, or --action ID")
     options = Options(frozenset(excluded), include_payments, include_protected, frozenset(counters))
     config = active_config(load(context))
-    with PatientAdmin(config, Locations(config)) as cluster:
+    with RetryingAdmin(config, Locations(config)) as cluster:
         undos = Undos(config, Locations(config), cluster, operator=login_name())
         plan, others = undos.plan(user, since, action, options)
         if not as_json:

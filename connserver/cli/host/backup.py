@@ -15,7 +15,8 @@ from typing import IO, TYPE_CHECKING, Any, Final
 
 import click
 
-from connserver.cli.find import Admin, load
+from connserver.admin.client import Admin
+from connserver.cli.find import load
 from connserver.cli.host.backup_target import backup_path, replaced_bytes
 from connserver.cli.host.database import database_of_stopped, is_running
 from connserver.cli.host.kept_state import database_problem

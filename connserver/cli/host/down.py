@@ -6,13 +6,12 @@ import os
 import signal
 import time
 from collections.abc import Iterable
-from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 import click
 
+from connserver.admin.log_files import LogFile, parse
 from connserver.cli.find import load
-from connserver.cli.logs import LogFile, parse
 from connserver.cli.output import echo, json_option, print_json
 from connserver.errors import ClusterError
 from connserver.supervisor.plan import group_of_worker
@@ -41,7 +40,7 @@ def down_command(context: click.Context, file: str | None, as_json: bool) -> Non
       cs-cluster down cluster.toml
     """
     from connserver.config import Locations
-    from connserver.storage.lock import LOCK_FILE, is_locked
+    from connserver.storage.lock import LOCK_FILE, holder, is_locked
 
     config = load(context, file)
     locations, name = Locations(config), config.cluster.name
@@ -74,26 +73,6 @@ def not_archived(workers: Iterable[LogFile]) -> dict[int, str]:
             if "archive.incomplete" in line.text:
                 found[group_of_worker(file.path.stem)] = str(parse(line.text).get("error", ""))
     return found
-
-
-def holder(lock: Path) -> psutil.Process:
-    """The process that holds the lock. The pid in the file can be outdated, so its open files are checked."""
-    import psutil
-
-    try:
-        process = psutil.Process(int(lock.read_text()))
-        opened = {file.path for file in process.open_files()}
-    except (OSError, ValueError, psutil.Error) as error:
-        raise ClusterError(
-            f"{lock} is held by a process that cannot be identified ({error}); run this command as the "
-            "owner of that file"
-        ) from None
-    if str(lock.resolve()) not in opened:
-        raise ClusterError(
-            f"{lock} is locked, but not by the process whose pid it contains ({process.pid}); find the one "
-            f"that has it open with `fuser {lock}`"
-        )
-    return process
 
 
 def stop(supervisor: psutil.Process) -> None:

@@ -18,7 +18,7 @@ from contextlib import closing
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from connserver.cli.find import Admin
+from connserver.admin.client import Admin
 from connserver.cli.output import ChangingText, echo
 from connserver.cli.plugin_secrets import warn_if_unreadable
 from connserver.errors import ClusterError

@@ -6,9 +6,8 @@ import shlex
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from connserver.cli.host.down import holder
 from connserver.errors import ClusterError
-from connserver.storage.lock import LOCK_FILE, is_locked
+from connserver.storage.lock import LOCK_FILE, holder, is_locked
 
 if TYPE_CHECKING:
     import psutil

@@ -60,7 +60,7 @@ def read_outlook(status: Mapping[str, Any], own: Collection[str]) -> Outlook:
 
 def ask(config: ClusterConfig, locations: Locations) -> Outlook:
     """The present outlook of this host, from its gossip processes; nothing while they do not answer."""
-    from connserver.cli.find import Admin
+    from connserver.admin.client import Admin
 
     try:
         with Admin(config, locations) as cluster:

@@ -6,7 +6,7 @@ import time
 from collections.abc import Callable, Collection, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
-from connserver.cli.find import Admin
+from connserver.admin.client import Admin
 from connserver.cli.repair.failover import hand_off
 from connserver.cli.waiting import until
 from connserver.errors import ClusterError

@@ -11,7 +11,7 @@ from contextlib import ExitStack, suppress
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any, Final
 
-from connserver.cli.find import Admin
+from connserver.admin.client import Admin
 from connserver.cli.host.rolling import (
     ANSWER_S,
     BACK_S,

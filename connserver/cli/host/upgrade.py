@@ -17,11 +17,12 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
+from connserver.admin.client import Admin
 from connserver.cli.check import examine
-from connserver.cli.find import Admin, load
+from connserver.cli.find import load
 from connserver.cli.host.apply import on_this_host, refuse_full_stop
 from connserver.cli.host.backup import postgresql
-from connserver.cli.host.down import holder, stop
+from connserver.cli.host.down import stop
 from connserver.cli.host.service import install, system_unit, user_unit
 from connserver.cli.output import echo, json_option, print_json
 from connserver.cli.waiting import confirm
@@ -29,7 +30,7 @@ from connserver.cluster.feature_levels import KNOWN
 from connserver.cluster.release import release
 from connserver.config.differences import listed
 from connserver.errors import ClusterError
-from connserver.storage.lock import LOCK_FILE, is_locked
+from connserver.storage.lock import LOCK_FILE, holder, is_locked
 
 if TYPE_CHECKING:
     import psutil

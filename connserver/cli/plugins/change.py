@@ -30,7 +30,7 @@ from connserver.plugin.reset_fields import ResetField, distinct
 from connserver.protocol.ids import Groups, object_id
 
 if TYPE_CHECKING:
-    from connserver.cli.find import Admin
+    from connserver.admin.client import Admin
 
 REPLY_S: Final = ADMIN_PLUGIN_MS / 1000 + 1.0
 

@@ -14,7 +14,7 @@ from connserver.cli.plugins.build import build_command
 from connserver.cli.screen import as_typed
 
 if TYPE_CHECKING:
-    from connserver.cli.find import Admin
+    from connserver.admin.client import Admin
     from connserver.cli.plugins.change import Change, Done
     from connserver.plugin.reset_fields import ResetField
 

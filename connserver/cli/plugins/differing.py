@@ -12,7 +12,7 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from connserver.cli.find import Admin
+from connserver.admin.client import Admin
 from connserver.cli.output import echo
 from connserver.cli.plugins.change import (
     UNCHANGED,

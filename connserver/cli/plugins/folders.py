@@ -11,7 +11,7 @@ from connserver.cli.plugins.change import Change, groups_of, package_of, running
 from connserver.errors import ClusterError
 
 if TYPE_CHECKING:
-    from connserver.cli.find import Admin
+    from connserver.admin.client import Admin
     from connserver.config import ClusterConfig
 
 

@@ -15,7 +15,7 @@ from connserver.cli.waiting import until
 from connserver.errors import ClusterError
 
 if TYPE_CHECKING:
-    from connserver.cli.find import Admin
+    from connserver.admin.client import Admin
 
 READ_S: Final = 310.0
 """Timeout for reading which calls between groups PostgreSQL has."""

@@ -17,7 +17,7 @@ from connserver.cluster.feature_levels import Level
 from connserver.errors import ClusterError
 
 if TYPE_CHECKING:
-    from connserver.cli.find import Admin
+    from connserver.admin.client import Admin
 
 LOOK_S: Final = 0.5
 HANDOFF_S: Final = 8.0

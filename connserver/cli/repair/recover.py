@@ -22,7 +22,7 @@ from connserver.cli.waiting import confirm, route_of, until
 from connserver.errors import ClusterError, StorageError
 
 if TYPE_CHECKING:
-    from connserver.cli.find import Admin
+    from connserver.admin.client import Admin
     from connserver.config import ClusterConfig
 
 ARCHIVE_S: Final = 8.0

@@ -17,11 +17,15 @@ class AdminRequest(Row, tag=50):
 
 
 class AdminReply(Row, tag=51):
-    """The result of a request. If `error` is not empty, it says what to do."""
+    """The result of a request. If `error` is not empty, it says what to do.
+
+    `code`: the `ClusterError.code` of the error. Earlier releases neither send nor forward it.
+    """
 
     number: int
     result: Any
     error: str
+    code: str = ""
 
 
 class GetConfiguration(Row, tag=52):

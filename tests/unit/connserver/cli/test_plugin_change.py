@@ -10,7 +10,7 @@ from typing import Any, cast
 import pytest
 from click.testing import CliRunner, Result
 
-from connserver.cli.find import Admin
+from connserver.admin.client import Admin
 from connserver.cli.host import deletions
 from connserver.cli.plugins import commands
 from connserver.cli.plugins.change import Change, apply, follow_files, groups_of, package_of

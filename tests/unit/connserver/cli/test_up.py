@@ -100,7 +100,7 @@ def test_a_start_ends_when_every_node_shows_what_it_has_started(monkeypatch: pyt
             gateways = [{"name": "gw-n1-0"}] if asked.count(asked[-1]) == 3 else []
             return {"processes": [asdict(row) for row in table], "gateways": gateways}
 
-    monkeypatch.setattr("connserver.cli.find.Admin", Admin)
+    monkeypatch.setattr("connserver.admin.client.Admin", Admin)
     until_shown(ClusterConfig(), None, table)
     assert asked == ["n1 status"] * 3 + ["n2 status"] * 3
 

@@ -1,7 +1,7 @@
-"""Keeps what operators have done with commands and the console, as a log file beside those of the processes.
+"""The audit log: what operators have done with the command line and the console.
 
-`cs-cluster logs --process operators` shows it, and the console, too. It is written whatever the level of the
-other logs is.
+It is a file beside the process logs, and is written at every log level. `cs-cluster logs --process operators`
+and the console show it.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final
 
-from connserver.cli.logs import LogFile, parse
+from connserver.admin.log_files import LogFile, parse
 from connserver.telemetry.lines import json_line, prepare, timestamp
 
 EVENT: Final = "operator.did"
@@ -20,31 +20,31 @@ SHOWN: Final = ("time", "operator", "role", "operation", "arguments", "error")
 
 
 class OperatorLog:
-    """The log in this file. `node`: of the host, for its lines."""
+    """The audit log in `file`. Its lines carry the name of `node`."""
 
     def __init__(self, file: Path, node: str) -> None:
         self._file = file
         self._node = node
 
     def add(self, operator: str, role: str, operation: str, arguments: Mapping[str, Any], error: str) -> None:
-        """An operator has done something, or was refused for the reason `error`.
+        """Record an operation; `error` is "" if it succeeded.
 
-        Of the fields of objects only the names are kept.
+        Only the keys of a map are recorded, because the fields of an object may hold personal data.
         """
-        kept = {name: [*value] if isinstance(value, dict) else value for name, value in arguments.items()}
+        logged = {name: [*value] if isinstance(value, dict) else value for name, value in arguments.items()}
         now, process = timestamp(time.time()), self._file.stem
         head = {"time": now, "level": "info", "node": self._node, "process": process, "event": EVENT}
         who = {"operator": operator, "role": role}
-        fields = prepare({**who, "operation": operation, "arguments": kept, "error": error})
+        fields = prepare({**who, "operation": operation, "arguments": logged, "error": error})
         descriptor = os.open(self._file, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
         with os.fdopen(descriptor, "wb") as stream:
-            if os.geteuid() == 0:  # the account of the cluster must be able to go on with it
+            if os.geteuid() == 0:  # the account of the cluster must still be able to append
                 folder = self._file.parent.stat()
                 os.fchown(descriptor, folder.st_uid, folder.st_gid)
             stream.write(json_line(head, fields).encode() + b"\n")
 
     def newest(self, limit: int) -> list[dict[str, Any]]:
-        """What was done last, the newest first."""
+        """Return the last entries, newest first."""
         if not self._file.exists():
             return []
         rows = (parse(line.text) for line in reversed(LogFile(self._file).read()[-limit:]))

@@ -1,0 +1,247 @@
+"""The client of the admin API, which is declared in `connserver.cluster.admin_api`.
+
+Requests go to a gossip process of this host, which answers or forwards them. The client never reads the files
+of a running cluster, so it reports what the cluster itself knows.
+"""
+
+from __future__ import annotations
+
+import os
+import shlex
+import socket
+import time
+from collections.abc import Iterator, Mapping
+from typing import TYPE_CHECKING, Any, Final, Self, TypeVar
+
+import zmq
+from msgspec.structs import replace
+
+from connserver.admin.operator_log import OperatorLog
+from connserver.admin.roles import OPERATOR, Operator, login_name
+from connserver.cluster.admin_api.base import REPLY_TIMEOUT_S, Page, Request
+from connserver.cluster.admin_api.status import ListRoutes
+from connserver.cluster.codec import decode, encode
+from connserver.cluster.messages import AdminReply, AdminRequest
+from connserver.errors import (
+    OUTCOME_UNKNOWN,
+    TRY_AGAIN,
+    ClusterError,
+    NotFound,
+    OutcomeUnknown,
+    Retryable,
+)
+from connserver.protocol.ids import Groups, named_id
+from connserver.storage.lock import LOCK_FILE, holder
+from connserver.transport import sockets
+
+if TYPE_CHECKING:
+    from connserver.config import ClusterConfig, Locations
+
+CONNECT_TIMEOUT_S: Final = 1.0
+FAILOVER_TIMEOUT_S: Final = 15.0
+RETRY_INTERVAL_S: Final = 0.1
+
+_ERROR_TYPES: Final = {error.code: error for error in (Retryable, OutcomeUnknown, NotFound)}
+
+ResultT = TypeVar("ResultT")
+RowT = TypeVar("RowT")
+
+
+class Admin:
+    """One operator's connection to the running cluster. Not thread-safe.
+
+    `operator` defaults to the account that runs this process. The constructor raises ClusterError if the
+    cluster does not run on this host; with `lazy`, the first request does.
+    """
+
+    def __init__(
+        self,
+        config: ClusterConfig,
+        locations: Locations,
+        operator: Operator | None = None,
+        *,
+        lazy: bool = False,
+    ) -> None:
+        self.config = config
+        self.locations = locations
+        self.operator = operator or Operator(login_name(), OPERATOR)
+        self._connection = None if lazy else _Connection(config, locations)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *exception: object) -> None:
+        if self._connection is not None:
+            self._connection.close()
+
+    def call(self, request: Request[ResultT], *, timeout_s: float | None = None) -> ResultT:
+        """Send a request and return its result. `timeout_s` overrides the timeout of its command.
+
+        Raises `Retryable`, `OutcomeUnknown` or `NotFound`, or ClusterError for any other failure.
+        """
+        command = request.command
+        result = self.send(command.name, request.arguments(), timeout_s or command.timeout_s)
+        try:
+            return request.parse_result(result)
+        except ValueError as error:
+            raise ClusterError(
+                f"cannot read the cluster's reply to `{command.name}`: {error}; use the cs-cluster of the "
+                "version that the cluster runs"
+            ) from None
+
+    def rows(self, request: Request[Page[RowT]]) -> Iterator[RowT]:
+        """Yield the rows of every page of a listing."""
+        while True:
+            page = self.call(request)
+            yield from page.rows
+            if not page.next:
+                return
+            request = replace(request, after=page.next)
+
+    @property
+    def groups(self) -> Groups:
+        """The partition groups that the cluster has now."""
+        routes = sorted(self.call(ListRoutes()).routes, key=lambda route: route.group)
+        return Groups(tuple(route.first_partition for route in routes))
+
+    def group_of(self, kind: str, name: str) -> int:
+        """Return the group that owns a named object, such as a "user" or a "room"."""
+        return self.groups.of(named_id(kind, name))
+
+    def retrying(self) -> Admin:
+        """Open a second connection for the same operator, as a `RetryingAdmin`."""
+        return RetryingAdmin(self.config, self.locations, self.operator)
+
+    def audit(self, operation: str, arguments: Mapping[str, object], error: str) -> None:
+        """Add an entry to the audit log, unless the cluster has no log folder on this host."""
+        if self.locations.log_dir.is_dir():
+            log = OperatorLog(self.locations.log_file("operators"), self.config.host_nodes[0].name)
+            log.add(self.operator.name or self.operator.role, self.operator.role, operation, arguments, error)
+
+    def send(self, command: str, arguments: dict[str, Any], timeout_s: float) -> object:
+        """Exchange one request and its reply in their wire form. Callers use `call`; tests override this."""
+        if self._connection is None:
+            self._connection = _Connection(self.config, self.locations)
+        reply = self._connection.exchange(command, arguments, timeout_s)
+        if reply.error:
+            raise error_of(reply)
+        return reply.result
+
+    def ask(self, command: str, **arguments: Any) -> Any:
+        """The untyped form of `call`."""
+        return self.send(command, arguments, REPLY_TIMEOUT_S)
+
+    def ask_within(self, timeout_s: float, command: str, /, **arguments: Any) -> Any:
+        """The untyped form of `call` with a timeout."""
+        return self.send(command, arguments, timeout_s)
+
+
+class RetryingAdmin(Admin):
+    """Retries failed requests for up to FAILOVER_TIMEOUT_S. Use it only for idempotent requests."""
+
+    def send(self, command: str, arguments: dict[str, Any], timeout_s: float) -> object:
+        """Raise the last error if no attempt succeeds."""
+        deadline = time.monotonic() + FAILOVER_TIMEOUT_S
+        while True:
+            try:
+                return super().send(command, arguments, timeout_s)
+            except NotFound:
+                raise  # the primary has answered, so waiting for a failover does not help
+            except ClusterError:
+                if time.monotonic() > deadline:
+                    raise
+            time.sleep(RETRY_INTERVAL_S)
+
+
+def error_of(reply: AdminReply) -> ClusterError:
+    """Return the exception for a failed request."""
+    error_type = _ERROR_TYPES.get(reply.code, ClusterError) if reply.code else _type_by_text(reply.error)
+    return error_type(reply.error)
+
+
+def _type_by_text(text: str) -> type[ClusterError]:
+    """Classify an error without a code, which an earlier release may have sent or forwarded."""
+    if text.startswith("not_found"):
+        return NotFound
+    if TRY_AGAIN in text:
+        return Retryable
+    return OutcomeUnknown if OUTCOME_UNKNOWN in text else ClusterError
+
+
+class _Connection:
+    """A socket to each gossip process of this host that is listening."""
+
+    def __init__(self, config: ClusterConfig, locations: Locations) -> None:
+        endpoints = [locations.gossip_endpoint(node.name) for node in config.host_nodes]
+        reachable = [endpoint for endpoint in endpoints if listens(endpoint)]
+        if not reachable:
+            raise ClusterError(_why_unreachable(config, locations))
+        self._context = sockets.context()
+        identity = f"cli:{os.urandom(8).hex()}".encode()
+        self._sockets = [sockets.dealer(self._context, identity, endpoint) for endpoint in reachable]
+        self._number = 0
+
+    def close(self) -> None:
+        for dealer in self._sockets:
+            dealer.close()
+        self._context.term()
+
+    def exchange(self, command: str, arguments: dict[str, Any], timeout_s: float) -> AdminReply:
+        self._number += 1
+        dealer = self._send(encode(AdminRequest(self._number, command, arguments)))
+        deadline = time.monotonic() + timeout_s
+        while (left := deadline - time.monotonic()) > 0:
+            if not dealer.poll(int(left * 1000) + 1):
+                break
+            if (frames := sockets.receive(dealer)) is None:
+                continue
+            reply = decode(frames[-1])
+            # The reply to an earlier request that timed out can still arrive.
+            if isinstance(reply, AdminReply) and reply.number == self._number:
+                return reply
+        raise OutcomeUnknown(
+            f"no reply to `{command}` within {timeout_s:g} s; {OUTCOME_UNKNOWN}. "
+            "See `cs-cluster status` and `cs-cluster logs`"
+        )
+
+    def _send(self, payload: bytes) -> sockets.Socket:
+        """Send to exactly one gossip process, so that a change is not made twice, and return its socket."""
+        poller = zmq.Poller()
+        for dealer in self._sockets:
+            poller.register(dealer, zmq.POLLOUT)
+        deadline = time.monotonic() + CONNECT_TIMEOUT_S
+        while (left := deadline - time.monotonic()) > 0:
+            writable = dict(poller.poll(int(left * 1000) + 1))
+            for dealer in self._sockets:
+                if dealer in writable and sockets.send(dealer, [payload]) is sockets.Sent.YES:
+                    return dealer
+        raise ClusterError(
+            "the gossip processes of this host do not accept connections; see `cs-cluster logs`"
+        )
+
+
+def listens(endpoint: str) -> bool:
+    """Whether a process listens on a local endpoint."""
+    with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as probe:
+        probe.settimeout(CONNECT_TIMEOUT_S)
+        try:
+            probe.connect(endpoint.removeprefix("ipc://"))
+        except OSError:
+            return False
+    return True
+
+
+def _why_unreachable(config: ClusterConfig, locations: Locations) -> str:
+    """Explain why no gossip process of this host accepts connections, and what to do."""
+    name = config.cluster.name
+    try:
+        supervisor = holder(locations.cluster_dir / LOCK_FILE)
+    except ClusterError:
+        return (
+            f"the cluster {name!r} does not run on this host (no process listens in {locations.run_dir()}); "
+            f"start it with `cs-cluster up {shlex.quote(str(config.file))}`"
+        )
+    return (
+        f"the cluster {name!r} is starting or stopping: its supervisor (pid {supervisor.pid}) runs, but none "
+        "of its gossip processes accepts connections; try again, or see `cs-cluster logs`"
+    )

@@ -1,0 +1,137 @@
+"""Declares what operators can do, once for the command line and the console.
+
+An operation is a function in this package. It takes an `Admin` and typed arguments, returns a record, and
+neither prints nor imports click:
+
+    @operation("room.close", OPERATOR, Effect.DISRUPTS)
+    def close_room(admin: Admin, room: Name) -> ClosedRoom: ...
+
+A command calls it like any function. The console serves it as `POST /api/room.close`, after checking the
+operator's role and the annotations of the arguments. Both write the audit log.
+
+Keyword-only parameters are not arguments of the operator: the console cannot set them, and they are never
+logged. Use them for callbacks, secrets and bulky values. A long operation takes the keyword-only parameter
+`progress`, and the console then runs it as a background job.
+"""
+
+from __future__ import annotations
+
+import inspect
+import pkgutil
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass
+from enum import Enum, auto
+from importlib import import_module
+from typing import Annotated, Concatenate, Generic, ParamSpec, Protocol, TypeAlias, TypeVar
+
+from msgspec import Meta
+
+import connserver.admin
+from connserver.admin.client import Admin
+from connserver.admin.roles import VIEWER
+from connserver.limits import ADMIN_ROWS
+
+Text: TypeAlias = Annotated[str, Meta(max_length=4_096)]
+Name: TypeAlias = Annotated[str, Meta(min_length=1, max_length=4_096)]
+Limit: TypeAlias = Annotated[int, Meta(ge=1, le=ADMIN_ROWS)]
+Group: TypeAlias = Annotated[int, Meta(ge=0)]
+Seconds: TypeAlias = Annotated[float, Meta(gt=0)]
+
+P = ParamSpec("P")
+ResultT = TypeVar("ResultT", covariant=True)
+
+
+class Effect(Enum):
+    """What an operation does to the cluster or its world."""
+
+    READS = auto()
+    CHANGES = auto()
+    DISRUPTS = auto()
+    """A change that affects players or is hard to revert. The console asks for confirmation."""
+
+
+class Progress(Protocol):
+    """Receives the progress of a long operation."""
+
+    def say(self, line: str) -> None:
+        """Report a step, as a line that stays visible."""
+
+    def show(self, text: str) -> None:
+        """Report how far the current step is, replacing the previous report."""
+
+
+@dataclass(frozen=True)
+class Operation(Generic[P, ResultT]):
+    """An operation that requires `role`. An operation that builds on another calls the other's `function`,
+    so that the audit log gets one entry."""
+
+    name: str
+    role: str
+    effect: Effect
+    in_console: bool
+    function: Callable[Concatenate[Admin, P], ResultT]
+
+    def __post_init__(self) -> None:
+        if self.role == VIEWER and self.effect is not Effect.READS:
+            raise ValueError(f"operation {self.name} makes changes, so it must require a role above {VIEWER}")
+
+    def __call__(self, admin: Admin, /, *args: P.args, **kwargs: P.kwargs) -> ResultT:
+        """Run the operation, and record it in the audit log."""
+        passed = inspect.signature(self.function).bind(admin, *args, **kwargs).arguments
+        arguments = {
+            name: passed[name]
+            for name, parameter in operator_parameters(self.function).items()
+            if name in passed and passed[name] != parameter.default
+        }
+        with audited(admin, self.name, self.role, arguments):
+            return self.function(admin, *args, **kwargs)
+
+
+_OPERATIONS: dict[str, Operation[..., object]] = {}
+
+
+def operation(
+    name: str, role: str, effect: Effect, *, in_console: bool = True
+) -> Callable[[Callable[Concatenate[Admin, P], ResultT]], Operation[P, ResultT]]:
+    """Declare an operation. With `in_console=False`, only the command line offers it."""
+
+    def declare(function: Callable[Concatenate[Admin, P], ResultT]) -> Operation[P, ResultT]:
+        if name in _OPERATIONS:
+            raise ValueError(f"operation {name} is declared twice; give one of them another name")
+        declared = Operation(name, role, effect, in_console, function)
+        _OPERATIONS[name] = declared
+        return declared
+
+    return declare
+
+
+def all_operations() -> list[Operation[..., object]]:
+    """Import every module of this package, and return the operations that they declare."""
+    for module in pkgutil.walk_packages(connserver.admin.__path__, "connserver.admin."):
+        import_module(module.name)
+    return list(_OPERATIONS.values())
+
+
+def operator_parameters(function: Callable[..., object]) -> dict[str, inspect.Parameter]:
+    """Return the parameters that an operator supplies: all but the first and the keyword-only ones."""
+    _, *parameters = inspect.signature(function).parameters.values()
+    return {each.name: each for each in parameters if each.kind is not inspect.Parameter.KEYWORD_ONLY}
+
+
+@contextmanager
+def audited(admin: Admin, name: str, role: str, arguments: Mapping[str, object]) -> Iterator[None]:
+    """Record an operation and its outcome in the audit log, unless every viewer may use it.
+
+    That covers all changes, and the reads that need a higher role, such as the export of a user's data.
+    """
+    error = ""
+    try:
+        yield
+    except BaseException as failure:
+        error = str(failure) or "interrupted"
+        raise
+    finally:
+        if role != VIEWER:
+            with suppress(OSError):  # a full disk must not hide the outcome of a change that was made
+                admin.audit(name, arguments, error)

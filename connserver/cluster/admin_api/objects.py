@@ -1,0 +1,290 @@
+"""Commands on stored objects, their kinds, parked calls and undos.
+
+`operator` is the name that the change history records as the cause of a change.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from msgspec import convert, field
+
+from connserver.cluster.admin_api.base import (
+    AdminRecord,
+    Command,
+    Empty,
+    GameFields,
+    GameValue,
+    Page,
+    Request,
+    RunsOn,
+)
+
+# --- objects ---
+
+
+class StoredObject(AdminRecord, omit_defaults=True):
+    """An object. The values of its `sensitive` fields are masked, and a `damaged` object has no fields."""
+
+    oid: str
+    kind: str
+    schema: int
+    fields: GameFields
+    name: str = ""
+    sensitive: list[str] = field(default_factory=list)
+    damaged: bool = False
+
+
+class GetObject(Request[StoredObject]):
+    """Read an object. Fails with `NotFound`."""
+
+    command = Command("object.get", RunsOn.PRIMARY, mutates=False)
+    oid: str
+
+
+class ObjectPage(Page[StoredObject]):
+    """A page of a search can have fewer rows than the limit although more follow."""
+
+    rows: list[StoredObject] = field(name="objects")
+
+
+class ListObjects(Request[ObjectPage]):
+    """List the objects of a kind ("": of all plugins). The gossip process asks one group after another."""
+
+    command = Command("object.list", RunsOn.PRIMARY, mutates=False)
+    kind: str = ""
+    search: str = ""
+    after: str = ""
+    limit: int | None = None
+    group: int | None = None
+
+
+class ObjectWritten(AdminRecord):
+    """The id of the object that was changed or created."""
+
+    oid: str
+
+
+class PutObject(Request[ObjectWritten]):
+    """Write fields of an object. Without `oid`, create one, in the partition of `near` if that is given."""
+
+    command = Command("object.put", RunsOn.PRIMARY, mutates=True)
+    kind: str
+    fields: GameFields
+    oid: str = ""
+    near: str = ""
+    operator: str = ""
+
+
+class DeleteObject(Request[Empty]):
+    """Delete an object. Fails with `NotFound`."""
+
+    command = Command("object.delete", RunsOn.PRIMARY, mutates=True)
+    oid: str
+    operator: str = ""
+
+
+# --- internal methods ---
+
+
+class CallMethod(Request[GameValue]):
+    """Run an internal method on an object. With `name`, the method may create the named object."""
+
+    command = Command("worker.call", RunsOn.PRIMARY, mutates=True)
+    group: int
+    oid: str
+    method: str
+    fields: GameFields
+    name: str = ""
+    operator: str = ""
+
+
+class MethodResult(AdminRecord):
+    """What a method returned; None if its object does not exist."""
+
+    returned: GameValue
+
+
+class CallMethodIfExists(Request[MethodResult]):
+    """Like `CallMethod`, but a missing object is not an error. Needs `Level.PRIVACY`."""
+
+    command = CallMethod.command
+    group: int
+    oid: str
+    method: str
+    fields: GameFields
+    name: str = ""
+    operator: str = ""
+
+    def arguments(self) -> dict[str, Any]:
+        """Add the flag that selects this form."""
+        return {**super().arguments(), "if_exists": True}
+
+
+class MethodNames(AdminRecord):
+    """Names of methods, sorted."""
+
+    methods: list[str]
+
+
+class ListInternalMethods(Request[MethodNames]):
+    """List the internal methods whose names have this ending."""
+
+    command = Command("worker.internals", RunsOn.PRIMARY, mutates=False)
+    group: int
+    ending: str = ""
+
+
+# --- kinds ---
+
+_DETAILS_KEY: Final = "cs.details"
+
+
+class DeclaredKind(AdminRecord):
+    """A kind as its plugin declares it."""
+
+    schema: int
+    defaults: GameFields
+    undo: str = "reverse"
+
+
+class KindDetails(AdminRecord):
+    """What history and undo need to know about the plugins of a group."""
+
+    user: str
+    """The kind of user objects."""
+    payments: list[str]
+    """The methods and HTTP routes that begin a payment."""
+    declared: dict[str, list[str]]
+    """The names of each kind's fields."""
+    sensitive: dict[str, list[str]]
+
+
+class DeclaredKinds(AdminRecord):
+    """The kinds of a group by name. `details` is None if the worker runs an earlier release."""
+
+    kinds: dict[str, DeclaredKind]
+    details: KindDetails | None
+
+
+class ListKinds(Request[DeclaredKinds]):
+    """Describe the kinds that a group's plugins declare."""
+
+    command = Command("worker.kinds", RunsOn.PRIMARY, mutates=False)
+    group: int
+
+    def arguments(self) -> dict[str, Any]:
+        """Always ask for the details; an earlier release ignores the flag."""
+        return {**super().arguments(), "details": True}
+
+    def parse_result(self, result: object) -> DeclaredKinds:
+        """On the wire, the details are one more entry of the map of kinds, under a reserved name."""
+        kinds = convert(result, dict[str, object])
+        details = kinds.pop(_DETAILS_KEY, None)
+        return convert({"kinds": kinds, "details": details}, DeclaredKinds)
+
+
+# --- parked calls ---
+
+
+class ParkedCall(AdminRecord):
+    """A call whose `then` handler failed on `object`."""
+
+    call: str
+    object: str
+    then: str
+    user: str
+    incident: str
+    reason: str
+
+
+class ParkedCallPage(Page[ParkedCall]):
+    """Parked calls in the order of their ids."""
+
+    rows: list[ParkedCall] = field(name="calls")
+
+
+class ListParkedCalls(Request[ParkedCallPage]):
+    """List the parked calls of a group."""
+
+    command = Command("worker.parked", RunsOn.PRIMARY, mutates=False)
+    group: int
+    after: str = ""
+
+
+class RetryCall(Request[Empty]):
+    """Run the `then` handler of a parked call again. If it fails again, the call stays parked."""
+
+    command = Command("worker.retry", RunsOn.PRIMARY, mutates=True)
+    group: int
+    oid: str
+
+
+# --- undo ---
+
+
+class ObjectReversal(AdminRecord, omit_defaults=True):
+    """The undo of one object, which the worker reads as a `partition.group.messaging.operations.Reversal`."""
+
+    oid: int
+    kind: str
+    schema: int
+    name: str
+    present: GameFields | None
+    common: GameFields | None
+    target: GameFields | None
+    context: GameFields | None = None
+    counters: tuple[str, ...] = ()
+    timers: tuple[str, ...] = ()
+    has_timer: bool = False
+
+
+class BeginUndo(Request[Empty]):
+    """Begin an undo in the group of its first object. Repeating the request begins nothing new."""
+
+    command = Command("worker.undo", RunsOn.PRIMARY, mutates=True)
+    group: int
+    action: bytes
+    """The id of the undo."""
+    until: float
+    """The Unix time until which the record of the undo is kept."""
+    actions: list[bytes]
+    """The actions that it reverts."""
+    reversals: list[ObjectReversal]
+    operator: str = ""
+
+
+class UndoState(AdminRecord):
+    """An undo and the actions that it reverts. `state`: "running", "done" or "refused"."""
+
+    action: bytes
+    actions: list[bytes]
+    state: str
+    problem: str
+
+
+class UndoPage(Page[UndoState]):
+    """Undos in the order of their ids."""
+
+    rows: list[UndoState] = field(name="undos")
+
+
+class ListUndos(Request[UndoPage]):
+    """List the undos that began in a group."""
+
+    command = Command("worker.undos", RunsOn.PRIMARY, mutates=False)
+    group: int
+    after: str = ""
+
+
+class LogPosition(AdminRecord):
+    """The op of a group's last change."""
+
+    op: int
+
+
+class GetLogPosition(Request[LogPosition]):
+    """Read a group's position, in order to wait for the archive. The worker stops deferring its writes."""
+
+    command = Command("worker.position", RunsOn.PRIMARY, mutates=False)
+    group: int

@@ -1,0 +1,193 @@
+"""Commands on users, sessions and rooms. Each is sent to the group that owns the user or room."""
+
+from __future__ import annotations
+
+from msgspec import field
+
+from connserver.cluster.admin_api.base import AdminRecord, Command, Empty, Page, Request, RunsOn
+
+# --- users ---
+
+
+class UserRow(AdminRecord):
+    """A stored user. `user` is the login name."""
+
+    user: str
+    oid: str
+    kind: str
+    connected: bool
+    rooms: list[str]
+    roles: list[str]
+
+
+class UserPage(Page[UserRow]):
+    """Users in the order of their ids."""
+
+    rows: list[UserRow] = field(name="users")
+
+
+class ListUsers(Request[UserPage]):
+    """List the users whose names contain `search`, or only the one named `user`."""
+
+    command = Command("worker.users", RunsOn.PRIMARY, mutates=False)
+    group: int
+    user: str = ""
+    search: str = ""
+    after: str = ""
+    limit: int | None = None
+
+
+class UserRoles(AdminRecord):
+    """The roles that operators have given to a user, and whether that user exists."""
+
+    roles: list[str]
+    known: bool
+
+
+class ChangeRoles(Request[UserRoles]):
+    """Add and remove roles of a user. With neither, only read them."""
+
+    command = Command("worker.roles", RunsOn.PRIMARY, mutates=True)
+    group: int
+    user: str
+    add: list[str] = field(default_factory=list)
+    remove: list[str] = field(default_factory=list)
+
+
+class EraseUser(Request[Empty]):
+    """Begin to erase a user's data. Needs `Level.PRIVACY`."""
+
+    command = Command("worker.erase", RunsOn.PRIMARY, mutates=True)
+    group: int
+    user: str
+    operator: str = ""
+
+
+class Erasure(AdminRecord):
+    """An unfinished erasure."""
+
+    user: str
+    phase: str
+    problem: str
+
+
+class Erasures(AdminRecord):
+    """The unfinished erasures of a group."""
+
+    erasures: list[Erasure]
+
+
+class ListErasures(Request[Erasures]):
+    """List the unfinished erasures of one user, or of all users."""
+
+    command = Command("worker.erasures", RunsOn.PRIMARY, mutates=False)
+    group: int
+    user: str = ""
+
+
+# --- sessions ---
+
+
+class SessionRow(AdminRecord):
+    """A session. `oid` is the id of its user."""
+
+    session: str
+    user: str
+    oid: str
+    connected: bool
+    rooms: list[str]
+
+
+class SessionPage(Page[SessionRow]):
+    """Sessions in the order of their ids."""
+
+    rows: list[SessionRow] = field(name="sessions")
+
+
+class ListSessions(Request[SessionPage]):
+    """List the sessions of the users whose names contain `search`."""
+
+    command = Command("worker.sessions", RunsOn.PRIMARY, mutates=False)
+    group: int
+    search: str = ""
+    after: str = ""
+    limit: int | None = None
+
+
+class SessionsEnded(AdminRecord):
+    """The number of sessions that were ended."""
+
+    sessions: int
+
+
+class KickUser(Request[SessionsEnded]):
+    """End all sessions of the user with this id."""
+
+    command = Command("worker.kick", RunsOn.PRIMARY, mutates=True)
+    group: int
+    oid: str
+
+
+# --- rooms ---
+
+
+class RoomRow(AdminRecord):
+    """A room."""
+
+    room: str
+    members: int
+    spectators: int
+    seq: int
+    """The sequence number of its last event."""
+    kept: int
+    """The number of stored events."""
+    object: str
+    """The id of its object; "" if it has none."""
+
+
+class RoomPage(Page[RoomRow]):
+    """Rooms in the order of their names."""
+
+    rows: list[RoomRow] = field(name="rooms")
+
+
+class ListRooms(Request[RoomPage]):
+    """List the rooms whose names contain `search`, or only the one named `room`."""
+
+    command = Command("worker.rooms", RunsOn.PRIMARY, mutates=False)
+    group: int
+    room: str = ""
+    search: str = ""
+    after: str = ""
+    limit: int | None = None
+
+
+class MemberPage(Page[str]):
+    """User names, sorted."""
+
+    rows: list[str] = field(name="members")
+
+
+class ListMembers(Request[MemberPage]):
+    """List the members of a room, or its spectators. A room that does not exist has none."""
+
+    command = Command("worker.members", RunsOn.PRIMARY, mutates=False)
+    group: int
+    room: str
+    spectators: bool = False
+    after: str = ""
+    limit: int | None = None
+
+
+class RoomClosed(AdminRecord):
+    """The number of members that the room had."""
+
+    members: int
+
+
+class CloseRoom(Request[RoomClosed]):
+    """Remove all members from a room, and delete it."""
+
+    command = Command("worker.close", RunsOn.PRIMARY, mutates=True)
+    group: int
+    room: str

@@ -1,0 +1,234 @@
+"""Commands on plugins, their quarantined methods and their secrets."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from msgspec import field
+
+from connserver.cluster.admin_api.base import AdminRecord, Command, Empty, Request, RunsOn
+from connserver.limits import ADMIN_PLUGIN_MS
+
+CHANGE_TIMEOUT_S: Final = ADMIN_PLUGIN_MS / 1000 + 1.0
+"""A change loads the plugin in a separate process first, so the gossip process waits longer for it."""
+
+# --- listing plugins ---
+
+
+class PluginRow(AdminRecord):
+    """A plugin of a group. `state` is "attached", or says why the plugin cannot be loaded."""
+
+    name: str
+    version: str
+    digest: str
+    state: str
+    previous: str
+    """The version that a rollback would restore, or ""."""
+    previous_digest: str
+    folder: str
+
+
+class WorkerPlugin(PluginRow):
+    """A plugin, and the worker that runs it."""
+
+    node: str
+    group: int
+    primary: bool
+
+
+class ClusterPlugins(AdminRecord):
+    """The plugins of all running workers. `more` is true if the list was cut off."""
+
+    plugins: list[WorkerPlugin]
+    more: bool
+
+
+class ListPlugins(Request[ClusterPlugins]):
+    """List the plugins that the workers last reported, up to a second ago."""
+
+    command = Command("plugin.list", RunsOn.GOSSIP, mutates=False)
+
+
+class GroupPlugins(AdminRecord):
+    """The plugin set of a group. `revision` counts its changes."""
+
+    revision: int
+    plugins: list[PluginRow]
+    fixed_kinds: list[str] = field(default_factory=list)
+    """The kinds with fixed options of which the group has objects."""
+
+
+class ListGroupPlugins(Request[GroupPlugins]):
+    """List the plugins that a group runs now."""
+
+    command = Command("worker.plugin.rows", RunsOn.PRIMARY, mutates=False)
+    group: int
+
+
+# --- changing plugins ---
+
+
+class InvisibleFieldRow(AdminRecord):
+    """An `InvisibleField`, with the `text` that explains it to the game's author."""
+
+    kind: str
+    field: str
+    objects: int | None
+    schema: int
+    successor: str
+    text: str
+
+
+class ResetFieldRow(AdminRecord):
+    """A `ResetField`: a transient or fast field whose current values would be lost."""
+
+    kind: str
+    field: str
+    text: str
+
+
+class PluginPlan(AdminRecord):
+    """A change that passed its check. It replaces the version `was` with `now`; "" means not attached."""
+
+    name: str
+    revision: int
+    """The revision of the plugin set that the change was checked against."""
+    was: str
+    now: str
+    digest: str
+    invisible: list[InvisibleFieldRow]
+    shorter_kept_s: list[tuple[str, float, float]] = field(default_factory=list)
+    """Each room kind whose empty rooms are deleted sooner, with the old and the new time."""
+    resets: list[ResetFieldRow] = field(default_factory=list)
+
+
+class CheckPluginChange(Request[PluginPlan]):
+    """Try a change on one replica without making it. The arguments are those of `ChangePlugin`."""
+
+    command = Command(
+        "replica.plugin.check", RunsOn.REPLICA_WORKER, mutates=False, timeout_s=CHANGE_TIMEOUT_S
+    )
+    group: int
+    node: str
+    action: str
+    name: str = ""
+    code: bytes = b""
+    folder: str = ""
+    timeout_ms: int | None = None
+    revision: int | None = None
+
+
+class PluginChanged(PluginPlan, kw_only=True):
+    """A change that has committed."""
+
+    way_back: str
+    """Why the change cannot be rolled back once the new version has written objects, or ""."""
+    paths: list[str]
+    """The plugin's HTTP routes."""
+
+
+class ChangePlugin(Request[PluginChanged]):
+    """Attach, detach, reload or roll back a plugin in one group."""
+
+    command = Command("worker.plugin.set", RunsOn.PRIMARY, mutates=True, timeout_s=CHANGE_TIMEOUT_S)
+    group: int
+    action: str
+    name: str = ""
+    """Empty for "attach", because the package contains the name."""
+    code: bytes = b""
+    """The package, for "attach" and "reload"."""
+    folder: str = ""
+    """The folder that the package was read from."""
+    timeout_ms: int | None = None
+    revision: int | None = None
+    """The revision that the change was checked against. The worker refuses it if there is a newer one."""
+
+
+# --- quarantine ---
+
+
+class QuarantinedMethod(AdminRecord):
+    """A method that no longer runs because it crashed workers (`deaths` times)."""
+
+    method: str
+    plugin: str
+    version: str
+    incident: str
+    deaths: int
+
+
+class QuarantineReleased(AdminRecord):
+    """The methods that may run again."""
+
+    released: list[QuarantinedMethod]
+
+
+class ReleaseQuarantine(Request[QuarantineReleased]):
+    """End the quarantine that has this incident id."""
+
+    command = Command("worker.release", RunsOn.PRIMARY, mutates=True)
+    group: int
+    incident: str
+
+
+class CrashCounted(AdminRecord):
+    """`counted` is false if the group already knew of the crash."""
+
+    counted: bool
+
+
+class ReportCrash(Request[CrashCounted]):
+    """Report a worker's crash to the primary of its group. Only gossip processes send this."""
+
+    command = Command("worker.died", RunsOn.PRIMARY, mutates=True)
+    group: int
+    death: tuple[int, tuple[int, int, int], int]
+    """The fields of a `WorkerCrash`."""
+
+
+# --- secrets ---
+
+
+class SetSecret(Request[Empty]):
+    """Store an encrypted secret in a group. `updated` is a Unix time. Needs `Level.PRIVACY`."""
+
+    command = Command("worker.secret.set", RunsOn.PRIMARY, mutates=True)
+    group: int
+    name: str
+    ciphertext: bytes
+    updated: float
+
+
+class SecretRemoved(AdminRecord):
+    """`removed` is false if the group had no such secret."""
+
+    removed: bool
+
+
+class RemoveSecret(Request[SecretRemoved]):
+    """Remove a secret from a group."""
+
+    command = Command("worker.secret.remove", RunsOn.PRIMARY, mutates=True)
+    group: int
+    name: str
+
+
+class SecretRow(AdminRecord):
+    """A secret without its value. `problem` says why the worker cannot decrypt it, or is ""."""
+
+    name: str
+    updated: float
+    problem: str
+
+
+class Secrets(AdminRecord):
+    """The secrets of a group, sorted by name."""
+
+    secrets: list[SecretRow]
+
+
+class ListSecrets(Request[Secrets]):
+    """List the secrets of a group."""
+
+    command = Command("worker.secret.list", RunsOn.PRIMARY, mutates=False)
+    group: int

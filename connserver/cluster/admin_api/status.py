@@ -1,0 +1,293 @@
+"""Commands that describe the cluster: `status`, routes and resource usage.
+
+`status` has two forms. The summary is what `cs-cluster status --json` prints, and scripts rely on its keys.
+The full form extends each record of the summary.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+from msgspec import field
+
+from connserver.cluster.admin_api.base import AdminRecord, Command, Request, RunsOn
+from connserver.cluster.feature_levels import Level
+
+# --- status ---
+
+
+class NodeSummary(AdminRecord):
+    """A node as the membership protocol sees it."""
+
+    name: str
+    state: str
+    incarnation: int
+
+
+class NodeStatus(NodeSummary):
+    """A node in the full status."""
+
+    refusal: str
+    """Why the node does not take part in the cluster, or ""."""
+    differs: bool = False
+    """Whether it runs with other settings than the node that answered."""
+    turn: str = ""
+    """Its state in a rolling restart for new settings."""
+    waits: str = ""
+    """What that restart is waiting for."""
+    version: str = ""
+
+
+class ProcessSummary(AdminRecord):
+    """A process as its supervisor sees it."""
+
+    node: str
+    role: str
+    name: str
+    pid: int
+    state: str
+    restarts: int
+    endpoint: str
+
+
+class ProcessStatus(ProcessSummary):
+    """A process in the full status."""
+
+    reason: str
+    """Why the process is not ready, or ""."""
+    last_end: str = ""
+    """How its previous run ended, if it failed."""
+
+
+class GatewaySummary(AdminRecord):
+    """A gateway of a live node."""
+
+    node: str
+    endpoint: str
+    clients: int
+
+
+class GatewayStatus(GatewaySummary):
+    """A gateway in the full status."""
+
+    name: str
+    pid: int
+    messages_per_s: float
+    version: str = ""
+
+
+class ReplicaStatus(AdminRecord):
+    """One replica of a group. If its node is not alive, `status` is "unknown" and the numbers are None."""
+
+    node: str
+    status: str
+    commit: int | None
+    head: int | None
+    lag: int | None
+    """The number of committed ops that the replica does not have."""
+    archived: int | None
+    ready: bool
+    """Whether its worker could become the primary."""
+    problem: str
+
+
+class GroupSummary(AdminRecord):
+    """A partition group."""
+
+    id: int
+    first_partition: int
+    last_partition: int
+    view: int
+    primary: str
+    replicas: list[str]
+    members: list[ReplicaStatus]
+    commit: int
+    archived: int
+    moving_to: list[str] = field(default_factory=list)
+
+
+class GroupStatus(GroupSummary, kw_only=True):
+    """A partition group in the full status."""
+
+    era: int
+    grant: int
+    endpoint: str
+    state: str
+    reason: str
+    """Why the group is not served, or ""."""
+    move: str = ""
+    """What its move to other nodes is waiting for; "" if it is not moving."""
+    since: tuple[int, int] = (1, 0)
+    """The era and number of the replica configuration that placed it on `replicas`."""
+
+
+class StorageSummary(AdminRecord):
+    """The worst state of PostgreSQL that any process reports, and the ops that are not archived yet."""
+
+    state: str
+    lag_ops: int
+
+
+class StorageStatus(StorageSummary):
+    """Storage in the full status."""
+
+    error: str
+
+
+class Alert(AdminRecord):
+    """A problem that needs an operator. Recognize it by `name` and `about`; `text` may be reworded."""
+
+    since: str
+    severity: str
+    text: str
+    about: str
+    name: str = ""
+
+
+class StatusSummary(AdminRecord):
+    """What `cs-cluster status --json` prints."""
+
+    cluster: str
+    nodes: Sequence[NodeSummary]
+    processes: Sequence[ProcessSummary]
+    gateways: Sequence[GatewaySummary]
+    groups: Sequence[GroupSummary]
+    storage: StorageSummary
+    alerts: Sequence[Alert]
+
+
+class Status(StatusSummary):
+    """The full status of the cluster, as one gossip process knows it."""
+
+    nodes: Sequence[NodeStatus]
+    processes: Sequence[ProcessStatus]
+    gateways: Sequence[GatewayStatus]
+    groups: Sequence[GroupStatus]
+    storage: StorageStatus
+    answered_by: str
+    level: int = Level.FIRST.value
+    """The active feature level."""
+    even: bool = False
+    """Whether groups are spread evenly across the nodes."""
+
+
+class GetStatusSummary(Request[StatusSummary]):
+    """Read the summary of the status."""
+
+    command = Command("status", RunsOn.GOSSIP, mutates=False)
+
+
+class GetStatus(Request[Status]):
+    """Read the full status."""
+
+    command = GetStatusSummary.command
+
+    def arguments(self) -> dict[str, Any]:
+        """Add the flag that selects the full form."""
+        return {"verbose": True}
+
+
+# --- routes ---
+
+
+class Route(AdminRecord):
+    """The worker that serves a group; see `RouteEntry`."""
+
+    group: int
+    first_partition: int
+    last_partition: int
+    era: int
+    view: int
+    grant: int
+    node: str
+    endpoint: str
+    replicas: list[str]
+    state: str
+    reason: str
+    moving_to: list[str] = field(default_factory=list)
+
+
+class RoutingTable(AdminRecord):
+    """The route of every group."""
+
+    routes: list[Route]
+    version: int
+
+
+class ListRoutes(Request[RoutingTable]):
+    """Read the routing table."""
+
+    command = Command("routes", RunsOn.GOSSIP, mutates=False)
+
+
+class NodeEndpoint(AdminRecord):
+    """The address of a worker or gateway, and its node."""
+
+    node: str
+    endpoint: str
+
+
+class TargetRoute(AdminRecord):
+    """Where a target is served. `oid` is "" if the target is a partition."""
+
+    target: str
+    oid: str
+    partition: int
+    group: int
+    view: int
+    primary: NodeEndpoint
+    replicas: list[str]
+    state: str
+    reason: str
+    gateways: list[NodeEndpoint]
+
+
+class FindRoute(Request[TargetRoute]):
+    """Find the primary of an object, partition, room or user."""
+
+    command = Command("route", RunsOn.GOSSIP, mutates=False)
+    target: str
+
+
+# --- resource usage ---
+
+
+class NodeUsage(AdminRecord):
+    """The size of a node's log, and its free disk space and memory."""
+
+    log_bytes: int
+    log_limit_bytes: int
+    disk_free_bytes: int
+    disk_bytes: int
+    memory_free_bytes: int
+    memory_bytes: int
+
+
+class GetNodeUsage(Request[NodeUsage]):
+    """Read the usage of a node. `group` is any group that has a replica there."""
+
+    command = Command("node.usage", RunsOn.REPLICA_GOSSIP, mutates=False)
+    group: int
+    node: str = ""
+
+
+class WorkerUsage(AdminRecord):
+    """What a group holds, and the memory that its primary worker uses."""
+
+    memory_bytes: int
+    limit_bytes: int
+    objects: int
+    sessions: int
+    rooms: int
+    kinds: dict[str, int]
+    """The number of objects of each kind."""
+    methods: dict[str, list[int | float]]
+    """A histogram of each method's run time: the sum, then the count of each bucket."""
+
+
+class GetWorkerUsage(Request[WorkerUsage]):
+    """Read the usage of a group."""
+
+    command = Command("worker.usage", RunsOn.PRIMARY, mutates=False)
+    group: int

@@ -1,0 +1,37 @@
+"""A base class for fake clusters in tests of operations and commands."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from msgspec import to_builtins
+
+from connserver.admin.client import Admin
+from connserver.admin.roles import OPERATOR, Operator
+from connserver.config import ClusterConfig, Locations
+
+
+class FakeAdmin(Admin):
+    """An `Admin` without a cluster. Subclasses implement `answer`; `audited` collects the audit log."""
+
+    def __init__(self, config: ClusterConfig | None = None, operator: str = "") -> None:
+        config = config or ClusterConfig()
+        super().__init__(config, Locations(config), Operator(operator, OPERATOR), lazy=True)
+        self.audited: list[tuple[str, dict[str, object], str]] = []
+
+    def answer(self, command: str, arguments: dict[str, Any]) -> object:
+        """Return a result record or its wire form, or raise a ClusterError.
+
+        Arguments that have their default value are absent.
+        """
+        raise NotImplementedError
+
+    def send(self, command: str, arguments: dict[str, Any], timeout_s: float) -> object:
+        return to_builtins(self.answer(command, arguments), builtin_types=(bytes,))
+
+    def retrying(self) -> Admin:
+        return self
+
+    def audit(self, operation: str, arguments: Mapping[str, object], error: str) -> None:
+        self.audited.append((operation, dict(arguments), error))

@@ -1,0 +1,90 @@
+"""The typed admin client: requests on the wire, results, pages and errors."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+from msgspec import convert
+
+from connserver.admin.client import error_of
+from connserver.cluster.admin_api.base import to_document
+from connserver.cluster.admin_api.objects import GetObject, ListKinds, ListObjects, ObjectReversal
+from connserver.cluster.admin_api.players import CloseRoom, ListMembers
+from connserver.cluster.admin_api.recovery import BeginEra, EraBegun, Pending
+from connserver.cluster.codec import decode, encode
+from connserver.cluster.messages import AdminReply
+from connserver.errors import OUTCOME_UNKNOWN, TRY_AGAIN, ClusterError, NotFound, OutcomeUnknown, Retryable
+from connserver.protocol.records import asdict
+from partition.group.messaging.operations import Reversal
+from tests.support.admin import FakeAdmin
+
+
+class Scripted(FakeAdmin):
+    """Returns these results in order."""
+
+    def __init__(self, *results: object) -> None:
+        super().__init__()
+        self.results = list(results)
+        self.sent: list[tuple[str, dict[str, Any]]] = []
+
+    def answer(self, command: str, arguments: dict[str, Any]) -> object:
+        self.sent.append((command, arguments))
+        return self.results.pop(0)
+
+
+def test_default_arguments_are_not_sent() -> None:
+    assert ListObjects(kind="player", search="", group=0).arguments() == {"kind": "player", "group": 0}
+
+
+def test_rows_follows_every_page() -> None:
+    admin = Scripted({"members": ["ann"], "next": "ann"}, {"members": ["ben"], "next": ""})
+    assert list(admin.rows(ListMembers(group=1, room="lobby"))) == ["ann", "ben"]
+    assert admin.sent[1] == ("worker.members", {"group": 1, "room": "lobby", "after": "ann"})
+
+
+def test_optional_keys_stay_absent() -> None:
+    wire = {"oid": "0000000000000001", "kind": "thing", "schema": 1, "fields": {"data": b"\xff", "no": None}}
+    assert to_document(Scripted(wire).call(GetObject(oid="0:1"))) == wire
+
+
+def test_keys_of_a_later_release_are_ignored() -> None:
+    assert Scripted({"members": 2, "new": 1}).call(CloseRoom(group=0, room="lobby")).members == 2
+
+
+def test_an_unreadable_result_names_the_command_and_the_field() -> None:
+    with pytest.raises(ClusterError, match=r"`worker\.close`.*`members`"):
+        Scripted({}).call(CloseRoom(group=0, room="lobby"))
+
+
+def test_kinds_of_an_earlier_release_have_no_details() -> None:
+    declared = Scripted({"thing": {"schema": 1, "defaults": {}}}).call(ListKinds(group=0))
+    assert (declared.kinds["thing"].undo, declared.details) == ("reverse", None)
+
+
+def test_beginning_an_era_is_pending_or_done() -> None:
+    admin = Scripted({"state": "asked"}, {"group": 0, "node": "n1", "era": 2})
+    assert [admin.call(BeginEra(group=0)) for _ in range(2)] == [Pending(), EraBegun(0, "n1", 2)]
+
+
+def test_a_worker_reads_every_field_of_a_reversal() -> None:
+    sent = ObjectReversal(1, "thing", 1, "", {"a": 1}, {}, None, {"b": 2}, ("a",), ("ring",), True)
+    assert asdict(convert(to_document(sent), Reversal)) == asdict(sent)
+
+
+@pytest.mark.parametrize(
+    ("text", "code", "expected"),
+    [
+        ("any text", "retryable", Retryable),
+        (TRY_AGAIN, "outcome_unknown", OutcomeUnknown),
+        ("any text", "not_found", NotFound),
+        (TRY_AGAIN, "a code of a later release", ClusterError),
+        (f"group 0 is starting; {TRY_AGAIN}", "", Retryable),
+        (f"the worker exited; {OUTCOME_UNKNOWN}", "", OutcomeUnknown),
+        ("not_found: there is no object", "", NotFound),
+        ("there is no partition group 9", "", ClusterError),
+    ],
+)
+def test_an_error_is_typed_by_its_code_or_else_by_its_text(text: str, code: str, expected: type) -> None:
+    error = error_of(decode(encode(AdminReply(1, None, text, code))))
+    assert (type(error), str(error)) == (expected, text)
