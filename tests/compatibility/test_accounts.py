@@ -17,9 +17,9 @@ from connserver.auth.player_keys import player_of
 from connserver.cluster.feature_levels import Level
 from connserver.protocol.ids import named_id
 from partition.testing import TestWorld
-from tests.accounts import DAY_S, PASSWORD, ask, can_open, enter, key, open_as, outcome, register
 from tests.compatibility.releases import Release, output_of, run_python
 from tests.identity_provider import IdentityProvider
+from tests.support.accounts import DAY_S, PASSWORD, ask, can_open, enter, key, open_as, outcome, register
 
 pytestmark = pytest.mark.parametrize("release", ["4ef248e"], indirect=True)
 

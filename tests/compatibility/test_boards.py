@@ -8,9 +8,9 @@ import pytest
 
 from connserver.cluster.feature_levels import Level
 from connserver.parts.ranking import boards as ranking_boards
-from tests import boards
-from tests.boards import DAY_S, all_rows, call, game, kinds_that_mention, load, save
 from tests.compatibility.releases import Release, output_of, run_python
+from tests.support import boards
+from tests.support.boards import DAY_S, all_rows, call, game, kinds_that_mention, load, save
 
 pytestmark = pytest.mark.parametrize("release", ["4ef248e"], indirect=True, scope="session")
 

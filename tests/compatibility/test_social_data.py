@@ -11,7 +11,7 @@ from connserver.cluster.messages import Image
 from connserver.errors import ClientError
 from partition.testing import TestWorld
 from tests.compatibility.releases import Release, output_of, run_python
-from tests.unit.connserver.parts.social_game import ask, cases, kinds_containing, lines
+from tests.support.social_game import ask, cases, kinds_containing, lines
 
 GAME = """
 from connserver import Context, Object, Plugin

@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 
 from connserver.cluster.feature_levels import Level
-from tests import boards
 from tests.compatibility import drift
 from tests.compatibility.releases import Release, output_of, run_python
+from tests.support import boards
 
 pytestmark = pytest.mark.parametrize("release", ["4ef248e"], indirect=True, scope="session")
 

@@ -12,7 +12,6 @@ import pytest
 from connserver.cli.history.listing import in_words
 from connserver.cli.history.reading import HistoryReader, fields_of, title
 from connserver.cli.moderation import judge
-from connserver.cli.world import World
 from connserver.cluster.messages import Cause, Image
 from connserver.errors import ClusterError
 from connserver.protocol.ids import parse_oid
@@ -26,7 +25,7 @@ from partition.callbacks.causes import new_action
 from partition.testing import Client, TestWorld
 from tests.integration.cluster import ROOT, wait_for
 from tests.integration.recorded import reading, recorded_world
-from tests.unit.connserver.parts.test_moderation import Operator
+from tests.support.operator import operator
 
 pytestmark = pytest.mark.integration
 
@@ -93,13 +92,13 @@ def test_it_has_what_moderators_have_done_to_a_user(postgres: str) -> None:
     with recorded_world(postgres, [ROOT / "plugins" / "chat"]) as world:
         cheater, other, mod = (world.login(name) for name in ("cheater", "other", "mod"))
         world.advance(1)
-        before, operator = moment(world), Operator(world)
-        operator.ask("worker.roles", group=mod.group, user="mod", add=["moderator"], remove=[])
+        before, admin = moment(world), operator(world).cluster
+        admin.ask("worker.roles", group=mod.group, user="mod", add=["moderator"], remove=[])
         world.advance(1)
         mod.call("moderation.mute", name="cheater", minutes=10, because="spam")
         world.advance(1)
         for user in ("cheater", "other"):
-            judge(World(operator), user, "ban", for_s=60)  # type: ignore[arg-type]
+            judge(operator(world), user, "ban", for_s=60)
         with reading(postgres) as history:
             oid = parse_oid(cheater.oid)
             changes = history.changes_by(history.actions_of(oid, before, 100, judged=True))

@@ -8,13 +8,13 @@ from typing import Any
 import pytest
 
 from partition.testing import TestWorld
-from tests.unit.connserver.parts.test_parts_pages import blocks
+from tests.support.docs import python_blocks
 
 
 def start_arena() -> tuple[TestWorld, Any, Any, str]:
     """A world with the page's plugin, two clients, and the name of the room that both have joined."""
     names: dict[str, Any] = {"__name__": "realtime_page"}
-    arena_code, duel_code, fire_method = blocks("realtime.md")
+    arena_code, duel_code, fire_method = python_blocks("realtime.md")
     example = f"{arena_code}\n{duel_code}\n{indent(dedent(fire_method), '    ')}"
     exec(compile(example, "realtime.md", "exec", dont_inherit=True), names)
     world = TestWorld([names["plugin"]])

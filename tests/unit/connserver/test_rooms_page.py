@@ -5,12 +5,12 @@ from __future__ import annotations
 from typing import Any
 
 from partition.testing import TestWorld
-from tests.unit.connserver.parts.test_parts_pages import blocks
+from tests.support.docs import python_blocks
 
 
 def page() -> TestWorld:
     names: dict[str, Any] = {"__name__": "rooms_page"}
-    for code in blocks("rooms.md"):
+    for code in python_blocks("rooms.md"):
         exec(code, names)
     return TestWorld([names["plugin"]], check_logins=False)
 

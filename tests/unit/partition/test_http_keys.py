@@ -7,7 +7,7 @@ import pytest
 from connserver import Context, HttpRequest, Object, Plugin, Ref, Reply
 from connserver.errors import PluginLoadError
 from partition.testing import TestWorld
-from tests.unit.connserver.parts.social_game import social_game
+from tests.support.social_game import social_game
 
 
 def shop(routes: dict[str, str]) -> Plugin:

@@ -9,7 +9,7 @@ import pytest
 from connserver import Plugin
 from connserver.parts import Blocks, Presence, blocks
 from partition.testing import Client, TestWorld
-from tests.unit.connserver.parts.social_game import social_game
+from tests.support.social_game import social_game
 
 
 @pytest.fixture

@@ -10,7 +10,7 @@ from connserver.limits import LARGEST_INTEGER
 from connserver.parts import leaderboard
 from connserver.parts.ranking import order
 from partition.testing import TestWorld
-from tests.boards import DAY_S, WEDNESDAY, all_rows, call, game, kinds_that_mention
+from tests.support.boards import DAY_S, WEDNESDAY, all_rows, call, game, kinds_that_mention
 
 
 def handlers_since(world: TestWorld, step: int) -> list[str]:

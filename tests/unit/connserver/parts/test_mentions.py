@@ -12,7 +12,7 @@ from connserver.parts import mentions
 from connserver.parts.chat import Channel
 from connserver.parts.mentions import Mentions
 from partition.testing import Client, TestWorld
-from tests.unit.connserver.parts.social_game import ask, cases, kinds_containing, lines, social_game
+from tests.support.social_game import ask, cases, kinds_containing, lines, social_game
 
 ANN = "ann-4711"
 TRACES = (ANN, "Marlow", "Mill Lane")

@@ -9,13 +9,11 @@ import pytest
 from connserver import Context, Object, Plugin, Refused, Reply
 from connserver.auth.player_keys import player_of
 from connserver.cli import moderation
-from connserver.cli.world import World
 from connserver.errors import ClientError, ClusterError
 from connserver.parts import Accounts, Chat, Moderation, Presence, Profiles
 from connserver.parts.moderation import reports as part
-from connserver.protocol.ids import even_groups
-from partition.serving.operator_requests import operate
 from partition.testing import TestWorld
+from tests.support.operator import operator
 
 plugin = Plugin("game", "1.0")
 Profiles(plugin, "profile", pictures=["fox"])
@@ -52,23 +50,6 @@ def enter(ctx: Context, me: Object) -> None:
     ctx.room("chat-private:red").join(me)
 
 
-class Operator:
-    """What commands use of `Admin`, for a TestWorld."""
-
-    def __init__(self, world: TestWorld) -> None:
-        self.world = world
-        self.groups = even_groups(3)
-
-    def ask(self, command: str, *, group: int, **arguments: Any) -> Any:
-        cluster = self.world._cluster
-        try:
-            answer = operate(cluster.groups[group], command, arguments, cluster.now)
-        except (ClientError, ValueError) as error:
-            raise ClusterError(str(error)) from None
-        cluster.settle()
-        return answer
-
-
 @pytest.fixture
 def world() -> TestWorld:
     return TestWorld([plugin], partitions=3)
@@ -90,13 +71,8 @@ def three(world: TestWorld) -> Any:
     return ann, bob, mod
 
 
-def operated(world: TestWorld) -> World:
-    """The world as commands see it."""
-    return World(Operator(world))  # type: ignore[arg-type]
-
-
 def judge(world: TestWorld, user: str, penalty: str, **how: Any) -> dict[str, Any]:
-    return moderation.judge(operated(world), user, penalty, **how)
+    return moderation.judge(operator(world), user, penalty, **how)
 
 
 def say(world: TestWorld, client: Any, text: str, room: str = "chat") -> dict[str, Any]:
@@ -218,8 +194,7 @@ def test_a_ban_holds_for_every_provider() -> None:
 def test_moderators_do_not_judge_each_other(world: TestWorld, three: Any) -> None:
     ann, bob, mod = three
     assert bob.call("chat.mute", name="ann")["error"] == "forbidden"
-    operator = Operator(world)
-    operator.ask("worker.roles", group=ann.group, user="ann", add=["moderator"], remove=[])
+    operator(world).cluster.ask("worker.roles", group=ann.group, user="ann", add=["moderator"], remove=[])
     for one, other in ((ann, mod.user), (mod, "ann"), (mod, mod.user)):
         for penalty in ("mute", "ban"):
             assert one.call(f"chat.{penalty}", name=other)["code"] == "is_moderator"
@@ -254,16 +229,16 @@ def test_reports_have_what_was_said(world: TestWorld, three: Any, monkeypatch: p
     for other in others:
         world.advance(5)
         bob.call("chat.report", name=other.user)
-    operator = operated(world)
-    found = moderation.reports(operator, limit=100)
+    commands = operator(world)
+    found = moderation.reports(commands, limit=100)
     newest = [other.user for other in reversed(others)]
     assert [case["name"] for case in found["reports"]] == [*newest, "ann", odd.user] and not found["more"]
-    page = moderation.reports(operator, skip=3, limit=2)
+    page = moderation.reports(commands, skip=3, limit=2)
     assert [case["name"] for case in page["reports"]] == newest[3:5] and page["more"]
     judge(world, newest[0], "mute")
-    assert moderation.dismiss(operator, newest[1])["dismissed"]
-    assert not moderation.dismiss(operator, newest[1])["dismissed"]
-    assert moderation.reports(operator, limit=1)["reports"][0]["name"] == newest[2]
+    assert moderation.dismiss(commands, newest[1])["dismissed"]
+    assert not moderation.dismiss(commands, newest[1])["dismissed"]
+    assert moderation.reports(commands, limit=1)["reports"][0]["name"] == newest[2]
     world.check()
 
 

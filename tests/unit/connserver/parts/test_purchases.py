@@ -10,8 +10,8 @@ from connserver import HttpRequest, Refused
 from connserver.auth.player_keys import player_of
 from connserver.parts import Accounts
 from partition.testing import Client, TestWorld
-from tests.unit.connserver.parts.social_game import kinds_containing
-from tests.unit.connserver.parts.test_parts_pages import blocks
+from tests.support.docs import python_blocks
+from tests.support.social_game import kinds_containing
 
 GAME = """
 import time
@@ -46,7 +46,7 @@ def ask_store(receipt):
 @pytest.fixture
 def game() -> dict[str, Any]:
     names: dict[str, Any] = {}
-    for code in (GAME, *blocks("http.md")):
+    for code in (GAME, *python_blocks("http.md")):
         exec(code, names)
     return names
 

@@ -8,7 +8,7 @@ import pytest
 
 from connserver.parts.moderation import evidence, reports
 from partition.testing import Client, TestWorld
-from tests.unit.connserver.parts.social_game import ask, cases, social_game
+from tests.support.social_game import ask, cases, social_game
 
 DAY_S = 86_400
 INSULT = "you are all worthless"

@@ -13,8 +13,8 @@ from connserver.errors import ClientError, ClusterError
 from connserver.parts import mentions
 from connserver.parts.mentions import PSEUDONYM_KEPT_S, pseudonym_of
 from partition.testing import Client, TestWorld
-from tests.accounts import operator
-from tests.unit.connserver.parts.social_game import ask, cases, kinds_containing, social_game
+from tests.support.operator import operator
+from tests.support.social_game import ask, cases, kinds_containing, social_game
 
 TROLL = "troll-4711"
 

@@ -21,7 +21,7 @@ from connserver.parts.ranking import boards as ranking_boards
 from connserver.parts.ranking.seasons import Seasons
 from connserver.parts.schedules import period_s
 from partition.testing import TestWorld
-from tests.accounts import operator
+from tests.support.operator import operator
 
 HOUR_S, DAY_S = 3600, 86_400
 MONDAY = datetime(2027, 1, 4, tzinfo=UTC).timestamp()

@@ -5,7 +5,6 @@ from __future__ import annotations
 import random
 import re
 import sys
-from pathlib import Path
 from typing import Any
 from unicodedata import normalize
 
@@ -13,6 +12,7 @@ import pytest
 
 from connserver.parts import WordFilter
 from connserver.parts.visible_text import visible_text
+from tests.support.docs import DOCS
 
 WORDS = WordFilter(
     ["ass", "hell", "shit", "penis", "whore", "god", "cop", "bilge rat", "drat*", "*dolt*", "coño",
@@ -144,7 +144,7 @@ def test_random_text_is_cleaned_and_masked_consistently() -> None:
 
 
 def test_the_table_in_the_documentation_is_true() -> None:
-    page = (Path(__file__).parents[4] / "docs" / "chat.md").read_text(encoding="utf-8")
+    page = (DOCS / "chat.md").read_text(encoding="utf-8")
     rows = re.findall(r"^\| `(\*?dolt\*?|bilge rat)` \|(.*)\|(.*)\|$", page, flags=re.MULTILINE)
     assert len(rows) == 4
     for entry, matching, others in rows:

@@ -7,7 +7,7 @@ import pytest
 from connserver.auth.player_keys import player_of
 from connserver.cluster.feature_levels import Level
 from partition.testing import TestWorld
-from tests.accounts import (
+from tests.support.accounts import (
     PASSWORD,
     ask,
     can_open,

@@ -9,7 +9,8 @@ import pytest
 from connserver import Context, Object
 from connserver.cli.moderation import judge
 from partition.testing import Client, TestWorld
-from tests.accounts import DAY_S, PASSWORD, ask, open_as, operator, register
+from tests.support.accounts import DAY_S, PASSWORD, ask, open_as, register
+from tests.support.operator import operator
 from tests.unit.connserver.parts.accounts.game import connect, new_game
 
 

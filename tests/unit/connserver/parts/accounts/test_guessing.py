@@ -8,7 +8,7 @@ import pytest
 
 from connserver.parts.accounts import credentials, throttle
 from partition.testing import TestWorld
-from tests.accounts import DAY_S, PASSWORD, ask, enter, in_flight, open_as, outcome, register
+from tests.support.accounts import DAY_S, PASSWORD, ask, enter, in_flight, open_as, outcome, register
 
 SCHOOL, HOME = "203.0.113.7", "198.51.100.1"
 GUESS = "wrong guess"

@@ -10,7 +10,7 @@ from connserver import parts
 from connserver.parts.accounts.identities import MAX_IDENTITIES
 from connserver.parts.accounts.kinds import has_device
 from partition.testing import TestWorld
-from tests.accounts import PASSWORD, ask, can_open, enter, in_flight, open_as, outcome, register
+from tests.support.accounts import PASSWORD, ask, can_open, enter, in_flight, open_as, outcome, register
 from tests.unit.connserver.parts.accounts.game import ISSUER, SHORT_ISSUER, connect, new_game, provider, token
 
 NEW = "battery staple"

@@ -15,7 +15,7 @@ from connserver.errors import ClusterError
 from connserver.parts.accounts.records import Records
 from connserver.protocol.ids import named_id
 from partition.testing import TestWorld
-from tests.accounts import (
+from tests.support.accounts import (
     DAY_S,
     PASSWORD,
     ask,
@@ -24,11 +24,11 @@ from tests.accounts import (
     in_flight,
     key,
     open_as,
-    operator,
     outcome,
     register,
     stored_bytes,
 )
+from tests.support.operator import operator
 from tests.unit.connserver.parts.accounts.game import connect, new_game
 
 

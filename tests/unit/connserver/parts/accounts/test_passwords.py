@@ -14,7 +14,7 @@ from connserver.parts import passwords
 from connserver.parts.accounts.kinds import device_hash
 from connserver.parts.accounts.records import Records
 from partition.testing import TestWorld
-from tests.accounts import (
+from tests.support.accounts import (
     PASSWORD,
     ask,
     can_open,

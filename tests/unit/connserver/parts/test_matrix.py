@@ -1,4 +1,4 @@
-"""Every part goes through the same disturbances. The stories and their outcomes are in `part_scenarios`."""
+"""Every part goes through the same disturbances. The stories and their outcomes are in `scenarios`."""
 
 from __future__ import annotations
 
@@ -19,8 +19,8 @@ from connserver.errors import PluginLoadError
 from connserver.protocol.records import asdict
 from partition.objects.kinds import SYSTEM
 from partition.testing import TestWorld
-from tests.accounts import operator
-from tests.unit.connserver.parts.part_scenarios import ANN, REFUSED, SCENARIOS, Scenario
+from tests.support.operator import operator
+from tests.unit.connserver.parts.scenarios import ANN, REFUSED, SCENARIOS, Scenario
 
 
 @pytest.fixture(params=SCENARIOS, ids=lambda cls: cls.__name__)

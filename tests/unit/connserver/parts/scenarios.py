@@ -1,4 +1,4 @@
-"""One short story for each part, which `test_parts_matrix` disturbs in every way that it knows.
+"""One short story for each part, which `test_matrix` disturbs in every way that it knows.
 
 To add a part, subclass `Scenario` and list it in `SCENARIOS`. To add a disturbance, add a test to the matrix.
 """

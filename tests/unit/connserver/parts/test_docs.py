@@ -5,9 +5,7 @@ The rest of the first one runs in `tests/integration`.
 
 from __future__ import annotations
 
-import re
 from datetime import UTC, datetime
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -15,7 +13,8 @@ import pytest
 from connserver.errors import ClientError
 from connserver.parts.identity_providers import IdentityProvider
 from partition.testing import TestWorld
-from tests.unit.connserver.parts.social_game import lines
+from tests.support.docs import python_blocks
+from tests.support.social_game import lines
 
 MONDAY = datetime(2026, 3, 23, 12, tzinfo=UTC).timestamp()
 MORE = """
@@ -51,14 +50,9 @@ class Player(Object):
 """
 
 
-def blocks(page: str) -> list[str]:
-    text = (Path(__file__).parents[4] / "docs" / page).read_text(encoding="utf-8")
-    return re.findall(r"^```python$\n(.*?)^```$", text, flags=re.MULTILINE | re.DOTALL)
-
-
 def test_players() -> None:
-    accounts, providers, hours = blocks("players.md")
-    lobby, ship, chat, _, blocking = blocks("chat.md")
+    accounts, providers, hours = python_blocks("players.md")
+    lobby, ship, chat, _, blocking = python_blocks("chat.md")
     names: dict[str, Any] = {"OPENING": 999_999_999}
     for code in (accounts, MORE, lobby, ship, chat, blocking, hours):
         exec(code, names)
@@ -97,7 +91,9 @@ def test_players() -> None:
 
 def test_guild_members_return_to_their_channel_and_its_lines() -> None:
     names: dict[str, Any] = {}
-    exec("from typing import Literal" + GAME.partition("@plugin.kind")[0] + blocks("chat.md")[3], names)
+    exec(
+        "from typing import Literal" + GAME.partition("@plugin.kind")[0] + python_blocks("chat.md")[3], names
+    )
     world, room = TestWorld([names["plugin"]], partitions=3), "chat-private:red"
     ann = world.login("ann")
     ann.call("guild.switch", guild="red")
@@ -117,7 +113,7 @@ def test_guild_members_return_to_their_channel_and_its_lines() -> None:
 def test_seasons() -> None:
     names: dict[str, Any] = {}
     exec(GAME, names)
-    for code in blocks("seasons.md"):
+    for code in python_blocks("seasons.md"):
         exec(code, names)
     world = TestWorld([names["plugin"]], now=MONDAY)
     ann, bob = world.login("ann"), world.login("bob")
