@@ -1,11 +1,12 @@
 """Tells from reference counts whether a plugin still refers to a list or map after its callback.
 
-If it does not, a large value can stay in its object instead of being replaced by a copy.
+If it does not, a value can stay in its object instead of being replaced by a copy.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping
+from gc import get_referents
 from itertools import chain
 from sys import getrefcount
 from typing import Any
@@ -19,6 +20,19 @@ _STORABLE = _CONTAINERS | UNCHANGEABLE
 def owns_field(attributes: Mapping[str, Any], before: Mapping[str, Any], name: str) -> bool:
     """Whether a field still has its former list or map, and only these two maps of attributes refer to it."""
     return attributes.get(name) is before[name] and _field_references(attributes, name) <= _OWN_FIELD
+
+
+def owns_contents(value: Any, levels: int) -> bool:
+    """Whether only this list or map refers to the lists and maps inside it, down to its type's `levels`.
+
+    This is faster than `owns_items` because it ignores types, so a shared number or string also gives False.
+    """
+    inner = [value]
+    for _ in range(levels - 1):
+        inner = get_referents(*inner)
+        if inner and max(map(getrefcount, inner)) > _OWN_REFERENT:
+            return False
+    return True
 
 
 def owns_items(items: list[Any], levels: int) -> bool:
@@ -65,3 +79,4 @@ _attributes: dict[str, Any] = {"": [[[]]]}
 _before = _attributes.copy()
 _OWN_FIELD = _field_references(_attributes, "")
 _OWN_ITEM, _OWN_INNER = _item_references(_attributes[""][:], 3) or (0, 0)
+_OWN_REFERENT = max(map(getrefcount, get_referents(_attributes[""])))

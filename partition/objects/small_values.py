@@ -11,6 +11,7 @@ from partition.objects.exact_form import PACK_ERRORS, exact_or_none, pack_exact,
 from partition.objects.kinds import Field
 from partition.objects.large_lists import LargeList
 from partition.objects.large_maps import LargeMap
+from partition.objects.ownership import owns_contents, owns_field
 from partition.objects.shared_change import SharedPart
 from partition.objects.watched_maps import WatchedMap, watched
 
@@ -59,15 +60,15 @@ class SmallValue:
     def compare(self, attributes: Attributes, before: Attributes) -> Update | None:
         field = self._field
         name = field.name
-        value = attributes[name]
         try:
-            exact: bytes | None = pack_exact(value)
+            exact: bytes | None = pack_exact(attributes[name])
         except PACK_ERRORS:
             exact = None
         if exact == self._exact and field.type.decode is not None:
-            attributes[name] = unpack_exact(self._exact)
+            if not (owns_field(attributes, before, name) and owns_contents(before[name], field.type.levels)):
+                attributes[name] = unpack_exact(self._exact)
             return None
-        value, exact = checked_copy(field.type, value, exact, field.transient)
+        value, exact = checked_copy(field.type, attributes[name], exact, field.transient)
         attributes[name] = value
         if exact == self._exact:
             return None

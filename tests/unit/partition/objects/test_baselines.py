@@ -49,6 +49,7 @@ class Player(Object):
     pawns: dict[str, Unit] = transient({})
     trail: list[Unit] = transient([])
     heat: float = transient(0.0)
+    grid: list[list[list[int]]] = transient([])
 
 
 @plugin.on_join
@@ -303,6 +304,23 @@ def test_a_transient_ref_keeps_its_name_and_a_stored_one_loses_it() -> None:
         player.pawns.clear()
         transaction.roll_back()
         assert [table.stage.fields()[name]["u0"]["owner"].named for name in MAPS] == ["", "änn"]
+
+
+def test_a_small_value_that_was_only_read_is_not_copied() -> None:
+    table, identities = Table(1), []
+    table.run(lambda player: setattr(player, "grid", [[[1], [2]], [[3]]]))
+    for _ in range(2):
+        table.run(lambda player: identities.append(id(player.grid)))
+    assert identities[0] == identities[1]
+
+
+@pytest.mark.parametrize("depth", range(3))
+def test_a_list_that_a_plugin_keeps_after_reading_is_detached_from_the_object(depth: int) -> None:
+    table, held = Table(1), []
+    table.run(lambda player: setattr(player, "grid", [[[1], [2]], [[3]]]))
+    table.run(lambda player: held.append((player.grid, player.grid[1], player.grid[1][0])[depth]))
+    held[0].clear()
+    assert table.stage.fields()["grid"] == [[[1], [2]], [[3]]]
 
 
 def test_only_changed_fields_and_entries_are_reported() -> None:
