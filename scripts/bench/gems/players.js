@@ -58,12 +58,13 @@ const CLIENTS = {
   },
 };
 
-function play(steer, number) {
-  setInterval(() => {
-    const angle = Date.now() / 1000 + number;
-    steer({ x: 50 + 40 * Math.sin(angle), y: 50 + 40 * Math.cos(angle * 0.8) });
-    inputs++;
-  }, STEER_MS);
+/** Steers every STEER_MS from `due` on. setInterval would add each delay to the period, and fall short of the rate. */
+function play(steer, number, due) {
+  const angle = Date.now() / 1000 + number;
+  steer({ x: 50 + 40 * Math.sin(angle), y: 50 + 40 * Math.cos(angle * 0.8) });
+  inputs++;
+  const now = performance.now(), next = Math.max(due + STEER_MS, now); // what a stall has missed is not made up for
+  setTimeout(play, next - now, steer, number, next);
 }
 
 function report() {
@@ -79,7 +80,10 @@ function report() {
     const length = Math.min(client === "colyseus" ? 1 : JOINING, count - players.length);
     players.push(...await Promise.all(Array.from({ length }, (_, at) => CLIENTS[client](players.length + at))));
   }
-  players.forEach((steer, number) => setTimeout(play, Math.random() * STEER_MS, steer, number));
+  players.forEach((steer, number) => {
+    const wait = Math.random() * STEER_MS;
+    setTimeout(play, wait, steer, number, performance.now() + wait);
+  });
   console.log("playing");
   process.stdin.on("data", report).on("end", () => process.exit());
 })();
