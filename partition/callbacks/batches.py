@@ -36,7 +36,7 @@ class Step(Struct, gc=False):
     on_begin: Callable[[], None] | None = None
 
 
-class Batch:
+class Batch(Struct, gc=False):
     """The steps from `first` to before `end`, of which one transaction runs as many as it can.
 
     No further step begins after the time `until`, or after a step that took longer than `expensive_s`.
@@ -46,27 +46,16 @@ class Batch:
     fault is unknown. The failure `is_reported` only if it cannot be the fault of an earlier step.
     """
 
-    __slots__ = (
-        "end",
-        "expensive_s",
-        "first",
-        "is_reported",
-        "last",
-        "last_s",
-        "raised",
-        "rolled_back",
-        "steps",
-        "until",
-    )
-
-    def __init__(self, steps: list[Step], first: int, end: int, until: float, expensive_s: float) -> None:
-        self.steps = steps
-        self.first = self.last = first
-        self.end = end
-        self.until = until
-        self.expensive_s = expensive_s
-        self.last_s = 0.0
-        self.raised = self.rolled_back = self.is_reported = False
+    steps: list[Step]
+    first: int
+    end: int
+    until: float
+    expensive_s: float
+    last: int
+    last_s: float = 0.0
+    raised: bool = False
+    rolled_back: bool = False
+    is_reported: bool = False
 
     def fail(self, error: BaseException) -> None:
         """Note that the transaction was rolled back. An input that has timed out is not tried again."""

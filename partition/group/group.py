@@ -71,7 +71,7 @@ from partition.group.sessions.session import Session, caller_of_session
 from partition.group.sessions.session_registry import SessionRegistry
 from partition.group.sessions.token_roles import TokenRoles
 from partition.group.sessions.user_states import UserStates
-from partition.group.sync.publishing import Publishing
+from partition.group.sync.publishing import Publishing, TickUpdates
 from partition.group.sync.room_states import RoomStates
 from partition.group.sync.room_values import RoomValues
 from partition.group.sync.shared_state import SharedState
@@ -187,7 +187,8 @@ class Group:
         )
         self.undos = Undos(objects, router, outcomes, self.timers)
         self.publishing = Publishing(self.room_values, self.room_states, self.shared, dispatcher, turn)
-        self.everies = Everies(self.room_states, inputs, outcomes, router, turn)
+        tick_updates = TickUpdates(self.room_states, turn)
+        self.everies = Everies(rooms, inputs, tick_updates, outcomes, router, turn)
         self.delayed_writes = DelayedWrites(sessions, rooms, self.transients)
         expiry = Expiry(members, self.endings, router, turn)
         self.ticks = Ticks(
@@ -195,6 +196,7 @@ class Group:
                 self.standstill,
                 TimerRuns(self.timers, outcomes, router, turn),
                 self.everies,
+                tick_updates,
                 members,
                 presence,
                 self.held,

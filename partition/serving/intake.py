@@ -48,6 +48,7 @@ class Intake:
     """Executes input in the group's present turn.
 
     `turn_full()`, an argument of some methods, ends the turn when it is large. `clock()`: Unix seconds.
+    `stopwatch()`: seconds, to measure durations; it is read for every room, so it must be cheap.
     """
 
     def __init__(
@@ -57,6 +58,7 @@ class Intake:
         quarantine: Quarantine,
         deadline: Deadline,
         clock: Callable[[], float],
+        stopwatch: Callable[[], float] = time.perf_counter,
     ) -> None:
         self.clock = clock
         self._group = group
@@ -67,7 +69,8 @@ class Intake:
         """`Dispatcher.runs` when descriptors were last checked."""
         self._budgets = group.input_runs.budgets = InputBudgets()
         group.dispatcher.aligns_ticks = True
-        group.ticks.crash_guard, group.ticks.clock, group.publishing.clock = quarantine, clock, clock
+        group.ticks.crash_guard = quarantine
+        group.ticks.clock = group.publishing.clock = stopwatch
 
     def requests(self, boot: int, items: Requests, turn_full: Callable[[], None]) -> Portions:
         """The requests of a gateway, to be executed in order."""

@@ -328,9 +328,10 @@ class Primary:
         may_tick = not (self.draining or self._dividing or self.queue.overloaded)
         if may_tick:
             self._intake.tick()
-        for boot in self._gateways.tick(now):
-            self.when_active(partial(self._gateways.gateway_lost, boot))
-        self._report_archived(now)
+        if self._busy_since == inf:  # once in a batch of ticks is enough
+            for boot in self._gateways.tick(now):
+                self.when_active(partial(self._gateways.gateway_lost, boot))
+            self._report_archived(now)
         # what is due stays so while it may not run; what had no time continues after the next requests
         wait = self.group.ticks.next_due() - self._intake.clock() if may_tick else TICK_S
         self._busy_since = min(self._busy_since, now)

@@ -150,7 +150,7 @@ class InputRuns:
                 first, end, alone_until = 0, len(steps), max(alone_until - first, 0)
             if first == len(steps) or steps[first] is tick:
                 return False
-            batch = Batch(steps, first, first + 1 if first < alone_until else end, until, expensive_s)
+            batch = Batch(steps, first, first + 1 if first < alone_until else end, until, expensive_s, first)
             outcome = dispatcher.run_batch(batch, room.object, self._turn.now)
             last, step = batch.last, steps[batch.last]
             if not batch.rolled_back or last == first:

@@ -35,6 +35,8 @@ class Ticks:
     def __init__(self, parts: Iterable[TimedWork], slow: Iterable[TimedWork] = ()) -> None:
         self.crash_guard: CrashGuard = NoCrashGuard()
         self.clock: Callable[[], float] = float
+        self._until = 0.0
+        """When the share of the running part ends."""
         self._parts = list(parts)
         self._due_times = [part.next_due for part in self._parts]
         self._quick_due_times = [part.next_due for part in self._parts if part not in slow]
@@ -42,9 +44,12 @@ class Ticks:
     def run(self) -> None:
         """Run everything that is due, as far as there is time."""
         for part in self._parts:
-            until = self.clock() + SHARE_S
-            part.run(self.crash_guard, lambda until=until: self.clock() < until)  # type: ignore[misc]
+            self._until = self.clock() + SHARE_S
+            part.run(self.crash_guard, self._has_time)
             self.crash_guard.begins(0)
+
+    def _has_time(self) -> bool:
+        return self.clock() < self._until
 
     def next_due(self) -> float:
         """When `run` is needed: 0 as soon as possible, infinity if nothing is known yet."""

@@ -1,11 +1,13 @@
-"""Sends the volatile values and fast fields that no tick has published, at each room's `send_hz`.
+"""Decides when rooms send their fast fields and volatile values, at each room's `send_hz`.
 
-Rooms with the same rate are published together in one *round* per slot (see `rooms/updates.py`), so that they
-share a wake-up. There are no rounds while nothing has changed.
+`TickUpdates` sends the changes of ticks, right after them. `Publishing` sends the rest: rooms with the same
+rate are published together in one *round* per slot (see `rooms/updates.py`), so that they share a wake-up.
+There are no rounds while nothing has changed.
 """
 
 from __future__ import annotations
 
+from collections import OrderedDict
 from collections.abc import Callable
 from math import inf
 
@@ -27,8 +29,38 @@ PAUSE_FACTOR = 2
 """The next round begins no earlier than this many times the duration of a round after its beginning."""
 
 
+class TickUpdates:
+    """Sends the updates of the rooms that have just ticked.
+
+    This is a pass of its own, because the code of a tick and of an update together does not fit a CPU's
+    caches. If it falls behind the ticks, one update carries the changes of several.
+    """
+
+    def __init__(self, room_states: RoomStates, turn: TurnBuilder) -> None:
+        self._room_states = room_states
+        self._turn = turn
+        self._queue: OrderedDict[int, None] = OrderedDict()
+        """The objects of the rooms whose updates are due."""
+
+    def add(self, room: Room) -> None:
+        """Queue a room that has just ticked, if an update is due."""
+        if self._room_states.claim_after_tick(room):
+            self._queue[room.object] = None
+
+    def run(self, guard: CrashGuard, has_time: Callable[[], bool]) -> None:
+        """Send the queued updates, as long as there is time."""
+        while self._queue and has_time():
+            oid, _ = self._queue.popitem(last=False)
+            self._room_states.publish_tick(oid)
+            self._turn.end_if_large()
+
+    def next_due(self) -> float:
+        """When `run` is needed: 0 as soon as possible, infinity if no update is queued."""
+        return 0.0 if self._queue else inf
+
+
 class Publishing:
-    """Decides when rooms send what has changed. `clock`: seconds, to measure durations."""
+    """Sends the changes that no tick publishes, in rounds. `clock`: seconds, to measure durations."""
 
     def __init__(
         self,

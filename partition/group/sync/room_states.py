@@ -159,12 +159,19 @@ class RoomStates:
         if viewer is not None:
             viewer.reads_compact = False
 
-    def ticked(self, room: Room) -> None:
-        """A tick of this room has just run: publish its changes if an update is due."""
-        if room.object in self._store.changed_fast or room.name in self.rooms.moved_views:
-            updates = room.updates or self._updates(room)
-            if updates is not None and updates.claim_after_tick(self._turn.now):
-                self._publish_fast(room, updates, self._turn.now)
+    def claim_after_tick(self, room: Room) -> bool:
+        """A tick of this room has just run: return whether it has changes for which an update is due."""
+        if room.object not in self._store.changed_fast and room.name not in self.rooms.moved_views:
+            return False
+        updates = room.updates or self._updates(room)
+        return updates is not None and updates.claim_after_tick(self._turn.now)
+
+    def publish_tick(self, oid: int) -> None:
+        """Send the update that `claim_after_tick` has claimed for the room with this object."""
+        room = self.rooms.of_object(oid)
+        # After a reload the claim is gone, and the next round sends everything.
+        if room is not None and room.updates is not None and (time := room.updates.take_claim()) is not None:
+            self._publish_fast(room, room.updates, time)
 
     def begin(self, is_due: Callable[[Room], bool]) -> None:
         """Queue the rooms that have changes and are due."""

@@ -39,6 +39,7 @@ class Updates:
     __slots__ = (
         "_follows_ticks",
         "_form",
+        "_has_claim",
         "_sends_every_tick",
         "_sent_at",
         "_slot",
@@ -56,6 +57,8 @@ class Updates:
         self._form = CompactForm()
         self._slot = -1
         """The last slot that an update has used."""
+        self._has_claim = False
+        """Whether a tick has claimed that slot, and its update is still to be sent."""
         self._sent_at = -inf
         """The time of the state in the last update."""
         self._ticked_at = -inf
@@ -71,13 +74,23 @@ class Updates:
             slot += 1  # the previous tick was so late that it used this tick's slot
         elif slot <= self._slot <= slot + 1:
             return False
-        self._slot, self._sent_at = slot, now
+        self._slot, self._sent_at, self._has_claim = slot, now, True
         return True
+
+    def take_claim(self) -> float | None:
+        """Return the time for the update that a tick has claimed, or None if there is no claim.
+
+        Under load the room can have ticked again since, and the update then has that later state.
+        """
+        if not self._has_claim:
+            return None
+        self._has_claim, self._sent_at = False, self._ticked_at
+        return self._sent_at
 
     def claim_between_ticks(self, now: float) -> float | None:
         """Use a slot for changes that no tick is about to publish, and return their time; None: wait."""
         slot = slot_at(now, self.send_hz)
-        if slot <= self._slot <= slot + 1:
+        if self._has_claim or slot <= self._slot <= slot + 1:
             return None
         if self._follows_ticks and 0 <= (now - self._ticked_at) * self.send_hz < STALE_SLOTS:
             return None

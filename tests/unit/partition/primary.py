@@ -210,6 +210,7 @@ class PrimaryHarness:
                 self.quarantine,
                 Deadline(60.0, lambda: False),
                 lambda: 1000.0 + self.loop.now,
+                self.loop.time,
             ),
             log=self.log,
             retained=self.backup.retained,

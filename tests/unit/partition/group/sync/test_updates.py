@@ -16,7 +16,9 @@ from connserver.cluster.messages import OutputBatch, OutputKind, RequestKind
 from connserver.cluster.messages.updates import read_update
 from connserver.errors import PluginLoadError
 from connserver.protocol.model import pack
+from partition.group.scheduling.ticks import SHARE_S
 from partition.group.sync.compact_form import SPARE_NAMES
+from partition.group.turn import TurnBuilder
 from partition.testing import Client, TestWorld
 
 
@@ -257,6 +259,25 @@ def test_gateways_get_nothing_new_during_an_upgrade(monkeypatch: pytest.MonkeyPa
     whole, *changes = updates(ann)
     assert "inputs" not in whole and changes[-1]["set"]["counts"]["ticks"] == 4
     assert OutputKind.STATE not in dict(rows)
+
+
+def test_updates_that_fall_behind_the_ticks_reach_all_rooms_in_turn(monkeypatch: pytest.MonkeyPatch) -> None:
+    world, *clients = joined(game(20, members=(1, 1)), "ann", "bob", "cy")
+    (group,), rows = world._cluster.groups, []
+    send = group.turn.state_update
+
+    def send_slowly(turn: TurnBuilder, *update: Any) -> None:
+        rows.append(update)
+        send(*update)
+
+    monkeypatch.setattr(TurnBuilder, "state_update", send_slowly)
+    group.ticks.clock = lambda: len(rows) * 2 * SHARE_S  # there is time for one update after each round
+    run_ticks(world, 20, [0.0] * 12)
+    assert group.ticks.next_due() == 0
+    for client in clients:
+        received = updates(client)
+        assert len(received) == 4
+        assert all(round(update["t"] * 1000) == update["set"]["counts"]["ms"] for update in received)
 
 
 # --- acknowledgements ---
