@@ -23,7 +23,7 @@ from connserver.cluster.messages import (
     ProcessTable,
     Routes,
 )
-from connserver.errors import TRY_AGAIN
+from connserver.errors import TRY_AGAIN, ClusterError, Retryable
 from gossip.admin.pending_requests import AdminAnswer, Origin, ToWorker
 from gossip.admin.replica_commands import Log
 from gossip.admin.requests import REPLICA_PREFIX, AdminOutcome, AdminRequests, ReplicaCommands
@@ -143,7 +143,7 @@ class LocalProcesses:
     def not_sent(self, message: Any) -> None:
         """A message could not be sent."""
         if isinstance(message, AdminRequest | Forward):
-            error = (
+            error = ClusterError(
                 "the process that must do it cannot be reached: see `cs-cluster status`; nothing was changed"
             )
             self._perform(self._requests.failed(message.number, error))
@@ -177,18 +177,19 @@ class LocalProcesses:
         self._urgency = max(self._urgency, urgency)
 
     def _answered(self, reply: AdminReply | ForwardReply, node: str, group: int | None, now: float) -> None:
-        self._perform(self._requests.answered(reply.number, node, group, reply.result, reply.error, now))
+        number, result, error, code = reply.number, reply.result, reply.error, reply.code
+        self._perform(self._requests.answered(number, node, group, result, error, now, code))
 
     def _perform(self, outcomes: Iterable[AdminOutcome]) -> None:
         for outcome in outcomes:
             match outcome:
-                case AdminAnswer(origin, result, error):
+                case AdminAnswer(origin, result, error, code):
                     if origin.peer:
                         self._effects.append(
-                            SendPeer(origin.peer, ForwardReply(origin.number, result, error))
+                            SendPeer(origin.peer, ForwardReply(origin.number, result, error, code))
                         )
                     elif origin.identity:
-                        reply = AdminReply(origin.number, result, error)
+                        reply = AdminReply(origin.number, result, error, code)
                         self._effects.append(SendLocal(origin.identity, reply))
                     elif not error:
                         self._crash_committed(origin.number)
@@ -212,7 +213,7 @@ class LocalProcesses:
         is_for_any = request.command.startswith(REPLICA_PREFIX)
         if worker is None or not (worker.grant or is_for_any):
             which = "no worker" if is_for_any else "no primary worker"
-            error = f"group {request.group} has {which} on {request.node} now: {TRY_AGAIN}"
+            error = Retryable(f"group {request.group} has {which} on {request.node} now: {TRY_AGAIN}")
             self._perform(self._requests.failed(request.number, error))
             return
         message = AdminRequest(request.number, request.command, request.arguments)

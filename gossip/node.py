@@ -29,7 +29,7 @@ from connserver.cluster.messages import (
     Records,
     Settings,
 )
-from connserver.errors import TRY_AGAIN, ClusterError
+from connserver.errors import TRY_AGAIN, ClusterError, Retryable
 from connserver.protocol.ids import Groups
 from connserver.protocol.records import replace
 from gossip.admin.answers import AdminAnswers
@@ -312,7 +312,7 @@ class GossipNode:
         if groups.firsts[: len(known)] != known.firsts or len(groups) > len(known) + 1:
             raise ClusterError(f"the groups are {known.firsts}, so {groups.firsts} cannot be the next ones")
         if move is not None:  # the new group begins on the nodes of the one that is divided
-            raise ClusterError(f"group {move[0]} moves to {' '.join(move[1])}; {TRY_AGAIN}")
+            raise Retryable(f"group {move[0]} moves to {' '.join(move[1])}; {TRY_AGAIN}")
         self._parts.planned = groups
         self._updates.changed(Urgency.AT_ONCE)
         return {}

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from connserver import telemetry
 from connserver.cluster.messages import AdminReply, AdminRequest
-from connserver.errors import TRY_AGAIN, PluginLoadError
+from connserver.errors import TRY_AGAIN, ClusterError, PluginLoadError, Retryable
 from partition.objects.kinds import Kinds
 from partition.objects.store import Store
 from partition.promotion import ActivePrimary
@@ -72,12 +72,13 @@ class PluginCommands:
             self._reply(AdminReply(request.number, {**self._versions.describe(), "fixed_kinds": fixed}, ""))
             return
         if self._busy:
-            self._refuse(request, f"another change of plugins is in progress on this worker: {TRY_AGAIN}")
+            why = f"another change of plugins is in progress on this worker: {TRY_AGAIN}"
+            self._refuse(request, Retryable(why))
             return
         try:
             change = PluginChange.of(request.arguments)
         except ValueError as error:
-            self._refuse(request, str(error))
+            self._refuse(request, ClusterError(str(error)))
             return
         self._busy = True
         self._start(self._carry_out(request, change))
@@ -117,7 +118,9 @@ class PluginCommands:
             await self._read_indexes(new.table.kinds)
             self._switch(request, plan, new)
         except PluginLoadError as error:
-            self._refuse(request, str(error))
+            self._refuse(request, ClusterError(str(error)))
+        except Retryable as error:
+            self._refuse(request, error)
         finally:
             self._busy = False
             self._versions.drop_unused()
@@ -133,7 +136,7 @@ class PluginCommands:
     async def _plan(self, change: PluginChange, *, only_check: bool) -> PlannedChange:
         backup = self._backup()
         if backup is None:
-            raise PluginLoadError(f"the worker is loading the group's state: {TRY_AGAIN}")
+            raise Retryable(f"the worker is loading the group's state: {TRY_AGAIN}")
         basis = self._versions.basis(backup.store)
         last, self._last_plan = self._last_plan, None
         key = replace(change, revision=None)
@@ -147,32 +150,29 @@ class PluginCommands:
     def _switch(self, request: AdminRequest, plan: PlannedChange, new: LoadedPlugins) -> None:
         active = self._active()
         if active is None:
-            self._refuse(request, f"this worker is no longer the group's primary: {TRY_AGAIN}")
+            self._refuse(request, Retryable(f"this worker is no longer the group's primary: {TRY_AGAIN}"))
             return
         active.primary.run_command(request.number, functools.partial(self._between_calls, active, plan, new))
 
-    def _between_calls(
-        self, active: ActivePrimary, plan: PlannedChange, new: LoadedPlugins
-    ) -> tuple[Any, str]:
+    def _between_calls(self, active: ActivePrimary, plan: PlannedChange, new: LoadedPlugins) -> object:
         group = active.primary.group
         if self._versions.current.choice.revision != plan.before.revision:
-            return (
-                None,
-                "the group's plugins were changed meanwhile; look at `cs-cluster plugin list` and try again",
+            raise ClusterError(
+                "the group's plugins were changed meanwhile; look at `cs-cluster plugin list` and try again"
             )
         # Waiting inputs run with the old code, and may create objects that the new code cannot read.
         group.run_inputs()
         try:
             new.table.refuse_unreadable(group.store)
         except PluginLoadError as error:
-            return None, str(error)
+            raise ClusterError(str(error)) from None
         # The plugin set is written first: converting objects can take several log entries, and after a crash
         # between them, the old plugins could not read the converted objects.
         result = self._versions.switch(plan, new, group.store, group.system_objects)
         active.use(new)
         self._log_choice("plugins.switched")
         self._loop.call_soon(self._changed)
-        return result, ""
+        return result
 
     def _log_choice(self, event: str) -> None:
         choice = self._versions.current.choice
@@ -181,6 +181,6 @@ class PluginCommands:
         ]
         log.info(event, revision=choice.revision, plugins=", ".join(names))
 
-    def _refuse(self, request: AdminRequest, why: str) -> None:
-        log.warning("plugins.refused", command=request.command, error=why)
-        self._reply(AdminReply(request.number, None, why))
+    def _refuse(self, request: AdminRequest, error: ClusterError) -> None:
+        log.warning("plugins.refused", command=request.command, error=str(error))
+        self._reply(AdminReply.failure(request.number, error))

@@ -36,7 +36,7 @@ from connserver.cluster.messages import (
     WorkerReport,
 )
 from connserver.cluster.route_feed import RouteFeed
-from connserver.errors import TRY_AGAIN, ClusterError, PluginLoadError
+from connserver.errors import TRY_AGAIN, ClusterError, PluginLoadError, Retryable
 from connserver.limits import PLUGIN_LAST_RESORT_S, PLUGIN_RETRY_S
 from connserver.runtime.clock import SteadyClock
 from connserver.runtime.metrics import MetricsSocket, Sample
@@ -471,7 +471,7 @@ class Worker:
         else:
             state = "is loading its state" if self._state.backup is None else "is a backup"
             why = f"this worker of group {self._group} {state}, not the primary; {TRY_AGAIN}"
-            self._reply(AdminReply(request.number, None, why))
+            self._reply(AdminReply.failure(request.number, Retryable(why)))
 
     def _divide(self, primary: Primary, request: AdminRequest) -> None:
         """Divide the group. Then this worker is a backup, and serves the rest under its next grant."""

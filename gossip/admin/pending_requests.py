@@ -11,7 +11,14 @@ from typing import Any
 
 from msgspec import Struct
 
-from connserver.errors import OUTCOME_UNKNOWN, OUTCOME_UNKNOWN_CHECK_FIRST, TRY_AGAIN, ClusterError
+from connserver.errors import (
+    OUTCOME_UNKNOWN,
+    OUTCOME_UNKNOWN_CHECK_FIRST,
+    TRY_AGAIN,
+    ClusterError,
+    OutcomeUnknown,
+    Retryable,
+)
 from connserver.limits import ADMIN_FORWARD_MS, ADMIN_PENDING, ADMIN_PLUGIN_MS
 from gossip.admin.object_listing import ObjectListing
 
@@ -31,11 +38,17 @@ class Origin(Struct, frozen=True):
 
 
 class AdminAnswer(Struct, frozen=True):
-    """Send this answer to the origin. If `error` is empty, `result` is the answer."""
+    """Send this answer to the origin. If `error` is empty, `result` is the answer. `code`: see AdminReply."""
 
     origin: Origin
     result: Any
     error: str
+    code: str = ""
+
+    @classmethod
+    def failure(cls, origin: Origin, error: ClusterError | ValueError) -> AdminAnswer:
+        """Return the answer to a request that has failed."""
+        return cls(origin, None, str(error), error.code if isinstance(error, ClusterError) else "")
 
 
 class ToWorker(Struct, frozen=True):
@@ -96,7 +109,7 @@ class PendingRequests:
     ) -> ToWorker:
         """Remember a request; returns what to send. ClusterError if too many are pending."""
         if len(self._pending) >= ADMIN_PENDING:
-            raise ClusterError(f"{ADMIN_PENDING} requests to workers are pending: {TRY_AGAIN}")
+            raise Retryable(f"{ADMIN_PENDING} requests to workers are pending: {TRY_AGAIN}")
         self._number += 1
         limit_ms = ADMIN_PLUGIN_MS if command in SLOW else ADMIN_FORWARD_MS
         deadline = listing.deadline if listing else now + limit_ms / 1000
@@ -112,15 +125,15 @@ class PendingRequests:
             return None
         return self._pending.pop(number)
 
-    def failed(self, number: int, error: str) -> list[AdminAnswer]:
+    def failed(self, number: int, error: ClusterError) -> list[AdminAnswer]:
         """A request could not be sent, or will not be answered."""
         request = self._pending.pop(number, None)
-        return [AdminAnswer(request.origin, None, error)] if request else []
+        return [AdminAnswer.failure(request.origin, error)] if request else []
 
     def worker_exited(self, node: str, group: int) -> list[AdminAnswer]:
         """A worker has exited, and will not answer."""
         numbers = [number for number, row in self._pending.items() if (row.node, row.group) == (node, group)]
-        error = (
+        error = OutcomeUnknown(
             f"the worker of group {group} on {node} exited before it answered; {OUTCOME_UNKNOWN_CHECK_FIRST}"
         )
         return [answer for number in numbers for answer in self.failed(number, error)]
@@ -130,7 +143,7 @@ class PendingRequests:
         answers: list[AdminAnswer] = []
         for number, row in list(self._pending.items()):
             if now >= row.deadline:
-                error = (
+                error = OutcomeUnknown(
                     f"{row.receiver} did not answer within {row.limit_ms / 1000:g} s; {OUTCOME_UNKNOWN}. "
                     f"It may be busy or hang: see the log of {row.log}"
                 )

@@ -11,7 +11,7 @@ from typing import Any
 
 from connserver.cluster.arguments import Arguments, fields_argument
 from connserver.cluster.messages import RouteEntry
-from connserver.errors import TRY_AGAIN, ClusterError
+from connserver.errors import TRY_AGAIN, ClusterError, Retryable
 from connserver.protocol.ids import Groups, format_oid
 from gossip.admin.arguments import (
     group_argument,
@@ -86,7 +86,7 @@ class AdminRequests:
                 raise ClusterError(f"unknown command {command[:60]!r}; known: {', '.join(self.known())}")
             return self._forwards[command](origin, command, arguments, now)
         except (ClusterError, ValueError) as error:
-            return AdminAnswer(origin, None, str(error))
+            return AdminAnswer.failure(origin, error)
 
     def relay(
         self, origin: Origin, node: str, group: int, command: str, arguments: Arguments, now: float
@@ -99,26 +99,26 @@ class AdminRequests:
                 return self._execute(origin, command, group, arguments, now)
             return self._pending.add(origin, node, group, command, dict(arguments), now)
         except (ClusterError, ValueError) as error:
-            return AdminAnswer(origin, None, str(error))
+            return AdminAnswer.failure(origin, error)
 
     def answered(
-        self, number: int, node: str, group: int | None, result: Any, error: str, now: float
+        self, number: int, node: str, group: int | None, result: Any, error: str, now: float, code: str = ""
     ) -> list[AdminOutcome]:
         """An answer from `node`; from a worker of this node also with its `group`."""
         request = self._pending.answered(number, node, group)
         if request is None:
             return []
         if error or request.listing is None:
-            return [AdminAnswer(request.origin, None if error else result, error)]
+            return [AdminAnswer(request.origin, None if error else result, error, code)]
         try:
             page = request.listing.add(request.group, node, result)
             if page is not None:
                 return [AdminAnswer(request.origin, page, "")]
             return [self._request_objects(request.origin, "", request.listing, now)]
         except ClusterError as failure:
-            return [AdminAnswer(request.origin, None, str(failure))]
+            return [AdminAnswer.failure(request.origin, failure)]
 
-    def failed(self, number: int, error: str) -> Sequence[AdminOutcome]:
+    def failed(self, number: int, error: ClusterError) -> Sequence[AdminOutcome]:
         """A forwarded request could not be sent."""
         return self._pending.failed(number, error)
 
@@ -200,8 +200,8 @@ class AdminRequests:
     def _next_ready(self) -> int:
         ready = [entry.group for entry in self._routes() if entry.state == READY]
         if not ready:
-            soon = f"; {TRY_AGAIN}" if any(entry.state == STARTING for entry in self._routes()) else ""
-            raise ClusterError(f"no partition group is ready for a new object: see `cs-cluster status`{soon}")
+            why = "no partition group is ready for a new object: see `cs-cluster status`"
+            raise _not_ready(why, is_starting=any(entry.state == STARTING for entry in self._routes()))
         self._next += 1
         return ready[self._next % len(ready)]
 
@@ -216,13 +216,17 @@ class AdminRequests:
     ) -> ToWorker:
         entry = self._routes()[group]
         if entry.state != READY:
-            soon = f"; {TRY_AGAIN}" if entry.state == STARTING else ""
-            raise ClusterError(f"group {group} is {entry.state}: {entry.reason}{soon}")
+            why = f"group {group} is {entry.state}: {entry.reason}"
+            raise _not_ready(why, is_starting=entry.state == STARTING)
         return self._pending.add(origin, entry.node, group, command, arguments, now, listing=listing)
 
     def check_invariants(self) -> None:
         """What holds after every event; called by the tests."""
         self._pending.check_invariants()
+
+
+def _not_ready(why: str, *, is_starting: bool) -> ClusterError:
+    return Retryable(f"{why}; {TRY_AGAIN}") if is_starting else ClusterError(why)
 
 
 def _operator(arguments: Arguments) -> dict[str, str]:

@@ -11,7 +11,7 @@ from connserver.cluster.activity_page import CRASHED, WorkerCrash
 from connserver.cluster.arguments import Arguments, argument, fields_argument, limit_argument
 from connserver.cluster.feature_levels import Level
 from connserver.cluster.messages import AdminRequest
-from connserver.errors import ClientError
+from connserver.errors import ClientError, ClusterError, NotFound
 from connserver.limits import (
     ADMIN_ROWS,
     KEY_CHARS,
@@ -49,18 +49,19 @@ def operate_in_turn(
 ) -> None:
     """Carry out a command; its result is sent when the command and all earlier changes have committed."""
 
-    def carry_out() -> tuple[Any, str]:
+    def carry_out() -> object:
         try:
             if request.command == RELEASE:
-                return {"released": quarantine.release(str(request.arguments.get("incident", "")))}, ""
+                return {"released": quarantine.release(str(request.arguments.get("incident", "")))}
             if request.command == POSITION:
-                return {"op": primary.queue.head}, ""
+                return {"op": primary.queue.head}
             if request.command == CRASHED:
                 death = convert(request.arguments.get("death"), WorkerCrash)
-                return {"counted": quarantine.worker_crashed(death, primary.queue.head + 1)}, ""
-            return operate(primary.group, request.command, request.arguments, clock()), ""
+                return {"counted": quarantine.worker_crashed(death, primary.queue.head + 1)}
+            return operate(primary.group, request.command, request.arguments, clock())
         except (ClientError, ValueError) as error:
-            return None, str(error)
+            is_missing = isinstance(error, ClientError) and error.error == "not_found"
+            raise (NotFound if is_missing else ClusterError)(str(error)) from None
 
     primary.run_command(request.number, carry_out)
 

@@ -26,7 +26,7 @@ from connserver.cluster.messages import (
     Parcels,
     Refused,
 )
-from connserver.errors import TRY_AGAIN
+from connserver.errors import TRY_AGAIN, ClusterError, Retryable
 from connserver.limits import ENTRY_BYTES
 from connserver.protocol.ids import Groups
 from connserver.runtime.timers import ROUNDING_S
@@ -299,16 +299,23 @@ class Primary:
         parcels = Parcels(0, 0, 0, own, numbers, bodies)
         self.when_active(lambda: self._execute(self._intake.parcels(parcels, self._end_turn)))
 
-    def run_command(self, number: int, operate: Callable[[], tuple[Any, str]]) -> None:
-        """Run an operator's command; its (result, error) are sent when it has committed."""
+    def run_command(self, number: int, operate: Callable[[], object]) -> None:
+        """Run an operator's command; its result or ClusterError is sent when it has committed."""
         if self.draining:
             why = f"group {self.group.group} is moving to another node; nothing was changed: {TRY_AGAIN}"
-            self._log.reply(AdminReply(number, None, why))
+            self._log.reply(AdminReply.failure(number, Retryable(why)))
             return
+
+        def execute() -> AdminReply:
+            try:
+                return AdminReply(number, operate(), "")
+            except ClusterError as error:
+                return AdminReply.failure(number, error)
+
         self._end_turn()
-        result, error = self._intake.run(operate)
+        reply = self._intake.run(execute)
         turn = self._finish_turn()
-        turn.replies.append(AdminReply(number, result, error))
+        turn.replies.append(reply)
         self._enqueue(turn)
         self._flush.mark()
 
@@ -485,7 +492,8 @@ class Primary:
         is called, and must end the grant.
         """
         if self.draining or self._drain_requested or self._dividing is not None:
-            self._log.reply(AdminReply(number, None, f"group {self.group.group} is moving; {TRY_AGAIN}"))
+            why = f"group {self.group.group} is moving; {TRY_AGAIN}"
+            self._log.reply(AdminReply.failure(number, Retryable(why)))
             return
         if self.group.division.is_done(groups):  # the request was repeated
             self._log.reply(AdminReply(number, {"group": len(groups) - 1}, ""))
@@ -511,7 +519,7 @@ class Primary:
             self._dividing = None
             missing = "another group" if not self.group.outbox.all_confirmed else "a gateway"
             why = f"{missing} has not confirmed in time what group {self.group.group} has sent; {TRY_AGAIN}"
-            self._log.reply(AdminReply(number, None, why))
+            self._log.reply(AdminReply.failure(number, Retryable(why)))
 
         self._intake.run_inputs()
         self._dividing = Dividing(self._loop, self._is_quiet, self._ask_for_confirmations, divide, give_up)

@@ -18,7 +18,7 @@ from msgspec.structs import asdict, replace
 
 from connserver.cluster.messages import Image
 from connserver.config import ClusterConfig
-from connserver.errors import TRY_AGAIN, PluginLoadError
+from connserver.errors import TRY_AGAIN, PluginLoadError, Retryable
 from connserver.limits import PLUGIN_PACKED_BYTES, PLUGIN_SAMPLE_BYTES, PLUGIN_SAMPLE_OBJECTS
 from connserver.plugin.invisible_fields import InvisibleField
 from connserver.plugin.package import pack
@@ -322,7 +322,7 @@ class VersionManager:
         thread."""
         before, code, stored = basis
         if change.revision is not None and change.revision > before.revision:
-            raise PluginLoadError(f"this replica has not applied the last change of plugins yet: {TRY_AGAIN}")
+            raise Retryable(f"this replica has not applied the last change of plugins yet: {TRY_AGAIN}")
         if change.revision is not None and change.revision != before.revision:
             raise PluginLoadError(
                 f"the plugins were changed by another command (revision {before.revision}, expected "

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from pathlib import Path
 from typing import TypeVar
+from unittest.mock import patch
 
 import pytest
 
@@ -81,8 +82,13 @@ def _check_world(admin: Admin, user: str, room: str) -> None:
         players.KickUser(group=home, oid=player.oid),
     ):
         call_exactly(admin, request)
-    with pytest.raises(NotFound):
-        admin.call(objects.GetObject(oid=created))
+    # The code must survive forwarding: one of the groups has its primary on another node.
+    for first in admin.groups.firsts:
+        with (
+            pytest.raises(NotFound),
+            patch("connserver.admin.client._type_by_text", side_effect=AssertionError),
+        ):
+            admin.call(objects.GetObject(oid=f"{first}:987654321"))
 
 
 def _check_plugins(admin: Admin, plugin: Path) -> None:

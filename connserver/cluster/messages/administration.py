@@ -5,6 +5,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from connserver.errors import ClusterError
 from connserver.protocol.records import Row
 
 
@@ -26,6 +27,11 @@ class AdminReply(Row, tag=51):
     result: Any
     error: str
     code: str = ""
+
+    @classmethod
+    def failure(cls, number: int, error: ClusterError) -> AdminReply:
+        """Return the reply to a request that has failed."""
+        return cls(number, None, str(error), error.code)
 
 
 class GetConfiguration(Row, tag=52):

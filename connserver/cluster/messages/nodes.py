@@ -226,6 +226,7 @@ class ForwardReply(Row, tag=66):
     number: int
     result: Any
     error: str
+    code: str = ""
 
 
 class GetSettings(Row, tag=68):

@@ -136,15 +136,14 @@ def test_a_change_is_submitted_at_once_however_quickly_it_follows_others(primary
 
 
 def test_the_result_of_a_command_is_sent_when_it_has_committed(primary: PrimaryHarness) -> None:
-    primary.worker.run_command(1, lambda: ("seen", ""))
+    primary.worker.run_command(1, lambda: "seen")
     primary.loop.run()
     assert primary.log.replies == []
     primary.pass_barrier()
     assert [(reply.number, reply.result) for reply in primary.log.replies] == [(1, "seen")]
 
-    def write() -> tuple[object, str]:
+    def write() -> None:
         primary.group.gateway_lost(70, 1.0)
-        return None, ""
 
     primary.worker.run_command(2, write)
     primary.loop.run()
@@ -399,7 +398,7 @@ def test_input_during_a_cancelled_handoff_is_not_lost(primary: PrimaryHarness) -
     primary.worker.drain()
     primary.call("count.new", id=1)
     primary.worker.when_active(lambda: ran.append("background"))
-    primary.worker.run_command(5, lambda: ("never", ""))
+    primary.worker.run_command(5, lambda: "never")
     error = primary.log.replies[0].error
     assert "moving to another node" in error and TRY_AGAIN in error and ran == []
     primary.worker.resume()

@@ -15,7 +15,7 @@ import pytest
 
 from connserver.cluster.messages import Image
 from connserver.config import ClusterConfig, load_cluster
-from connserver.errors import TRY_AGAIN, PluginLoadError
+from connserver.errors import TRY_AGAIN, PluginLoadError, Retryable
 from connserver.plugin.package import pack
 from partition.callbacks.loader import PACKAGE
 from partition.callbacks.manifest import Manifest
@@ -321,7 +321,8 @@ def test_repaired_files_cannot_change_a_fixed_option(world: World, tmp_path: Pat
 def test_a_change_checked_against_an_older_choice_is_refused(world: World, tmp_path: Path) -> None:
     newer = plugin_folder(tmp_path / "pets", "pets", pets(1), version="1.1")
     assert "were changed by another command" in world.refused("reload", "pets", newer, revision=0)
-    assert TRY_AGAIN in world.refused("reload", "pets", newer, revision=2)  # a backup that lags behind
+    with pytest.raises(Retryable, match=TRY_AGAIN):  # a backup that lags behind
+        world.change("reload", "pets", newer, revision=2)
     world.change("reload", "pets", newer, revision=1)
     other = plugin_folder(tmp_path / "other", "other", "")
     assert "contains plugin other, not pets" in world.refused("reload", "pets", other)
