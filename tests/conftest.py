@@ -13,7 +13,8 @@ import pytest
 from hypothesis import settings
 
 from connserver.config import LocalConfig, locations
-from tests import distribution, shared, suites
+from tests import distribution, suites
+from tests.support import shared
 
 ROOT = Path(__file__).resolve().parent
 

@@ -22,8 +22,8 @@ from tests.integration.client_drivers import HERE, InJavaScript, javascript
 from tests.integration.client_languages import START_S, check_inputs, play
 from tests.integration.client_story import GROUPS
 from tests.integration.cluster import Cluster, new_cluster, wait_for
-from tests.integration.test_client_inputs import MALFORMED_UPDATES
-from tests.integration.test_client_rooms import Played
+from tests.support.input_scenarios import MALFORMED_UPDATES
+from tests.support.room_scenarios import Played
 
 COMPILER = shutil.which("g++")
 FLAGS = ("-std=c++17", "-fno-exceptions", "-fno-rtti", "-Wall", "-Wextra", "-Werror")

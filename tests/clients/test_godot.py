@@ -26,7 +26,7 @@ from tests.integration.browser import CHROMIUM, Browser
 from tests.integration.client_drivers import HERE, InJavaScript, javascript
 from tests.integration.client_languages import START_S, play_with
 from tests.integration.cluster import Cluster
-from tests.integration.test_client_inputs import REJECTED, STATE, STORIES, scripted
+from tests.support.input_scenarios import REJECTED, STATE, STORIES, scripted
 
 pytestmark = [
     pytest.mark.integration,

@@ -29,8 +29,8 @@ from tests.clients.netcode_vectors import check_vectors
 from tests.integration.client_drivers import javascript
 from tests.integration.client_languages import START_S, check_inputs, play
 from tests.integration.cluster import Cluster
-from tests.integration.test_client_inputs import MALFORMED_UPDATES
-from tests.integration.test_client_rooms import Played
+from tests.support.input_scenarios import MALFORMED_UPDATES
+from tests.support.room_scenarios import Played
 
 COMPILER, MONO, NODE = shutil.which("mcs"), shutil.which("mono"), shutil.which("node")
 WRONG: list[str | bytes] = [

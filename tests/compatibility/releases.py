@@ -18,7 +18,7 @@ from typing import Any
 
 from connserver.storage.account import own_account
 from connserver.storage.programs import find_programs
-from tests.commits import CommitMissing, skip_without, unpack
+from tests.support.commits import CommitMissing, skip_without, unpack
 
 RELEASES = ("8264140", "a1d12c1", "4ef248e")
 """The releases, oldest first. Together they write every stored format that CHANGELOG.md lists."""

@@ -18,8 +18,8 @@ from connserver.cluster.feature_levels import Level
 from connserver.protocol.ids import named_id
 from partition.testing import TestWorld
 from tests.compatibility.releases import Release, output_of, run_python
-from tests.identity_provider import IdentityProvider
 from tests.support.accounts import DAY_S, PASSWORD, ask, can_open, enter, key, open_as, outcome, register
+from tests.support.identity_provider import IdentityProvider
 
 pytestmark = pytest.mark.parametrize("release", ["4ef248e"], indirect=True)
 

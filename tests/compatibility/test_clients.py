@@ -10,7 +10,7 @@ from connserver.protocol.model import Message, pack
 from connserver.protocol.shared_changes import apply
 from gateway.connection.delivery import Broadcast
 from tests.compatibility.releases import Release, output_of, run_python
-from tests.unit.gateway.connection.test_client_protocol import Waiting
+from tests.support.gateway_connection import Waiting
 
 CLIENT = Path(__file__).with_name("client.py")
 

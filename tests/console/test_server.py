@@ -19,7 +19,7 @@ from connserver.cli.console.operations import OPERATIONS
 from connserver.cli.console.server import ConsoleServer
 from connserver.config import ClusterConfig, Endpoint, GatewayConfig, Locations
 from gateway.certificate import server_context
-from tests.unit.gateway.test_renewed_certificate import issue
+from tests.support.certificates import issue
 
 KEY = "k" * 64
 

@@ -10,7 +10,7 @@ import psycopg
 
 from connserver.storage.embedded import EmbeddedPostgres
 from connserver.storage.lock import StateLock
-from tests.shared import give_database
+from tests.support.shared import give_database
 
 
 class Database:

@@ -23,7 +23,7 @@ from connserver.protocol.encodings import Encoding
 from tests.failures.network import possible
 from tests.failures.nodes import GATEWAY_PORT, START_S, World, new_world
 from tests.integration.cluster import PATIENT, wait_for
-from tests.ports import free_port
+from tests.support.ports import free_port
 
 pytestmark = pytest.mark.integration
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from tests.failures.fake_transcripts import Fake, kinds
 from tests.failures.judge import Verdict
-from tests.failures.test_judge import Fake, kinds
 from tests.failures.transcript import Part
 from tests.failures.wire import CLASSIC, JSON
 from tests.failures.workloads import AUDITOR

@@ -11,7 +11,6 @@ import itertools
 import os
 import signal
 from collections.abc import Iterator
-from pathlib import Path
 
 import psutil
 import pytest
@@ -23,15 +22,13 @@ from tests.failures import (
     faults_planned,
     faults_stops,
     faults_storage,
-    network,
     trial,
 )
 from tests.failures.audit import Auditor
 from tests.failures.faults import Fault
 from tests.failures.inventory import ALL_KINDS, Settlement, differences, inventory
-from tests.failures.judge import Demand
 from tests.failures.line import Line
-from tests.failures.load import STALL_S
+from tests.failures.matrix import FULL_S, NO_STALL_MS, holds, named
 from tests.failures.nodes import World, new_world
 from tests.failures.reading import read
 from tests.failures.tampering import read_log
@@ -41,23 +38,13 @@ from tests.integration.cluster import Mark, wait_for
 
 pytestmark = pytest.mark.integration
 
-FULL_S = 180.0
 SMALL_LOGS = "[replication]\nwal_max_bytes = 33554432\n"
 """Logs are truncated early if they have more than half of this."""
 LARGE = 900_000
 """Characters in a large object."""
-DEMAND = Demand(least_acked=150, in_flight=4)
-"""Less than in the long runs of `scripts/chaos`, because each fault happens only once here."""
-KEEP = os.environ.get("FAILURES_KEEP", "")
-"""A folder for the transcripts of failed trials."""
 CROWD = 50
 START_MS = 180_000
 """The longest pause if all nodes restart at once on one machine."""
-_numbers = itertools.count(1)
-NO_STALL_MS = 15_000
-"""The longest pause without a failover, on a busy machine."""
-FAILOVER_MS = 60_000
-"""The longest pause with a failover, on a busy machine."""
 ON_ITS_WAY_S = 0.25
 """A reply that was committed before a fault can arrive this long after it."""
 
@@ -75,46 +62,6 @@ def world(running: World) -> World:
     running.rest()
     wait_for("a cluster in full", running.in_full, FULL_S)
     return running
-
-
-def named(fault: Fault) -> str:
-    """The id of a parametrized test."""
-    return fault.name
-
-
-def holds(
-    world: World,
-    fault: Fault,
-    most_ms: float = FAILOVER_MS,
-    *,
-    group: int = 0,
-    workload: str = "mixed",
-    stall_s: float = STALL_S,
-) -> trial.Result:
-    """Run a trial. The fault must take effect, the judge find no error, and no client wait longer than
-    `most_ms` plus the duration of the fault."""
-    if fault.needs_cuts and not network.possible():
-        pytest.skip("needs network namespaces, which only root may make")
-    fault.target_group = group
-    tag = f"m{next(_numbers)}"
-    result = trial.run(
-        world,
-        workload,
-        fault,
-        tag=tag,
-        before_s=0.5,
-        after_s=0.5,
-        demand=DEMAND,
-        period_s=0.5,
-        stall_s=stall_s,
-        window=DEMAND.in_flight,
-    )
-    if not result.good and KEEP:
-        trial.save(result, Path(KEEP))
-    assert not result.ineffective, result.ineffective
-    assert result.verdict.good, "\n".join([result.row(), *result.verdict.reasons])
-    assert max(result.pauses_ms) < most_ms + 1000 * fault.hold_s, result.row()
-    return result
 
 
 # --- backups -------------------------------------------------------------------------------------------

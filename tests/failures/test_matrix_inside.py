@@ -7,9 +7,9 @@ from collections.abc import Iterator
 import pytest
 
 from tests.failures import faults_inside
+from tests.failures.matrix import FULL_S, NO_STALL_MS, holds, named
 from tests.failures.nodes import World, tampered_world
 from tests.failures.tampering import COMPILER
-from tests.failures.test_matrix import FULL_S, NO_STALL_MS, holds, named
 from tests.integration.cluster import PATIENT, wait_for
 
 pytestmark = pytest.mark.integration

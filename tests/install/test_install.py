@@ -13,7 +13,7 @@ from urllib.parse import unquote, urlsplit
 import pytest
 
 from tests.install.methods import METHODS, PRIVATE_FILES, package, repository, run, with_pip
-from tests.shared import public_directory
+from tests.support.shared import public_directory
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(900)]
 

@@ -8,7 +8,7 @@ import signal
 import subprocess
 from pathlib import Path
 
-from tests import shared
+from tests.support import shared
 
 CHROMIUM = next(filter(None, map(shutil.which, ("chromium", "chromium-browser", "google-chrome"))), None)
 FLAGS = (

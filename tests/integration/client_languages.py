@@ -15,8 +15,8 @@ from collections.abc import Sequence
 from tests.integration.client_drivers import InJavaScript, javascript
 from tests.integration.client_story import SCENARIOS, Story
 from tests.integration.cluster import Cluster
-from tests.integration.test_client_inputs import REJECTED, STORIES
-from tests.integration.test_client_rooms import RENEWAL, all_scenarios
+from tests.support.input_scenarios import REJECTED, STORIES
+from tests.support.room_scenarios import RENEWAL, all_scenarios
 
 START_S = 120.0
 """For an engine on a busy machine."""

@@ -36,8 +36,8 @@ from connserver.storage.embedded import PORT, USER
 from connserver.storage.lock import is_locked
 from connserver.system import PR_SET_PDEATHSIG, prctl
 from tests.integration.forked import Forked, run_command, start_command
-from tests.ports import free_ports
-from tests.shared import give_database
+from tests.support.ports import free_ports
+from tests.support.shared import give_database
 
 ROOT = Path(__file__).resolve().parents[2]
 FAKES = ROOT / "tests" / "integration" / "fakes"

@@ -20,7 +20,7 @@ from connserver.config.serialization import to_text
 from connserver.protocol.ids import even_groups
 from gateway.routing import home_of_user
 from tests.integration.fakes.fake_workers import FakeCluster
-from tests.ports import free_port
+from tests.support.ports import free_port
 
 PATIENCE_S = 45.0
 """How long anything may take on a busy machine before a test gives up."""

@@ -32,7 +32,7 @@ from partition.archive import sql
 from partition.archive.archiver import Archiver
 from partition.archive.outcomes import Down, Flushed, Outcome
 from partition.archive.sql import open_snapshot
-from tests.shared import give_database
+from tests.support.shared import give_database
 
 pytestmark = pytest.mark.integration
 access = partial(ArchiveAccess, cluster_id="c" * 16, has_log=True)

@@ -23,7 +23,7 @@ from websockets.typing import Origin, Subprotocol
 
 from tests.integration.browser import CHROMIUM, PAGE_S, Browser
 from tests.integration.cluster import START_S, STOP_S, wait_for
-from tests.ports import free_ports
+from tests.support.ports import free_ports
 
 pytestmark = pytest.mark.integration
 

@@ -11,7 +11,7 @@ import pytest
 from connserver.protocol.ids import format_oid, named_id
 from tests.integration.cluster import Cluster, new_cluster, wait_for
 from tests.integration.players import Players, write_bank
-from tests.integration.test_http import send, token
+from tests.support.http_requests import send, token
 
 pytestmark = pytest.mark.integration
 SETTINGS = """

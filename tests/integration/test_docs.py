@@ -12,8 +12,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.native import compiler, folder
-from tests.ports import is_free
+from tests.support.native import compiler, folder
+from tests.support.ports import is_free
 
 ROOT = Path(__file__).resolve().parent.parent.parent
 PORTS = (8080, 9000, 9001, 9002, 9370)

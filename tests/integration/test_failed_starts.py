@@ -11,8 +11,8 @@ import pytest
 
 from connserver.scaffold import Game, scaffold
 from tests.integration.cluster import START_S
-from tests.ports import free_ports
-from tests.shared import give_database, public_directory
+from tests.support.ports import free_ports
+from tests.support.shared import give_database, public_directory
 
 pytestmark = pytest.mark.integration
 

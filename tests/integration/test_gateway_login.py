@@ -20,20 +20,16 @@ from joserfc import jwt
 from joserfc.jwk import OctKey
 from websockets.sync.client import connect
 
-from tests.identity_provider import IdentityProvider
 from tests.integration.gateway_process import (
     PATIENCE_S,
     Client,
     running,
     until,
 )
+from tests.support.certificates import REQUEST_CERTIFICATE
+from tests.support.identity_provider import IdentityProvider
 
 pytestmark = pytest.mark.integration
-
-REQUEST_CERTIFICATE = [
-    *("req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-days", "1"),
-    *("-subj", "/CN=localhost", "-addext", "subjectAltName=DNS:localhost"),
-]
 
 
 # --- login providers and TLS --------------------------------------------------------------------------------

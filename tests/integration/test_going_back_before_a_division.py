@@ -24,7 +24,7 @@ from partition.archived_groups import divide_again
 from partition.group.messaging.outbox import CURSOR_LOCAL
 from partition.objects.groups import GROUPS
 from partition.state_loading import LoadedState, StateLoader
-from tests.unit.partition.test_regrouping import Bank
+from tests.support.bank import Bank
 
 pytestmark = pytest.mark.integration
 BEGUN = 2

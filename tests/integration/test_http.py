@@ -17,10 +17,9 @@ from pathlib import Path
 
 import pytest
 
-from connserver.cli.tokens import signed
-from connserver.config import load_cluster
 from tests.integration.browser import CHROMIUM, PAGE_S, Browser
 from tests.integration.cluster import ROOT, Cluster, new_cluster, wait_for
+from tests.support.http_requests import send, token
 
 pytestmark = pytest.mark.integration
 
@@ -47,21 +46,6 @@ def till() -> Iterator[Cluster]:
         assert made.cli("secret", "set", "TILL_SECRET", given="sesame\n").returncode == 0
         yield made
         assert made.down() == 0
-
-
-def token(cluster: Cluster, user: str) -> str:
-    (made,) = signed(load_cluster(cluster.file).auth, [user], 3600)
-    return made
-
-
-def send(port: int, method: str, path: str, body: object, headers: dict[str, str]) -> tuple[int, bytes]:
-    connection = http.client.HTTPConnection("127.0.0.1", port, timeout=60)
-    try:
-        connection.request(method, path, None if method == "GET" else json.dumps(body), headers)
-        answer = connection.getresponse()
-        return answer.status, answer.read()
-    finally:
-        connection.close()
 
 
 def call(cluster: Cluster, user: str, method: str, key: str = "", **arguments: object) -> object:

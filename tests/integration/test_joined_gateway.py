@@ -14,11 +14,11 @@ from pathlib import Path
 
 import pytest
 
-from tests import shared
 from tests.integration.cluster import wait_for
 from tests.integration.gossip_cluster import Cluster, cluster
-from tests.ports import free_port
-from tests.unit.gateway.test_renewed_certificate import issue
+from tests.support import shared
+from tests.support.certificates import issue
+from tests.support.ports import free_port
 
 pytestmark = pytest.mark.integration
 

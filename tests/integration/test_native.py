@@ -12,7 +12,7 @@ import pytest
 
 from tests.integration.cluster import PATIENT, Cluster, new_cluster, wait_for
 from tests.integration.voices import login, names_in_groups
-from tests.native import KEPT_APART, compiler, folder, library
+from tests.support.native import KEPT_APART, compiler, folder, library
 
 pytestmark = pytest.mark.integration
 

@@ -12,7 +12,7 @@ import pytest
 
 from tests.integration.cluster import ROOT, Cluster, new_cluster
 from tests.integration.voices import login
-from tests.native import sample
+from tests.support.native import sample
 
 pytestmark = pytest.mark.integration
 

@@ -3,7 +3,7 @@
 import pytest
 
 from tests.integration.cluster import new_cluster, wait_for
-from tests.ports import free_port
+from tests.support.ports import free_port
 
 pytestmark = pytest.mark.integration
 

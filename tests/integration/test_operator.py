@@ -22,8 +22,8 @@ from connserver.client import SyncClient
 from connserver.limits import Limits
 from tests.integration.cluster import PATIENT, Cluster, is_ready, new_cluster, wait_for
 from tests.integration.voices import login
-from tests.monitoring import names_used
-from tests.ports import free_port
+from tests.support.monitoring import names_used
+from tests.support.ports import free_port
 
 pytestmark = pytest.mark.integration
 

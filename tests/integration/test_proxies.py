@@ -23,8 +23,8 @@ from websockets.typing import Origin
 
 from tests.integration.fakes.fake_workers import FakeCluster
 from tests.integration.gateway_process import PATIENCE_S, Client, GatewayProcess, running, until
-from tests.integration.test_gateway_login import REQUEST_CERTIFICATE
-from tests.ports import free_port
+from tests.support.certificates import REQUEST_CERTIFICATE
+from tests.support.ports import free_port
 
 PAGE = Path(__file__).parents[2] / "docs" / "proxies.md"
 HOST = "play.example.com"

@@ -13,7 +13,7 @@ import pytest
 
 from gossip.wal.files import MARKER
 from tests.integration.cluster import FAKES, ROOT, STOP_S, Cluster, Mark, new_cluster, wait_for
-from tests.terminal import take_terminal
+from tests.support.terminal import take_terminal
 
 pytestmark = pytest.mark.integration
 

@@ -24,7 +24,7 @@ from connserver.storage import account
 from connserver.storage.embedded import EmbeddedPostgres, Stage
 from connserver.storage.lock import StateLock
 from connserver.storage.orphans import clear_orphans
-from tests.shared import give_database
+from tests.support.shared import give_database
 
 pytestmark = pytest.mark.integration
 

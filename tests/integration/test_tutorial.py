@@ -19,7 +19,7 @@ import pytest
 from tests.integration.browser import CHROMIUM, PAGE_S, Browser
 from tests.integration.cluster import ROOT, Cluster, new_cluster
 from tests.integration.folder_site import FolderSite
-from tests.shared import give_database
+from tests.support.shared import give_database
 
 pytestmark = [
     pytest.mark.integration,

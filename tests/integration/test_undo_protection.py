@@ -24,7 +24,7 @@ from partition.archive.purge import HistoryPurge, KindNames
 from partition.objects.masking import MASK
 from partition.testing import Client, TestWorld
 from tests.integration.recorded import reading
-from tests.integration.test_undo import Operator, moment, operated
+from tests.support.undo import Operator, moment, operated
 
 pytestmark = pytest.mark.integration
 

@@ -12,7 +12,7 @@ from connserver import Context, Member, Object, Plugin, parts, shared
 from connserver.auth.player_keys import player_of
 from connserver.scaffold import GAMES, Game, scaffold, scaffold_plugin
 from partition.testing import Client, TestWorld
-from tests.identity_provider import IdentityProvider
+from tests.support.identity_provider import IdentityProvider
 
 SAMPLES: Final = Path(__file__).parents[2] / "plugins"
 SECRET: Final = "sesame"

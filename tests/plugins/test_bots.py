@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from partition.testing import Client, TestWorld
-from tests.native import PLUGINS, compiler, loaded
+from tests.support.native import PLUGINS, compiler, loaded
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(700)]  # a compiler on a busy machine takes its time
 

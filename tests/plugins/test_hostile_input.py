@@ -35,9 +35,9 @@ from partition.callbacks.deadline import Deadline
 from partition.group.group import Group
 from partition.group.sessions.builtins import BUILTINS
 from partition.testing import Client
-from tests.identity_provider import IdentityProvider
 from tests.plugins.hostile_games import STAGES, Stage, every_part
 from tests.plugins.hostile_values import ANYTHING, LIMITS, SPACE, TEXTS, accents, hostile_values
+from tests.support.identity_provider import IdentityProvider
 
 SLOW_S: Final = 0.1
 """CPU time of this thread. Linear work on the largest message takes a fraction of it."""

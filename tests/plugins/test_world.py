@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from connserver import Plugin
 from partition.testing import Client, TestWorld
-from tests.native import loaded
+from tests.support.native import loaded
 
 pytestmark = pytest.mark.timeout(700)  # a compiler on a busy machine takes its time
 

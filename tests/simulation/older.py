@@ -17,7 +17,7 @@ from types import ModuleType
 from typing import Any
 
 from gossip.consensus import protocol
-from tests.commits import unpack
+from tests.support.commits import unpack
 
 COMMIT = "8b4a15b"
 """The last release."""

@@ -7,9 +7,9 @@ from functools import cache
 
 import pytest
 
-from tests.commits import CommitMissing, skip_without
 from tests.simulation import batches, mutations, upgrades
 from tests.simulation.older import older_core
+from tests.support.commits import CommitMissing, skip_without
 
 pytestmark = pytest.mark.slow
 

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.ports import free_ports
-from tests.shared import give_database, public_directory
+from tests.support.ports import free_ports
+from tests.support.shared import give_database, public_directory
 
 pytestmark = pytest.mark.integration
 

@@ -10,7 +10,7 @@ import pytest
 from gossip.alerts.detection import STORAGE_ALERTS
 from gossip.alerts.registry import AFTER_S, SEVERITIES
 from gossip.metrics import ABOUT
-from tests.monitoring import RULES
+from tests.support.monitoring import RULES
 
 ROOT = Path(__file__).parents[2]
 

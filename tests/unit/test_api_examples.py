@@ -22,7 +22,7 @@ from connserver import Plugin, Ref
 from connserver.client import Client, ClientError, Loss, shell
 from connserver.protocol.model import Message
 from partition.testing import TestWorld
-from tests.unit.connserver.client import test_shell
+from tests.support import fake_gateway
 
 ROOT = Path(__file__).parents[2]
 GENERATOR = runpy.run_path(str(ROOT / "scripts" / "api-reference"))
@@ -162,7 +162,7 @@ def arguments(function: Callable[..., Any], user: str, given: int = 2) -> dict[s
 # --- clients ---
 
 
-class Gateway(test_shell.Gateway):
+class Gateway(fake_gateway.Gateway):
     """Sends each message for a room back, and then closes the room."""
 
     def send(self, message: Message) -> None:
@@ -177,7 +177,7 @@ class Gateway(test_shell.Gateway):
 async def run_client(example: str, subject: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     """Run a part of a client's program, in which everything happens that an example can be about."""
     monkeypatch.setattr(shell, "open_transport", lambda *given: Gateway().open(*given))
-    async with asyncio.timeout(test_shell.PATIENCE_S), Client("gateway:9000", user="ann") as me:
+    async with asyncio.timeout(fake_gateway.PATIENCE_S), Client("gateway:9000", user="ann") as me:
         room = await me.join("lobby")
         room._change({"set": {"pawns": {"bob": 1}}})
         for event in (

@@ -9,14 +9,16 @@ from pathlib import Path
 
 import pytest
 
-from tests import ports
-from tests.ports import free_port, free_ports
+from tests.support import ports
+from tests.support.ports import free_port, free_ports
 
 ROOT = Path(__file__).resolve().parents[2]
 
 
 def test_no_port_is_given_twice_in_any_process_of_a_run() -> None:
-    program = "from tests.ports import free_ports; print(*(p for _ in range(100) for p in free_ports(2)))"
+    program = (
+        "from tests.support.ports import free_ports; print(*(p for _ in range(100) for p in free_ports(2)))"
+    )
     with subprocess.Popen([sys.executable, "-c", program], cwd=ROOT, stdout=subprocess.PIPE) as other:
         own = [free_port() for _ in range(200)]
         others = [int(word) for word in other.communicate()[0].split()]

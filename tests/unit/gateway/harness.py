@@ -32,7 +32,7 @@ from gateway.connection.client_protocol import ClientProtocol
 from gateway.routing import home_of_user
 from gateway.server import Gateway
 from tests.integration.gateway_process import write_cluster
-from tests.unit.gateway.connection.test_client_protocol import Wire
+from tests.support.gateway_connection import Wire
 
 PERIOD_S = 0.05
 

@@ -15,7 +15,7 @@ from click.testing import CliRunner
 from connserver.cli import group
 from connserver.config import load_cluster
 from gateway.authentication import authenticator
-from tests.identity_provider import IdentityProvider
+from tests.support.identity_provider import IdentityProvider
 
 PAGE = (Path(__file__).parents[3] / "docs" / "identity.md").read_text(encoding="utf-8")
 

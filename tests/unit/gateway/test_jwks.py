@@ -20,7 +20,7 @@ from connserver.auth.keys import fitting
 from connserver.config import AuthConfig
 from connserver.errors import ClientError
 from gateway.authentication import Authenticator, authenticator
-from tests.identity_provider import IdentityProvider
+from tests.support.identity_provider import IdentityProvider
 from tests.unit.connserver.fake_names import FakeNames
 
 

@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 
 from connserver.auth import jwks
-from tests.identity_provider import IdentityProvider
+from tests.support.identity_provider import IdentityProvider
 
 NAME = "login.test"
 """No DNS server has it: only the proxy must know where it is."""

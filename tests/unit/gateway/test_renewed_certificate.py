@@ -3,21 +3,13 @@
 from __future__ import annotations
 
 import ssl
-import subprocess
 from datetime import UTC, datetime
 from pathlib import Path
 
 from connserver.config import GatewayConfig
 from gateway.certificate import Certificate
 from gateway.connection.tls import TlsChannel
-
-
-def issue(folder: Path, name: str) -> bytes:
-    """Write a new certificate and its key; returns the certificate."""
-    files = ("-keyout", str(folder / "key"), "-out", str(folder / "cert"))
-    made = ("-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-subj", f"/CN={name}")
-    subprocess.run(["openssl", "req", *made, *files], check=True, capture_output=True)
-    return ssl.PEM_cert_to_DER_cert((folder / "cert").read_text())
+from tests.support.certificates import issue
 
 
 def shown(certificate: Certificate) -> bytes | None:

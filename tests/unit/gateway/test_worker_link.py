@@ -12,7 +12,6 @@ from connserver.cluster.messages import (
     Outputs,
     RequestKind,
     Requests,
-    RouteEntry,
     StreamAck,
     StreamOpened,
     StreamProbe,
@@ -37,25 +36,9 @@ from gateway.worker_link import (
     LinkState,
     WorkerLink,
 )
+from tests.support.worker_link import BOOT, fresh, joined, route
 
 CALL, LOGIN, RESUME, GONE = RequestKind.CALL, RequestKind.LOGIN, RequestKind.RESUME, RequestKind.GONE
-BOOT = 77
-
-
-def route(grant: int = 1, *, state: str = "ready", endpoint: str = "") -> RouteEntry:
-    return RouteEntry(
-        3,
-        0,
-        9,
-        1,
-        0,
-        grant,
-        "n1",
-        endpoint or f"ipc://w-{grant}",
-        ["n1"],
-        state,
-        "" if state == "ready" else "down",
-    )
 
 
 def outputs(number: int, *, grant: int = 1, acked: int = 0, op: int = 0) -> Outputs:
@@ -83,22 +66,11 @@ def items(effects: list[LinkEffect]) -> list[tuple[int, int, int]]:
     ]
 
 
-def fresh() -> WorkerLink:
-    return WorkerLink(3, "gw", BOOT, "d", 0.0)
-
-
 def opened(now: float = 0.0, grant: int = 1) -> WorkerLink:
     link = fresh()
     link.set_route(route(grant), now)
     assert link.receive(StreamOpened(grant), now) == [LinkOpened(3)]
     return link
-
-
-def joined(link: WorkerLink, number: int, *, token: str = "") -> Binding:
-    binding = Binding(number)
-    link.add_binding(binding)
-    binding.token = token
-    return binding
 
 
 def call(link: WorkerLink, binding: Binding, now: float = 0.0, *, kind: int = CALL, **fields: Any) -> None:

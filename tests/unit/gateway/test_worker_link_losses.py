@@ -23,7 +23,7 @@ from connserver.protocol.model import pack, unpack
 from gateway.binding import Binding
 from gateway.link_effects import Connect, DeliverOutputs, Disconnect, LinkEffect, LinkOpened, Transmit
 from gateway.worker_link import WorkerLink
-from tests.unit.gateway.test_worker_link import fresh, joined, route
+from tests.support.worker_link import fresh, joined, route
 
 CALL, REPLY, EVENT = RequestKind.CALL, int(OutputKind.REPLY), int(OutputKind.EVENT)
 

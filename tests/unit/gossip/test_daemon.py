@@ -29,7 +29,7 @@ from gossip.placement.node_folder import PLACEMENT_FILE, NodeFolder
 from gossip.placement.placement import compute
 from gossip.wal.files import MARKER, WalFiles
 from gossip.workers.log_shell import LOG_FOLDER, LogShell
-from tests.ports import free_ports
+from tests.support.ports import free_ports
 
 
 def test_a_message_is_read() -> None:

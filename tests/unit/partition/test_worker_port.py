@@ -20,7 +20,7 @@ from connserver.config import (
 from connserver.runtime.process import Lifeline, ProcessOptions
 from connserver.util import resolver
 from partition.worker import Worker
-from tests.ports import free_port
+from tests.support.ports import free_port
 from tests.unit.connserver.fake_names import FakeNames
 
 

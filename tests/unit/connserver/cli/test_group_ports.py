@@ -9,7 +9,7 @@ import pytest
 from connserver.cli.group_ports import described, next_ports, refuse_blocked_ports
 from connserver.config import ClusterConfig, ClusterSection, NodeConfig
 from connserver.errors import ClusterError
-from tests.ports import free_port
+from tests.support.ports import free_port
 
 
 def config(**starts: int) -> ClusterConfig:

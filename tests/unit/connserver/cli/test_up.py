@@ -38,7 +38,7 @@ from connserver.config import (
 from connserver.errors import ClusterError
 from connserver.protocol.records import asdict
 from connserver.runtime import free_space
-from tests.ports import free_ports
+from tests.support.ports import free_ports
 
 FOREIGN = {"about": "storage", "severity": "critical", "text": "The archive belongs to another cluster."}
 REFUSED = {"about": "node:n3", "severity": "critical", "text": "Node n3 has another secret."}

@@ -20,7 +20,7 @@ from connserver.client.room import Room
 from connserver.client.session import Session
 from connserver.client.shares import Shares
 from connserver.protocol.model import Message
-from tests.unit.connserver.client.test_machine import no_program
+from tests.support.client_machine import no_program
 
 PLAIN, TABLE, MATCH = "hall", "table", "match"
 """A plain room, one with a state, and a kind of which a join finds a room."""

@@ -10,7 +10,7 @@ from connserver.client.clock import CLOCK_FIRST_POLL_S, CLOCK_POLL_S, CLOCK_SAMP
 from connserver.client.effects import SendInput
 from connserver.client.machine import PADDING_S
 from tests.clients.netcode_vectors import VECTORS, check_step
-from tests.unit.connserver.client.test_machine import Story
+from tests.support.client_machine import Story
 
 
 def name_of(scenario: dict[str, Any]) -> str:

@@ -21,8 +21,8 @@ from connserver.cluster.messages import OutputKind, RequestKind
 from connserver.protocol.ids import even_groups, named_id
 from connserver.protocol.model import Message
 from partition.callbacks.assembly import assemble
-from tests.unit.connserver.client.test_machine import no_program
-from tests.unit.partition.group.test_group import user_in
+from tests.support.client_machine import no_program
+from tests.support.user_names import user_in
 from tests.unit.partition.shards import Shards
 
 ROOM = "lobby"

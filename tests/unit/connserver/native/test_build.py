@@ -23,7 +23,7 @@ from connserver.native.build import (
     find_compiler,
     host_library,
 )
-from tests.native import compiler, folder
+from tests.support.native import compiler, folder
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(700)]  # a compiler on a busy machine takes its time
 

@@ -8,8 +8,8 @@ import itertools
 import pytest
 from hypothesis import given, strategies
 
-from connserver.protocol.model import pack
 from connserver.protocol.shared_changes import Combined, apply, difference
+from tests.support.values import exactly
 
 NAMES = strategies.sampled_from(["a", "b", "c", "d"])
 VALUES = strategies.recursive(
@@ -18,15 +18,6 @@ VALUES = strategies.recursive(
     max_leaves=12,
 )
 STATES = strategies.dictionaries(NAMES, VALUES, max_size=4)
-
-
-def exactly(state: object) -> object:
-    """The state in a form in which 1, True and 1.0 differ, and the order of a map does not count."""
-    if isinstance(state, dict):
-        return {name: exactly(value) for name, value in state.items()}
-    if isinstance(state, list):
-        return [exactly(value) for value in state]
-    return pack({"": state})
 
 
 @given(STATES, STATES)

@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 from connserver.runtime import hangup
-from tests.terminal import take_terminal
+from tests.support.terminal import take_terminal
 
 PROGRAM = """
 import asyncio, os, signal, sys

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.monitoring import FOLDER, RULES, dashboard_queries
+from tests.support.monitoring import FOLDER, RULES, dashboard_queries
 
 needs_promtool = pytest.mark.skipif(
     shutil.which("promtool") is None, reason="promtool is missing; it is in Debian's package prometheus"

@@ -10,7 +10,7 @@ import pytest
 from connserver.transport import channels, pipes, sockets
 from connserver.transport.sockets import Sent
 from connserver.util.backoff import Backoff
-from tests.unit.connserver.transport.test_pipes import in_loop, until
+from tests.support.transport import in_loop, until
 
 
 @pytest.mark.parametrize("scheme", ["pipe", "ipc"])

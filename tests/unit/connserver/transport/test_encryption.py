@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
@@ -12,10 +11,8 @@ from zmq.utils.monitor import parse_monitor_message
 
 from connserver.transport import sockets
 from connserver.transport.security import KeyPair, Keyring, key_pair
-from connserver.transport.sockets import Context, Peer, PeerMonitor, Sent, Socket
-
-NEW, OLD, OTHER = (letter * 32 for letter in "nox")
-PORTS = "tcp://127.0.0.1:*"
+from connserver.transport.sockets import Context, Peer, PeerMonitor, Sent
+from tests.support.transport import NEW, OLD, OTHER, PORTS, say, wait, write
 
 
 @pytest.fixture
@@ -30,30 +27,6 @@ def process(tmp_path: Path) -> Iterator[Callable[..., Context]]:
     yield create
     for context in made:
         context.destroy(linger=0)
-
-
-def write(file: Path, *secrets: str) -> Path:
-    file.touch(mode=0o600)
-    file.write_text("\n".join(secrets))
-    return file
-
-
-def wait(what: Callable[[], object]) -> None:
-    until = time.monotonic() + 30
-    while not what():
-        assert time.monotonic() < until
-        time.sleep(0.002)
-
-
-def say(source: Socket, target: Socket, word: bytes) -> None:
-    """Send this word until it arrives."""
-
-    def arrives() -> bool:
-        sockets.send(source, [b"topic", word])
-        frames = sockets.receive(target)
-        return frames is not None and frames[-1] == word
-
-    wait(arrives)
 
 
 def seen(monitor: PeerMonitor, wanted: Peer) -> None:

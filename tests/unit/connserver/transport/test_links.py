@@ -17,9 +17,8 @@ from connserver.transport.driver import new_loop, open_context
 from connserver.transport.security import Keyring
 from connserver.transport.sockets import Context, Sent
 from connserver.util.resolver import Resolver
+from tests.support.transport import NEW, PORTS, say, until, write
 from tests.unit.connserver.fake_names import FakeNames
-from tests.unit.connserver.transport.test_encryption import NEW, PORTS, say, write
-from tests.unit.connserver.transport.test_pipes import until
 
 NAME = "n1.test"
 

@@ -4,17 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Callable, Coroutine
 from pathlib import Path
 
 import pytest
 
 from connserver.transport import pipes
-from connserver.transport.driver import new_loop
 from connserver.transport.pipes import Pipe, PipeServer
 from connserver.transport.sockets import Sent
-
-LIMIT_S = 30.0
+from tests.support.transport import LIMIT_S, in_loop, until
 
 
 class Server:
@@ -35,18 +32,6 @@ class Client:
 
     def _connected(self) -> None:
         self.connected += 1
-
-
-async def until(wanted: Callable[[], bool]) -> None:
-    """Run the loop until the condition is true."""
-    async with asyncio.timeout(LIMIT_S):
-        while not wanted():
-            await asyncio.sleep(0.001)
-
-
-def in_loop(story: Callable[[asyncio.AbstractEventLoop], Coroutine[None, None, None]]) -> None:
-    with asyncio.Runner(loop_factory=new_loop) as runner:  # it ends an attempt to connect that has just begun
-        runner.run(story(runner.get_loop()))
 
 
 def test_messages_arrive_whole_and_in_order_both_ways(tmp_path: Path) -> None:

@@ -16,7 +16,7 @@ from gateway.admission import ConnectionCounts
 from gateway.connection.forwarded import TrustedProxies
 from gateway.connection.framer import ListenerSettings
 from gateway.connection_problems import ConnectionProblems
-from tests.unit.gateway.connection.test_client_protocol import (
+from tests.support.gateway_connection import (
     PING,
     REQUEST_FRAME,
     UPGRADE,

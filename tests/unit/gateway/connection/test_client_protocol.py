@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import itertools
 import socket
 import ssl
 import struct
@@ -11,7 +10,6 @@ import subprocess
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from pathlib import Path
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -19,116 +17,28 @@ import pytest
 from connserver.limits import Limits
 from connserver.protocol.close_codes import CloseCode
 from connserver.protocol.encodings import Encoding, encode
-from connserver.protocol.ids import even_groups
 from connserver.protocol.model import Value, pack
 from connserver.transport.driver import new_loop
 from gateway.admission import REFUSED_CONNECTIONS, ConnectionCounts
-from gateway.authentication import Anonymous
-from gateway.binding import Binding
-from gateway.connection.before_login import Rules
 from gateway.connection.client_protocol import ClientProtocol
 from gateway.connection.connection_deadlines import REPLY_TIMEOUT_S
-from gateway.connection.deadlines import STEP_S, Deadlines
+from gateway.connection.deadlines import STEP_S
 from gateway.connection.delivery import BURST_BYTES, Broadcast
 from gateway.connection.effects import CloseConnection
 from gateway.connection.framer import ListenerSettings
 from gateway.connection.states import Availability
 from gateway.distribution import Counts
-
-LIMITS = Limits()
-
-
-class Clock:
-    """An event loop whose time is set by the test, with its scheduled calls."""
-
-    def __init__(self) -> None:
-        self.now = 0.0
-        self.calls: list[asyncio.TimerHandle] = []
-
-    def time(self) -> float:
-        return self.now
-
-    def get_debug(self) -> bool:
-        return False
-
-    def call_later(self, seconds: float, call: Callable[..., None], *of: Any) -> asyncio.TimerHandle:
-        loop: Any = self
-        self.calls.append(asyncio.TimerHandle(self.now + seconds, call, of, loop))
-        return self.calls[-1]
-
-    def call_soon(self, call: Callable[..., None], *of: Any) -> asyncio.TimerHandle:
-        return self.call_later(0, call, *of)
-
-    def _timer_handle_cancelled(self, handle: asyncio.TimerHandle) -> None:
-        self.calls.remove(handle)
-
-
-class Wire(asyncio.Transport):
-    """A socket that accepts everything written."""
-
-    def __init__(self, address: str = "10.0.0.1") -> None:
-        super().__init__({"peername": (address, 5000)})
-        self.written = b""
-        self.is_open = True
-
-    def write(self, data: bytes | bytearray | memoryview) -> None:
-        self.written += data
-
-    def abort(self) -> None:
-        self.is_open = False
-
-    def write_eof(self) -> None:
-        pass
-
-    def is_closing(self) -> bool:
-        return not self.is_open
-
-    def get_write_buffer_size(self) -> int:
-        return 0
-
-    def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:
-        pass
-
-    def pause_reading(self) -> None:
-        pass
-
-    def resume_reading(self) -> None:
-        pass
-
-
-def connected(gateway: Any, wire: Wire) -> ClientProtocol:
-    client = ClientProtocol(gateway)
-    client.connection_made(wire)
-    return client
-
-
-def flush(client: ClientProtocol) -> None:
-    try:
-        client.flush()
-    except Exception:
-        client.failed("what is sent to a client")
-
-
-def played(loop: Any) -> Any:
-    """The parts of a gateway that a client uses. Clients are flushed at the end of the turn."""
-    numbers = itertools.count(1)
-    return SimpleNamespace(
-        loop=loop,
-        rules=Rules(LIMITS, even_groups(2), 30_000, Anonymous(lambda: "0badcafe"), lambda: 0.0),
-        settings=ListenerSettings(limits=LIMITS),
-        tls_context=None,
-        connection_counts=ConnectionCounts(LIMITS),
-        deadlines=Deadlines(loop.time(), lambda when: None),
-        clients={},
-        counts=Counts(),
-        inputs=SimpleNamespace(methods={}),
-        problem="",
-        refuses_clients=False,
-        next_number=lambda: next(numbers),
-        flush_soon=lambda client: loop.call_soon(flush, client),
-        worker_availability=lambda binding: None,
-        disconnected=lambda client: None,
-    )
+from tests.support.gateway_connection import (
+    LIMITS,
+    PING,
+    REQUEST_FRAME,
+    UPGRADE,
+    Clock,
+    Waiting,
+    Wire,
+    connected,
+    played,
+)
 
 
 def test_a_client_over_its_rate_has_a_single_pause_timer() -> None:
@@ -141,9 +51,6 @@ def test_a_client_over_its_rate_has_a_single_pause_timer() -> None:
         client.pause_writing()
         client.resume_writing()
     assert [call.when() for call in clock.calls if call.when() > 0] == [pytest.approx(0.1)]
-
-
-PING = b'{"msg":"ping"}\n'
 
 
 def header(address: str) -> bytes:
@@ -200,52 +107,6 @@ def test_a_proxied_client_is_counted_when_its_header_arrives() -> None:
     assert b'"status":0' in wire.written
 
 
-class Waiting:
-    """A gateway whose worker never replies. `told`: each request that timed out, and when."""
-
-    def __init__(self, keepalive_ms: int, hello: bytes = b"", first: bytes = b'{"msg":"a"}\n') -> None:
-        self.clock = Clock()
-        self.wire = Wire()
-        self.gateway = played(self.clock)
-        self.gateway.rules = replace(self.gateway.rules, keepalive_ms=keepalive_ms)
-        vars(self.gateway).update(
-            assign_group=self.assign_group, forward=self.forward, time_out_requests=self.time_out_requests
-        )
-        self.told: list[tuple[int, float]] = []
-        self.looks = 0
-        self.client = connected(self.gateway, self.wire)
-        self.client.data_received(hello + first)
-        self.client.bound()
-        self.binding.pending.clear()
-
-    @property
-    def binding(self) -> Binding:
-        assert self.client.binding is not None
-        return self.client.binding
-
-    def assign_group(self, client: ClientProtocol, group: int) -> None:
-        client.binding = Binding(client.number)
-
-    def forward(self, client: ClientProtocol, items: list[tuple[int, bytes]]) -> None:
-        assert items, "as the gateway expects"
-        for kind, body in items:
-            self.binding.sequence += 1
-            self.binding.pending[self.binding.sequence] = (kind, body, self.clock.now)
-
-    def time_out_requests(self, client: ClientProtocol) -> None:
-        for sequence, (_, _, since) in list(self.binding.pending.items()):
-            if self.clock.now - since >= REPLY_TIMEOUT_S:
-                del self.binding.pending[sequence]
-                self.told.append((sequence, self.clock.now))
-
-    def until(self, then: float) -> None:
-        while self.clock.now < then:
-            self.clock.now += STEP_S
-            for _ in self.gateway.deadlines.due(self.clock.now):
-                self.looks += 1
-                self.client.check_deadlines(self.clock.now)
-
-
 @pytest.mark.parametrize(
     ("worker", "reply"), [(Availability.OVERLOADED, b"overloaded"), (Availability.AVAILABLE, b'"status":0')]
 )
@@ -288,12 +149,7 @@ def test_a_client_gets_signs_of_life_until_its_request_is_answered() -> None:
     assert world.wire.written == b""
 
 
-UPGRADE = (
-    b"GET / HTTP/1.1\r\nHost: a\r\nUpgrade: websocket\r\nConnection: upgrade\r\nSec-WebSocket-Version: 13\r\n"
-    b"Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\nSec-WebSocket-Protocol: connserver.v1.json\r\n\r\n"
-)
 PING_FRAME, PONG_FRAME = b"\x89\x00", b"\x8a\x80" + bytes(4)
-REQUEST_FRAME = b"\x81\x8b" + bytes(4) + b'{"msg":"a"}'
 
 
 @pytest.mark.parametrize("is_busy", [False, True])

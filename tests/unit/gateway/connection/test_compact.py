@@ -19,7 +19,7 @@ from connserver.protocol.shared_changes import apply, difference
 from gateway.connection.compact import MAX_ROOMS
 from gateway.distribution import Distribution
 from partition.group.sync.compact_form import SPARE_NAMES, CompactForm
-from tests.unit.gateway.connection.test_client_protocol import Clock, Wire, connected, played
+from tests.support.gateway_connection import Clock, Wire, connected, played
 
 UPGRADE = (
     b"GET / HTTP/1.1\r\nHost: localhost\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n"

@@ -8,10 +8,8 @@ from typing import Any
 import orjson
 import pytest
 
-from connserver.auth.identity import Undecided, UserIdentity
 from connserver.auth.resume_tokens import hashed
 from connserver.cluster.messages import RequestKind
-from connserver.errors import ClientError
 from connserver.limits import KEPT_REPLIES, Limits
 from connserver.protocol.encodings import Encoding
 from connserver.protocol.ids import even_groups
@@ -44,30 +42,12 @@ from gateway.connection.effects import (
 from gateway.connection.frames import Close, Refuse, Send
 from gateway.connection.states import Availability, ConnectionState
 from gateway.routing import home_of_connection, home_of_user
+from tests.support.gateway_connection import Passwords
 
 GROUPS = 8
 ADDRESS = "203.0.113.7"
 WALL = 1_800_000_000.5
 FAST = Limits(messages_per_s=100_000, bytes_per_s=1 << 30)
-
-
-class Passwords:
-    """A login provider that knows one user."""
-
-    implicit = False
-
-    def __init__(self) -> None:
-        self.knows = True
-
-    def refresh(self, wall: float) -> None:
-        self.knows = True
-
-    def identify(self, message: Message, wall: float) -> UserIdentity:
-        if not self.knows:
-            raise Undecided
-        if message.get("token") != "ann's":
-            raise ClientError("unauthorized", "wrong token")
-        return UserIdentity("ann", ("gm",), claims={"name": "Ann"})
 
 
 class Story:

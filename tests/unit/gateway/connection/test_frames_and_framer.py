@@ -28,7 +28,7 @@ from gateway.connection.frames import (
     StartTls,
 )
 from gateway.connection.http import HEAD_BYTES
-from tests.unit.gateway.connection.test_client_protocol import UPGRADE
+from tests.support.gateway_connection import UPGRADE
 
 SETTINGS = ListenerSettings(limits=Limits(), port=9000)
 CLASSIC, XML, JSON, MSGPACK = Encoding

@@ -14,8 +14,8 @@ from connserver.runtime.web_files.content import CHUNK_BYTES
 from gateway.connection.connection_deadlines import HTTP_IDLE_S
 from gateway.file_threads import MAX_READS
 from gateway.server import STOPPING
-from tests.unit.gateway.connection.test_client_protocol import Wire, connected
-from tests.unit.gateway.connection.test_http_requests import Server, site
+from tests.support.gateway_connection import Wire, connected
+from tests.support.gateway_http import Server, site
 
 HOST = b" HTTP/1.1\r\nHost: a\r\n"
 SONG = b"GET /song.ogg" + HOST + b"\r\n"

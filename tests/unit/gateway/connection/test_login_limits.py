@@ -12,9 +12,8 @@ from connserver.limits import NEW_USER_LIMIT, Limits
 from gateway import address_advice
 from gateway.connection.forwarded import TrustedProxies
 from gateway.connection.framer import ListenerSettings
-from tests.unit.gateway.connection.test_client_protocol import Wire, connected
-from tests.unit.gateway.connection.test_connection_machine import Passwords
-from tests.unit.gateway.connection.test_http_requests import Server
+from tests.support.gateway_connection import Passwords, Wire, connected
+from tests.support.gateway_http import Server
 
 SCHOOL, HOME = "203.0.113.7", "198.51.100.9"
 

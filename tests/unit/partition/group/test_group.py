@@ -18,14 +18,9 @@ from partition.callbacks.plugin_table import PluginTable
 from partition.group.messaging.call_routing import HOPS_PER_TURN
 from partition.group.messaging.operations import Send
 from partition.group.sessions.builtins import BUILTINS
+from tests.support.user_names import user_in
 from tests.unit.partition.primary import PrimaryHarness
 from tests.unit.partition.shards import Shards
-
-
-def user_in(group: int, groups: int = 2, beginning: str = "user") -> str:
-    """A user name whose home is this group."""
-    names = (f"{beginning}{number}" for number in range(10_000))
-    return next(name for name in names if even_groups(groups).of(named_id("user", name)) == group)
 
 
 def empty() -> Shards:

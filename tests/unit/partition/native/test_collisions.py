@@ -14,7 +14,7 @@ from partition.native import load
 from partition.native.collisions import ENTRY, File, Loaded, Report, compare
 from partition.native.elf import Elf
 from partition.testing import TestWorld
-from tests.native import KEPT_APART, compiler, folder, library
+from tests.support.native import KEPT_APART, compiler, folder, library
 
 pytestmark = pytest.mark.slow  # needs a compiler
 

@@ -9,7 +9,7 @@ from random import Random
 import pytest
 
 from partition.native.elf import read_elf
-from tests.native import compiler, library
+from tests.support.native import compiler, library
 
 pytestmark = pytest.mark.slow  # needs a compiler
 

@@ -12,7 +12,7 @@ from connserver.errors import PluginLoadError
 from connserver.plugin.declare import Plugin
 from partition.callbacks.loader import load_plugin, load_plugins
 from partition.testing import TestWorld
-from tests.native import KEPT_APART, folder, library
+from tests.support.native import KEPT_APART, folder, library
 
 pytestmark = pytest.mark.slow  # needs a compiler
 

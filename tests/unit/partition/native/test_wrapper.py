@@ -11,7 +11,7 @@ import pytest
 from connserver.protocol.ids import named_id
 from partition.callbacks.loader import load_plugin
 from partition.testing import TestWorld
-from tests.native import KEPT_APART, folder, library
+from tests.support.native import KEPT_APART, folder, library
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(700)]  # a compiler on a busy machine takes its time
 

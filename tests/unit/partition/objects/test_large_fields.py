@@ -27,7 +27,7 @@ from partition.objects.large_lists import BLOCK_ITEMS
 from partition.objects.shared_change import SharedChange, combined, shared_state
 from partition.objects.small_values import LARGE_LIST_ITEMS
 from partition.objects.watched_maps import WatchedMap
-from tests.unit.connserver.protocol.test_shared_changes import exactly
+from tests.support.values import exactly
 from tests.unit.partition.stages import ANN, Stage, caller
 
 FOLDER = str(Path(storing.__file__).parent)

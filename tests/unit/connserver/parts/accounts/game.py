@@ -4,8 +4,8 @@ from typing import Any
 
 from connserver import Context, Object, Plugin, parts
 from partition.testing import Client, TestWorld
-from tests.identity_provider import IdentityProvider
 from tests.support.accounts import ask, outcome
+from tests.support.identity_provider import IdentityProvider
 
 ISSUER, SHORT_ISSUER = "https://id.example", "id.example"
 provider = IdentityProvider()

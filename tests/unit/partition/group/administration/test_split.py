@@ -10,8 +10,8 @@ from connserver.protocol.ids import Groups
 from partition.group.faults.suspects import Suspects, count_crashes
 from partition.objects.groups import GROUPS
 from partition.testing import TestWorld
-from tests.unit.partition.group.rooms.test_memberships import Evening
-from tests.unit.partition.test_regrouping import Bank, plugin
+from tests.support.bank import Bank, plugin
+from tests.support.memberships import Evening
 
 
 @pytest.mark.parametrize("seed", range(16))

@@ -18,7 +18,7 @@ from connserver.plugin import Member
 from connserver.protocol.model import pack, unpack
 from partition.callbacks.assembly import assemble
 from partition.group.faults.culprits import ADDRESS_BLOCK_S, ADDRESS_HANGS
-from tests.unit.partition.test_promotion import Promoted
+from tests.support.promotion import Promoted
 
 SCHOOL, HOME = "203.0.113.7", "198.51.100.9"
 

@@ -12,7 +12,7 @@ from connserver.plugin import Member, RoomObject, method, shared
 from connserver.protocol.shared_changes import apply
 from partition.objects import small_values, storing
 from partition.testing import Client, TestWorld
-from tests.unit.connserver.protocol.test_shared_changes import exactly
+from tests.support.values import exactly
 
 KEYS = ["ann", "bob", "eve", "joe"]
 

@@ -9,7 +9,7 @@ import pytest
 from connserver import Context, Object, Plugin
 from connserver.cluster.messages import RequestKind
 from partition.callbacks.assembly import assemble
-from tests.unit.partition.group.test_group import user_in
+from tests.support.user_names import user_in
 from tests.unit.partition.shards import Shards
 
 plugin = Plugin("sight", version="1.0.0")

@@ -11,7 +11,7 @@ from connserver.cluster.messages import RequestKind
 from connserver.limits import USER_ROLES
 from partition.callbacks.assembly import assemble
 from partition.serving.operator_requests import operate
-from tests.unit.partition.group.test_group import user_in
+from tests.support.user_names import user_in
 from tests.unit.partition.shards import Shards
 
 ALICE = user_in(0)

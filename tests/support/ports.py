@@ -13,7 +13,7 @@ from pathlib import Path
 
 from connserver.cli.host.taken_ports import why_taken
 from connserver.config import Endpoint
-from tests import shared
+from tests.support import shared
 
 KERNEL_RANGE = Path("/proc/sys/net/ipv4/ip_local_port_range")
 IANA_RANGE = (49_152, 65_535)

@@ -21,9 +21,9 @@ from connserver.native.build import EXPORTS, HERE, build_plugin, find_compiler
 from connserver.plugin.declare import Plugin
 from partition.callbacks.loader import load_plugin
 from partition.callbacks.manifest import NATIVE, read_manifest
-from tests.shared import once
+from tests.support.shared import once
 
-PLUGINS = Path(__file__).resolve().parents[1] / "plugins"
+PLUGINS = Path(__file__).resolve().parents[2] / "plugins"
 
 KEPT_APART = ("-fvisibility=hidden", "-fno-gnu-unique", f"-Wl,--version-script={EXPORTS}")
 """What keeps a library's names its own."""

@@ -6,7 +6,7 @@ import json
 import re
 from pathlib import Path
 
-FOLDER = Path(__file__).resolve().parents[1] / "deploy" / "monitoring"
+FOLDER = Path(__file__).resolve().parents[2] / "deploy" / "monitoring"
 RULES = FOLDER / "alerts.yml"
 
 _NAME = re.compile(r"\b(?:connserver|process)_[a-z_]+")

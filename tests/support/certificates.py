@@ -1,0 +1,21 @@
+"""Self-signed TLS certificates."""
+
+from __future__ import annotations
+
+import ssl
+import subprocess
+from pathlib import Path
+
+
+def issue(folder: Path, name: str) -> bytes:
+    """Write a new certificate and its key; returns the certificate."""
+    files = ("-keyout", str(folder / "key"), "-out", str(folder / "cert"))
+    made = ("-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-subj", f"/CN={name}")
+    subprocess.run(["openssl", "req", *made, *files], check=True, capture_output=True)
+    return ssl.PEM_cert_to_DER_cert((folder / "cert").read_text())
+
+
+REQUEST_CERTIFICATE = [
+    *("req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-days", "1"),
+    *("-subj", "/CN=localhost", "-addext", "subjectAltName=DNS:localhost"),
+]

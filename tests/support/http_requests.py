@@ -1,0 +1,25 @@
+"""Sends HTTP requests to a running cluster."""
+
+from __future__ import annotations
+
+import http.client
+import json
+
+from connserver.cli.tokens import signed
+from connserver.config import load_cluster
+from tests.integration.cluster import Cluster
+
+
+def token(cluster: Cluster, user: str) -> str:
+    (made,) = signed(load_cluster(cluster.file).auth, [user], 3600)
+    return made
+
+
+def send(port: int, method: str, path: str, body: object, headers: dict[str, str]) -> tuple[int, bytes]:
+    connection = http.client.HTTPConnection("127.0.0.1", port, timeout=60)
+    try:
+        connection.request(method, path, None if method == "GET" else json.dumps(body), headers)
+        answer = connection.getresponse()
+        return answer.status, answer.read()
+    finally:
+        connection.close()

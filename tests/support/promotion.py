@@ -1,0 +1,68 @@
+"""Promotes a worker to primary without processes or sockets."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+from connserver.cluster.activity_page import NoteReader, RunningNote
+from connserver.cluster.messages import PRIMARY, Role, RouteEntry
+from connserver.config import AuthConfig
+from connserver.config.schema import ReplicationConfig, StorageConfig
+from connserver.limits import Limits
+from connserver.protocol.ids import even_groups
+from partition.callbacks.deadline import TimeLimits
+from partition.callbacks.plugin_table import PluginTable
+from partition.objects.store import Store
+from partition.promotion import ActivePrimary, WorkerServices, promote
+from partition.serving.backup import Backup
+from tests.unit.partition.primary import GRANT, Archive, Log, Loop
+
+
+class Promoted:
+    """The worker of the only group when it becomes primary; `incidents`: errors of plugins."""
+
+    def __init__(
+        self,
+        folder: Path,
+        table: PluginTable,
+        backup: Backup | None = None,
+        route: Callable[[int], RouteEntry | None] = lambda group: None,
+        durability: Any = "process",
+    ) -> None:
+        self.reading: list[bool] = []
+        self._replication = ReplicationConfig(durability=durability)
+        self.loop = Loop()
+        self.incidents: list[str] = []
+        vars(self.loop)["call_soon_threadsafe"] = lambda call, *given: self.loop.call_soon(
+            lambda: call(*given)
+        )
+        self.note = NoteReader(folder / "note")
+        backup = backup or Backup(Store(), 0, 1, 10, Archive())
+        role = Role(0, GRANT, PRIMARY, 1, 1, True, backup.applied, 10, 1)
+        services = self._services(folder, table, route)
+        self.active: ActivePrimary = promote(services, backup, Archive(10), Log(), role)  # type: ignore[arg-type]
+        self.primary = self.active.primary
+
+    def _services(self, folder: Path, table: PluginTable, route: Any) -> WorkerServices:
+        config = SimpleNamespace(
+            groups=even_groups(1),
+            auth=AuthConfig(),
+            limits=Limits(),
+            gateway=SimpleNamespace(keepalive_ms=30_000),
+            rooms=SimpleNamespace(idle_s=600, open=True),
+            storage=StorageConfig(),
+            replication=self._replication,
+        )
+        incidents = SimpleNamespace(
+            record=lambda number, text: self.incidents.append(text),
+            report_exception=lambda what, failure: "",
+            report=lambda text: "",
+        )
+        plugins = SimpleNamespace(current=SimpleNamespace(table=table, time_limits=TimeLimits({}, 0.05)))
+        made: Any = (self.loop, None, config, "n1", 0, plugins, incidents, RunningNote(folder / "note"))
+        nothing = lambda *_: None  # noqa: E731
+        more: Any = (nothing, 1, route, lambda: 1000.0, SimpleNamespace(), self.reading.append, nothing)
+        return WorkerServices(*made, *more)

@@ -1,0 +1,190 @@
+"""Scenarios with rooms that every client library must pass."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+import tempfile
+import tomllib
+from collections.abc import AsyncIterator
+from typing import Any
+
+from websockets.asyncio.server import ServerConnection, serve
+from websockets.exceptions import ConnectionClosedError
+from websockets.typing import Subprotocol
+
+from connserver.auth.player_keys import player_of
+from tests.integration.client_drivers import HERE, Driver, Step
+from tests.integration.client_story import check
+
+SCENARIOS = tomllib.loads((HERE / "client_rooms.toml").read_text())["scenario"]
+
+PATIENCE_S = 60.0
+BRIEF = "brief"
+"""The login of this user ends at once."""
+
+RENEWAL = {
+    "name": "a client logs in again in time, and its session goes on",
+    "steps": [
+        {"do": "open", "as": "a", "user": BRIEF},
+        {"do": "reply", "msg": "login", "gives": {"user": "ann", "id": 1}, "with": {"login_again_s": 3600}},
+        {"do": "call", "as": "a", "method": "ping", "gives": {}},
+    ],
+}
+
+
+class Played:
+    """A gateway whose messages come from the scenario; logins and pings are answered at once."""
+
+    def __init__(self) -> None:
+        self.asked: asyncio.Queue[Step] = asyncio.Queue()
+        self.resumed: asyncio.Queue[Step] = asyncio.Queue()
+        self.socket: ServerConnection | None = None
+        self.has_expired = False
+        """Whether the client cannot resume its session."""
+        self.number: int | None = None
+        """Of the last message on this connection, if the client counts them."""
+        self.user = "ann"
+        self.login: Step = {}
+        """The last one."""
+        self.open: list[int] = []
+        """The requests without an answer, as the client has told last."""
+
+    async def handle(self, socket: ServerConnection) -> None:
+        self.socket, self.number = socket, None
+        with contextlib.suppress(ConnectionClosedError):
+            async for text in socket:
+                await self._take(json.loads(text))
+
+    async def _take(self, message: Step) -> None:
+        if message["msg"] == "hello" and message.get("numbers"):
+            self.number = 0
+        if message["msg"] == "login":
+            self.login = message
+        self.open = message.get("open", self.open)
+        match message["msg"]:
+            case "session.resume" as msg if self.has_expired:
+                self.has_expired = False
+                await self.say({"msg": msg, "status": 1, "error": "session_expired", "reason": "too late"})
+            case "login" | "session.resume" | "logout" | "hello" as msg if "id" not in message:
+                again = {"login_again_s": 0} if message.get("user") == BRIEF else {}
+                await self.say(
+                    {"msg": msg, "status": 0, "user": self.user, "oid": "0a", "resume": "t", **again}
+                )
+                if msg == "session.resume":
+                    self.resumed.put_nowait(message)
+            case "ping":
+                await self.say({**message, "status": 0})
+            case _:
+                self.asked.put_nowait(message)
+
+    async def say(self, *messages: Step) -> None:
+        assert self.socket is not None
+        for message in messages:
+            if self.number is not None:
+                self.number += 1
+                message = {"#": self.number, **message}
+            await self.socket.send(json.dumps(message))
+
+    async def lose(self, *messages: Step) -> None:
+        """These do not arrive. A client that counts messages finds out with the next one."""
+        assert self.socket is not None
+        if self.number is None:
+            self.socket.transport.abort()
+        else:
+            self.number += len(messages)
+            await self.say({"msg": "keepalive"})
+
+
+async def tell(played: Played, driver: Driver, scenario: dict[str, Any], address: str) -> None:
+    later: dict[str, asyncio.Task[Step]] = {}
+    for number, step in enumerate(scenario["steps"], start=1):
+        try:
+            async with asyncio.timeout(PATIENCE_S):
+                result = await carry_out(played, driver, step, later, address)
+            if "later" not in step:
+                check(step, rounded(result))
+        except (AssertionError, TimeoutError) as error:
+            raise AssertionError(f"{scenario['name']}, step {number}: {step}: {error!r}") from None
+    await driver.do({"do": "close", "as": "a"})
+
+
+async def carry_out(
+    played: Played, driver: Driver, step: Step, later: dict[str, asyncio.Task[Step]], address: str
+) -> Step:
+    match step["do"]:
+        case "say":
+            await played.say(*step["messages"])
+            return await driver.do({"do": "call", "as": "a", "method": "ping"})
+        case "reply":
+            asked = await played.asked.get()
+            assert asked["msg"] == step["msg"], asked
+            await played.say({"msg": asked["msg"], "id": asked["id"], "status": 0, **step["with"]})
+            return {"ok": asked}
+        case "cut":
+            assert played.socket is not None
+            played.socket.transport.abort()
+            return {"ok": await played.resumed.get()}
+        case "expire":
+            assert played.socket is not None
+            asked = [played.asked.get_nowait() for _ in range(played.asked.qsize())]
+            played.has_expired = True
+            played.socket.transport.abort()
+            return {"ok": asked}
+        case "lose":
+            await played.lose(*step["messages"])
+            return {"ok": await played.resumed.get()}
+        case "oldest":
+            return {"ok": played.open[:1]}
+        case "wait":
+            return await later.pop(step["for"])
+    given = {name: value for name, value in step.items() if name not in ("later", "gives")}
+    doing = asyncio.create_task(driver.do({**given, "gateways": [address]}))
+    if "later" in step:
+        later[step["later"]] = doing
+        await asyncio.sleep(0)  # the driver gets it before the ping
+        # The program and the gateway use different sockets: let the client begin before the gateway goes on.
+        await driver.do({"do": "call", "as": "a", "method": "ping"})
+        return {}
+    return await doing
+
+
+def rounded(value: Any) -> Any:
+    """Positions are sums of many fractions."""
+    if isinstance(value, dict):
+        return {name: rounded(one) for name, one in value.items()}
+    if isinstance(value, list):
+        return [rounded(one) for one in value]
+    return round(value, 6) if isinstance(value, float) else value
+
+
+async def all_scenarios(driver: Driver, *more: dict[str, Any]) -> None:
+    for scenario in [*SCENARIOS, *more]:
+        async with playing() as (played, address):
+            await tell(played, driver, scenario, address)
+    async with playing() as (played, address):
+        await come_back(played, driver, address)
+
+
+@contextlib.asynccontextmanager
+async def playing() -> AsyncIterator[tuple[Played, str]]:
+    played = Played()
+    protocols = [Subprotocol("connserver.v1.json")]
+    async with serve(played.handle, "127.0.0.1", 0, subprotocols=protocols) as server:
+        yield played, f"ws://127.0.0.1:{server.sockets[0].getsockname()[1]}/"
+
+
+async def come_back(played: Played, driver: Driver, address: str) -> None:
+    """With `keep` a client makes a key, and is the same player each time."""
+    logins = []
+    with tempfile.TemporaryDirectory() as folder:
+        options = {"keep": f"{folder}/player"}
+        for user in ("", "", "bob", ""):
+            played.user = user or played.user
+            step = {"do": "open", "as": "a", "user": user, "options": options, "gateways": [address]}
+            assert await driver.do(step) == {"ok": {"user": played.user}}
+            await driver.do({"do": "close", "as": "a"})
+            logins.append(played.login)
+    assert player_of(logins[0]["token"]) and len({login["token"] for login in logins}) == 1
+    assert [login.get("user") or "" for login in logins] == ["", "ann", "bob", "bob"]
