@@ -10,12 +10,13 @@ import sys
 from dataclasses import dataclass
 from functools import cache
 from importlib import import_module
-from importlib.util import module_from_spec, spec_from_file_location
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from types import ModuleType
 from typing import Any
 
+from connserver import errors
+from connserver.cluster.messages import workers
 from gossip.consensus import protocol
 from tests.support.commits import unpack
 
@@ -23,7 +24,9 @@ COMMIT = "8b4a15b"
 """The last release."""
 SHARED = ("Status", "Write", "Publish", "SendTo", "SendToWorker", "ReplicaAlert")
 """What the simulator compares by identity."""
-LEVELS = "connserver.cluster.feature_levels"
+PACKAGES = ("connserver", "gossip")
+SHARED_MODULES = {"connserver.errors": errors, "connserver.messages.workers": workers}
+"""Today's modules under their names in that release. The simulator catches and matches their classes."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,7 +43,7 @@ class Core:
 def older_core() -> Core:
     """That of COMMIT; CommitMissing if this checkout does not have it."""
     with TemporaryDirectory() as folder:
-        unpack(COMMIT, Path(folder), "gossip", "connserver/cluster/feature_levels.py")
+        unpack(COMMIT, Path(folder), *PACKAGES)
         todays = {name: sys.modules.pop(name) for name in list(sys.modules) if _is_replaced(name)}
         try:
             return _load(Path(folder))
@@ -51,16 +54,14 @@ def older_core() -> Core:
 
 
 def _is_replaced(name: str) -> bool:
-    return name == LEVELS or name.partition(".")[0] == "gossip"
+    return name.partition(".")[0] in PACKAGES
 
 
 def _load(folder: Path) -> Core:
-    spec = spec_from_file_location(LEVELS, folder / "connserver" / "levels.py")
-    assert spec is not None and spec.loader is not None
-    sys.modules[LEVELS] = module_from_spec(spec)
-    spec.loader.exec_module(sys.modules[LEVELS])
-    package = sys.modules["gossip"] = ModuleType("gossip")
-    package.__path__ = [str(folder / "gossip")]
+    for name in PACKAGES:  # empty packages, so that only the modules of the core are loaded
+        package = sys.modules[name] = ModuleType(name)
+        package.__path__ = [str(folder / name)]
+    sys.modules.update(SHARED_MODULES)
     its_protocol = import_module("gossip.consensus.protocol")
     for name in SHARED:  # before the other modules import them
         setattr(its_protocol, name, getattr(protocol, name))
@@ -68,7 +69,7 @@ def _load(folder: Path) -> Core:
     replicas.ReplicaSet = _with_todays_interface(replicas.ReplicaSet)
     import_module("gossip.consensus.replica").Replica.closing = None
     wire, encoding = import_module("gossip.consensus.wire"), import_module("gossip.wal.encoding")
-    return Core(sys.modules[LEVELS].KNOWN, replicas, wire, encoding)
+    return Core(import_module("connserver.levels").KNOWN, replicas, wire, encoding)
 
 
 def _with_todays_interface(older: Any) -> Any:
