@@ -36,7 +36,8 @@ ERROR_CODES: Final = frozenset(
 """All values of `error` in replies (protocol 1)."""
 
 NOT_NOW: Final = frozenset({"rate_limited", "overloaded"})
-"""Those after which the same request, with the same id, is as new: nothing has run, and no reply is kept."""
+"""The errors after which a request can be retried with the same id: it did not run, and no reply is cached.
+"""
 
 
 class ConnServerError(Exception):
@@ -45,7 +46,7 @@ class ConnServerError(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Fault:
-    """One fault in a configuration file. `line` counts from 1; 0 if it has none."""
+    """One error in a configuration file. `line` starts at 1, and is 0 if the error has no location."""
 
     file: str
     line: int
@@ -138,8 +139,11 @@ class Refused(ClientError):
 
 
 class InvalidName(ValueError):
-    """A string that cannot be the name of an object or room. If a client caused the handler to run, it gets
-    `bad_argument` with this `CODE`, and there is no incident: the name usually is one of its arguments."""
+    """A string is not a valid name for an object or room.
+
+    In a handler that a client invoked, the name is usually one of the client's arguments. The client
+    therefore receives `bad_argument` with this `CODE`, and no incident is recorded.
+    """
 
     CODE: Final = "bad_name"
 
@@ -164,7 +168,7 @@ class PluginLoadError(ConnServerError):
 
 
 class WireError(ConnServerError):
-    """Invalid bytes from another process: it is another program or has another version."""
+    """Another process sent invalid data, because it is a different program or an incompatible version."""
 
 
 class StorageError(ConnServerError):
@@ -178,7 +182,7 @@ Earlier releases have no error codes, and look for this sentence and for TRY_AGA
 """
 
 OUTCOME_UNKNOWN_CHECK_FIRST = f"{OUTCOME_UNKNOWN}: look before you repeat it"
-"""The same with advice, for commands that change something."""
+"""OUTCOME_UNKNOWN with advice, for commands that change state."""
 
 
 PREPARED = "its objects are loaded, and it waits until group {} is divided"

@@ -1,8 +1,8 @@
-"""Limits on sizes, counts and times, each with its reason.
+"""Limits on sizes, counts and durations, each with its rationale.
 
-`Limits` contains those that `[limits]` of cluster.toml can change. The constants below it are part of the
-protocol or of the design. What only one module needs, such as the size of its batches or the delay of its
-retries, is usually a constant of that module.
+`Limits` holds the ones that `[limits]` in cluster.toml can change. The constants are part of the protocol or
+the design. A value that only one module needs, such as a batch size or a retry delay, usually belongs in that
+module.
 """
 
 from __future__ import annotations
@@ -14,11 +14,11 @@ from connserver.util.backoff import Backoff
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Limits:
-    """Limits for clients of a gateway. Sizes in bytes, times in milliseconds.
+    """Limits for a gateway's clients. Sizes are in bytes and times in milliseconds.
 
-    `worker_memory_mb`: data of one worker process, in MiB; 0 for no limit.
-    `logins_per_minute`, `new_users_per_hour`: per client address; 0 for no limit. The whole amount may come
-    at once, which is enough for all `connections_per_address` after a restart.
+    * `worker_memory_mb`: the data of one worker process, in MiB; 0 for no limit.
+    * `logins_per_minute`, `new_users_per_hour`: per client address; 0 for no limit. The whole allowance can
+      be used in one burst, which lets all `connections_per_address` log in after a restart.
     """
 
     message_bytes: int = 65_536
@@ -41,7 +41,7 @@ class Limits:
 
 LOGIN_LIMIT = "logins_per_minute"
 NEW_USER_LIMIT = "new_users_per_hour"
-"""The `code` of the error `rate_limited` from the limits with these names."""
+"""The `code` of a `rate_limited` error from the limit with this name; likewise for LOGIN_LIMIT."""
 
 # --- protocol 1 ---------------------------------------------------------------------------------
 PROTOCOL_VERSION = 1
@@ -51,31 +51,30 @@ LARGEST_INTEGER = 2**53 - 1
 NAME_CHARS = 64
 """Length of the name of a field or method."""
 KEY_CHARS = 256
-"""Length of a key in a map inside a message or object, and of the key of a volatile value: every name of a
-user or room can be one."""
+"""Length of a map key in a message or object, and of a volatile value's key. Any user or room name fits."""
 DETECTION_SKIP_BYTES = 16
-"""Bytes of a byte order mark and blanks that are skipped before the encoding is detected."""
+"""Bytes of byte order mark and whitespace that are skipped before the encoding is detected."""
 KEPT_REPLIES = 128
-"""Replies kept per session for exactly-once: as many requests of a client may be unanswered."""
+"""Replies cached per session for exactly-once execution. A client may have this many requests in flight."""
 USER_NAME_CHARS = 255
-"""Length of a user name: as much as OpenID Connect allows for `sub`."""
+"""Length of a user name: the maximum that OpenID Connect allows for `sub`."""
 
 ROOM_NAME_CHARS = 128
 """Length of the name of a room."""
 ROOM_NAME_BYTES = 4 * ROOM_NAME_CHARS
-"""The same in UTF-8."""
+"""Size of the name of a room in UTF-8."""
 ROOM_NAMES_BYTES = 65_536
-"""Names of all rooms of one session, in UTF-8: they are written again whenever the session changes."""
+"""Total UTF-8 size of a session's room names, which are rewritten whenever the session changes."""
 ROOM_HISTORY = 256
 """Events that a room keeps for `history` and for resumed sessions."""
 ROOM_WHO_PAGE = 256
 """Members in one page of room.who."""
 ROOM_WHO_BYTES = 49_152
-"""Size of their names in UTF-8, so that the message is within a client's default limit."""
+"""UTF-8 size of the names in one page of room.who, so that it fits a client's default message limit."""
 ROOM_VALUES_PER_MEMBER = 64
-"""Volatile values of one member in a room; a further one replaces the oldest."""
+"""Volatile values of one member in a room. Beyond this, the oldest is evicted."""
 ROOM_OWN_VALUES = 16_384
-"""Volatile values that belong to a room itself, set by plugins; a further one replaces the oldest."""
+"""Volatile values that plugins set on a room itself. Beyond this, the oldest is evicted."""
 ROOM_VALUE_BYTES = 8_192
 """Packed size of one volatile value: it is sent at every change, up to `send_hz` times a second."""
 DEFAULT_SEND_HZ = 20.0
@@ -91,13 +90,13 @@ of a user share this number for the rooms that they join by themselves."""
 MATCHES_PER_USER = 16
 """Rooms of one kind with a member limit and a tick handler that a user may be in: each one costs CPU time."""
 GUEST_ROLE = "guest"
-"""Role of users without a name of their own. Their object is removed with their last session."""
+"""Role of anonymous users. A guest's object is deleted with their last session."""
 BOT_ROLE = "bot"
 """Role of sessions that plugins create. Other bots do not receive their messages in rooms."""
 SESSION_ROLES = 32
 """Roles in one login; they are stored with the session."""
 CLAIMS_BYTES = 4 << 10
-"""What a login says about its user besides roles; it is stored with the session."""
+"""Size of a login's claims other than roles; they are stored with the session."""
 USER_ROLES = 32
 """Roles that an operator may give to a user, in addition to those of the login."""
 SESSIONS_PER_USER = 64
@@ -114,7 +113,7 @@ running."""
 SUBSCRIBER_LOST_MS = 2_000
 """Silence after which either end drops the connection. Until then published messages are kept in memory."""
 STREAM_RETAINED_MESSAGES = 8_192
-"""Unacknowledged messages of a stream; if there are more, the stream is opened anew."""
+"""Unacknowledged messages of a stream. Beyond this, the stream is reopened."""
 STREAM_PROBE_MS = 200
 """Time without an acknowledgement after which a sender probes the receiver."""
 BATCH_ITEMS = 2_048
@@ -128,11 +127,11 @@ WIRE_MESSAGE_BYTES = 64 << 20
 ENTRY_BYTES = 32 << 20
 """Largest entry of a group's log; one message may contain several."""
 ADMIN_ROWS = 1_000
-"""Rows in one answer to an administrator; longer lists are sent in pages."""
+"""Rows in one admin reply; longer lists are paginated."""
 
 # --- gossip -------------------------------------------------------------------------------------
 GOSSIP_HEARTBEAT_MS = 200
-"""Interval of a node's heartbeats, for membership and routes. The logs have their own."""
+"""Interval of a node's heartbeats for membership and routes. Replication has separate heartbeats."""
 GOSSIP_SUSPECT_MS = 600
 """Silence after which a node is suspected: one heartbeat may be lost or late."""
 GOSSIP_DEAD_MS = 1_500
@@ -144,15 +143,16 @@ GOSSIP_RECORD_MS = 1_000
 GOSSIP_ASK_MS = 500
 """Time after which a missing record or introduction is requested again."""
 GOSSIP_RECONNECT_MS = 3_000
-"""Interval at which a silent peer gets new sockets: after a broken link a SUB may wait for ever."""
+"""Interval at which the sockets to a silent peer are recreated: after a link failure, a SUB can hang forever.
+"""
 GOSSIP_MESSAGE_BYTES = 4 << 20
-"""Largest message between gossip processes. The record of a large node has a tenth of it."""
+"""Largest message between gossip processes: ten times the record of a large node."""
 RECORD_ROWS = 2_048
 """Rows of one kind in a node's record: twice the workers of the largest possible cluster."""
 FAILURE_CHARS = 1_000
 """Length of the reason that a gossip process gives in its last heartbeat."""
 RECORD_TEXT_CHARS = 2_000
-"""Length of any text in a node's record; reasons and endpoints are much shorter."""
+"""Length of any string in a node's record; reasons and endpoints are much shorter."""
 INCARNATION_LIMIT = 1 << 40
 """Incarnations are smaller than this, which allows one per second for 30,000 years."""
 ROLE_MS = 500
@@ -162,28 +162,29 @@ REPORTER_SILENT_MS = 5_000
 GATEWAYS_PER_NODE = 256
 """Gateways whose reports a node keeps."""
 WORKER_RECORD_BYTES = 16_384
-"""Packed size of a worker's record, so that those of 64 workers fit into one message. A larger one loses the
-rows that only people read."""
+"""Packed size of a worker's record, so that the records of 64 workers fit in one message. A larger record
+loses its purely informational rows.
+"""
 ADMIN_PENDING = 256
-"""Unanswered requests of administrators to workers, in total."""
+"""Total admin requests in flight to workers."""
 ADMIN_FORWARD_MS = 5_000
-"""How long a worker may take to answer an administrator."""
+"""Timeout of an admin request to a worker."""
 ADMIN_PLUGIN_MS = 30_000
-"""The same for changes of plugins, which are first loaded in a separate process."""
+"""Timeout of an admin request that changes plugins, which are first loaded in a separate process."""
 
 # --- the archive --------------------------------------------------------------------------------
 ARCHIVE_DIRTY_BYTES = 256 << 20
 """Images that a worker keeps while PostgreSQL is down. If there are more, they are dropped, and the whole
 group is written when PostgreSQL is back."""
 ARCHIVE_ROW_BYTES = 200
-"""Memory for a kept image besides its data."""
+"""Memory overhead of a buffered image, in addition to its data."""
 ARCHIVE_STATEMENT_ROWS = 1_000
 """Rows in one statement. More are not faster, and cost memory in PostgreSQL."""
 ARCHIVE_STATEMENT_BYTES = 2 << 20
 """Data in one statement, for groups with large objects: the driver has several copies of it. At least one row
 is written."""
 ARCHIVE_RETRY_MS = Backoff(100, 5_000)
-"""First and longest pause before PostgreSQL is tried again; doubled in between."""
+"""Backoff between attempts to reach PostgreSQL."""
 ARCHIVE_LAGGING_MS = 2_000
 """The archive counts as lagging if the oldest operation that it lacks is older than this."""
 
@@ -202,8 +203,9 @@ limit."""
 OUTGOING_VALUES = 65_536
 """Values in all lists and maps of one result, event or call."""
 REPLAY_BYTES = 2 << 20
-"""Events that a resumed session gets again, per room and for the session itself. Older ones are reported as
-missing."""
+"""Size of the events replayed to a resumed session, per room and for the session itself. Older events are
+reported as missing.
+"""
 OUTGOING_BYTES = 4 << 20
 """Characters and bytes in one result, event or call: replies and histories of rooms are stored."""
 CALLBACK_BYTES = 16 << 20
@@ -214,15 +216,16 @@ entry, and messages to users are in it twice."""
 CALLBACK_EFFECTS = 4_096
 """Messages, calls, timers and background jobs that one callback may create."""
 METHOD_BURST_S = 0.25
-"""So many seconds' worth of a method's `rate_hz` may be called at once, because networks deliver in
-bursts."""
+"""Burst capacity of a method's rate limit, in seconds of its `rate_hz`. Networks deliver in bursts."""
 BUCKETS_KEPT = 65_536
-"""Rates of one kind kept in a process before those that are not limited any more are removed."""
+"""Token buckets of one kind that a process holds before it evicts the full ones."""
 WELCOME_BYTES_PER_S = 1 << 20
-"""What the clients of one user get on average by joining rooms and resuming sessions: the whole state of a
-large game each second."""
+"""Average rate of initial state sent to one user's clients when they join rooms and resume sessions: the full
+state of a large game every second.
+"""
 WELCOME_BURST_BYTES = 8 << 20
-"""So much of it at once, such as the histories of 50 rooms, twice. Then joins wait."""
+"""Burst of initial state per user, such as twice the histories of 50 rooms. Beyond this, joins are delayed.
+"""
 WELCOME_MOST_BYTES = 32 << 20
 """So much of it from the rooms of one group, which do not know whether the joins had to wait. Then they are
 refused."""
@@ -257,16 +260,17 @@ PLUGIN_CODE_SLOTS = 4_096
 PLUGIN_CHECK_S = 12.0
 """How long a plugin may take to load in a separate process before it is attached."""
 PLUGIN_CHECK_MEMORY_BYTES = 2 << 30
-"""Memory of that process, so that a plugin cannot take it from the group while it is loaded."""
+"""Memory limit of the process that checks a plugin, so that loading it cannot starve the group."""
 PLUGIN_SAMPLE_OBJECTS = 64
 """Stored objects of each kind and schema that a new version must be able to read before it is attached."""
 PLUGIN_SAMPLE_BYTES = 8 << 20
-"""Size of all those objects together."""
+"""Total size of the objects sampled for that check (see PLUGIN_SAMPLE_OBJECTS)."""
 PLUGIN_RETRY_S = 2.0
 """Interval at which a worker tries again to load plugins that could not be loaded."""
 PLUGIN_LAST_RESORT_S = 10.0
-"""If a group has had no primary for this long, its workers try the present contents of the plugins'
-folders."""
+"""After a group has had no primary for this long, its workers try the current contents of the plugin
+directories.
+"""
 LOG_FILE_BYTES = 16 << 20
 """Size at which a process's log is rotated; one old file is kept."""
 BACKGROUND_JOBS = 1_024
@@ -281,37 +285,42 @@ CLIENT_IN_FLIGHT = 64
 """Calls in flight of a client library: well below KEPT_REPLIES, so that each can be repeated after a
 reconnect."""
 CLIENT_SAY_OPEN_IDS = 32
-"""With each call whose id is a multiple of this, a client library says which calls are open. Until then their
-replies are among the last KEPT_REPLIES."""
+"""A client library reports its pending calls with every call whose id is a multiple of this. Between reports,
+their replies are still among the last KEPT_REPLIES.
+"""
 CLIENT_EVENTS = 1_024
 """Events kept for a program that does not read them. If there are more, the oldest are reported as lost."""
 CLIENT_ROOMS = 1_024
 """Rooms whose events a client library counts; events of further rooms are passed on uncounted."""
 CLIENT_ROOM_HINT_S = 5.0
-"""A client library logs a warning if its program has asked for a room so long ago and is not in it."""
+"""A client library logs a warning if the application has waited this long for a room that it is not in."""
 CLIENT_ROOM_WAIT_S = 600.0
-"""The events of such a room end then: nobody waits for a plugin that long, but for a room with a typo."""
+"""The event stream of a room that was never joined ends after this long; its name is probably misspelt."""
 CLIENT_CONNECTIONS = 32
-"""Connections on which one call is sent: a call that breaks every connection must not do so for ever."""
+"""Connections on which one call is attempted, so that a call that breaks every connection eventually fails.
+"""
 CLIENT_HELD = 1_024
-"""Events of a room that a client library keeps until its join is answered. If there are more, the oldest are
-reported as lost."""
+"""Room events that a client library buffers until its join is answered. Beyond this, the oldest are reported
+as lost.
+"""
 CLIENT_RESUME_BYTES = 3_072
 """Rooms in one `session.resume`, as JSON: before login a gateway may accept only 4 KiB. For further rooms all
 events since the join are sent again, and the client drops those it has."""
 CLIENT_BACKOFF_S = Backoff(0.05, 5.0)
-"""First and longest pause before a client library tries the next gateway; doubled in between. A random part
-of it is used, so that the clients of a failed gateway do not reconnect all at once."""
+"""Backoff before a client library tries the next gateway. Jitter is applied, so that the clients of a failed
+gateway do not all reconnect at once.
+"""
 CLIENT_SILENCE_S = 4.5
-"""How long a gateway may be silent while a client library waits for it: long enough for packets that are lost
-and sent again."""
+"""How long a gateway may be silent while a client library waits for it. This allows for TCP retransmissions.
+"""
 CLIENT_LIVE_SILENCE_S = 3.0
-"""The same while the client is in a live room, where it also listens if it waits for nothing."""
+"""How long a gateway may be silent while the client is in a live room, even with no request in flight."""
 CLIENT_WAITING_MS = 1_000
-"""After so much silence a gateway shows a client library that waits for a reply that it is alive."""
+"""Silence after which a gateway sends a keepalive to a client library that is waiting for a reply."""
 CLIENT_ENTER_S = 10.0
-"""How long a gateway may take to accept a connection, and then to answer the login, if it is not silent
-meanwhile or if all gateways were."""
+"""Timeout for a gateway to accept a connection, and again to answer the login. A silent gateway is abandoned
+sooner, unless all gateways were silent.
+"""
 CLIENT_OPEN_S = 5.0
 """Timeout of the first login, per address: if all others are silent, the last one is tried in time."""
 CLIENT_LOGOUT_S = 2.0

@@ -1,1 +1,1 @@
-"""What the processes of a cluster say to each other: messages, streams, routes, feature levels, admin API."""
+"""The protocol between the processes of a cluster: messages, streams, routes, feature levels, admin API."""

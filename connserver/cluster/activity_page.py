@@ -1,16 +1,16 @@
 """A page of shared memory between a worker and its gossip process.
 
-The worker notes in it the request that it is running, and its progress. The gossip process notes until when
-the worker may answer reads by itself (rule 12 of `gossip.consensus`).
+The worker records its current request and a progress counter in the page. The gossip process records the read
+lease: the time until which the worker may answer reads without a barrier (rule 12 of `gossip.consensus`).
 
-If the worker crashes, its gossip process reads from the page which request was running. If the worker makes
-no progress, its gossip process notices without a message. The page is a small file in the node's folder; it
-also names its owner, so that a gossip process that starts later can detect the crash. Reading needs no lock:
-the request is read after the worker has exited, progress is only compared, and a lease has a checksum, so
-that one that is read while it is being written counts as none.
+This lets the gossip process find the request that crashed a worker, and detect a stalled worker, without any
+messages. The page is a small file in the node's directory. It identifies its owner, so that a gossip process
+that starts later can detect the crash too. Reads need no lock: the request is read after the worker has
+exited, the counter is only compared with its last value, and a checksum invalidates a torn read of the lease.
 
-Further slots name the client for which a callback or a background job runs. A thread that hangs while it
-holds the GIL keeps all others from beginning anything, so a hang is attributed to what began last.
+Additional slots identify the client on whose behalf a callback or background job runs. A thread that hangs
+while holding the GIL prevents all others from starting anything, so a hang is attributed to the activity that
+started last.
 """
 
 from __future__ import annotations
@@ -30,13 +30,13 @@ from typing import Annotated, TypeAlias
 from connserver.protocol.records import Meta, Number, Row
 from connserver.system import allocate, boot_clock_ns, boot_id, started_at
 
-_NOTE = struct.Struct("<QQQQ")  # serial number of the beginning (0: not running), source
+_NOTE = struct.Struct("<QQQQ")  # start serial (0 if idle), followed by a Source
 _PROGRESS = struct.Struct("<Q")
 _PROGRESS_AT = _NOTE.size
 _OWNER = struct.Struct("<QQ36s")  # pid, its start time, the id of the machine's boot
 _OWNER_AT = _PROGRESS_AT + _PROGRESS.size
 _LEASE = struct.Struct("<QQQ")  # grant, end, checksum
-_LEASE_AT = 128  # in another cache line than what the worker writes
+_LEASE_AT = 128  # not in a cache line that the worker writes
 _CALLBACK_AT = 256
 _SIZE = 4096
 _JOBS_AT = range(_CALLBACK_AT + _NOTE.size, _SIZE, _NOTE.size)
@@ -46,8 +46,9 @@ _BILLION = 1_000_000_000
 
 _Word: TypeAlias = Annotated[int, Meta(ge=0)]
 Source: TypeAlias = tuple[_Word, _Word, _Word]
-"""(gateway boot, connection, sequence) of a request; (0, group + 1, number) of a parcel; zeros for a tick.
-For hangs, see also `partition.group.faults.culprits`."""
+"""The origin of a request: (gateway boot, connection, sequence) for a client's request, (0, group + 1,
+number) for an outbox message, or zeros for a tick. For hangs, see also `partition.group.faults.culprits`.
+"""
 
 CRASHED = "worker.died"
 """The command that reports a WorkerCrash to a group's primary worker, in its argument `death`."""
@@ -62,7 +63,7 @@ class WorkerCrash(Row):
 
 
 class RunningNote:
-    """The worker's side of the page. Creating one clears what an earlier worker has noted."""
+    """The worker's side of the page. Creating it clears the previous worker's activity."""
 
     def __init__(self, path: Path) -> None:
         self._memory = _map(path, os.O_RDWR | os.O_CREAT)
@@ -76,7 +77,7 @@ class RunningNote:
         _OWNER.pack_into(self._memory, _OWNER_AT, pid, started_at(pid), boot_id().encode())
 
     def enter(self, boot: int, connection: int, sequence: int) -> None:
-        """A request of this source begins."""
+        """Record the start of a request from this source."""
         self._pack(self._memory, 0, next(self._serials), boot, connection, sequence)
 
     @property
@@ -85,16 +86,16 @@ class RunningNote:
         return _NOTE.unpack_from(self._memory, 0)[1:]
 
     def enter_callback(self, source: Source) -> None:
-        """A callback begins for this client."""
+        """Record the start of a callback on behalf of this client."""
         self._pack(self._memory, _CALLBACK_AT, next(self._serials), *source)
 
     def leave_callback(self) -> None:
-        """The callback has ended."""
+        """Record the end of the callback."""
         self._pack(self._memory, _CALLBACK_AT, 0, 0, 0, 0)
 
     @contextmanager
     def job(self, source: Source) -> Iterator[None]:
-        """Note that a background job runs for this client. There are far more slots than threads."""
+        """Record a background job on behalf of this client. There are far more slots than threads."""
         slot = self._free_slots.pop()
         self._pack(self._memory, slot, next(self._serials), *source)
         try:
@@ -105,20 +106,19 @@ class RunningNote:
             self._free_slots.append(slot)
 
     def __enter__(self) -> None:
-        """Requests are executed while this lasts."""
+        """Start a batch of requests."""
 
     def __exit__(self, failure: type[BaseException] | None, *_: object) -> None:
-        """The last one has ended; after an exception it stays noted, because the process ends."""
+        """End the batch. After an exception, keep the request recorded, because the process is about to exit."""
         if failure is None:
             self.leave()
 
     def leave(self) -> None:
-        """The request has ended."""
+        """Record the end of the request."""
         self._pack(self._memory, 0, 0, 0, 0, 0)
 
     def descriptors_closed(self) -> bool:
-        """Whether a plugin has closed file descriptors that are not its own: then that of the page is closed,
-        too."""
+        """Whether a plugin has closed file descriptors that it does not own, including the page's."""
         try:
             self._memory.size()  # uses the descriptor of the page
         except OSError:
@@ -126,21 +126,21 @@ class RunningNote:
         return False
 
     def step(self) -> None:
-        """The worker's loop has completed a turn."""
+        """Record that the worker's event loop has completed a turn."""
         self._steps += 1
         _PROGRESS.pack_into(self._memory, _PROGRESS_AT, self._steps)
 
     def has_lease(self, grant: int) -> bool:
-        """Whether no other worker can have committed anything yet since this grant was given.
+        """Whether the read lease is valid, so that no other worker can have committed since this grant.
 
-        To be asked after a turn was executed: then its reads were current when the page was read.
+        Call this after executing a turn: a lease that is valid then covers all reads of the turn.
         """
         noted, end, check = _LEASE.unpack_from(self._memory, _LEASE_AT)
         is_valid = noted == grant and _checksum(noted, end) == check
         return is_valid and boot_clock_ns() < int(end)
 
     def close(self) -> None:
-        """Exit in order: no request is running."""
+        """Mark the worker as idle and unmap the page, on a graceful shutdown."""
         self.leave()
         self._memory.close()
 
@@ -159,7 +159,7 @@ class NoteReader:
 
     @property
     def hanging(self) -> Source | None:
-        """Of the request, callback and background jobs that are running, the one that began last."""
+        """The source of the running request, callback or background job that started last."""
         serial, *source = max(_NOTE.unpack_from(self._memory, slot) for slot in (0, _CALLBACK_AT, *_JOBS_AT))
         return (source[0], source[1], source[2]) if serial else None
 
@@ -173,7 +173,7 @@ class NoteReader:
         _NOTE.pack_into(self._memory, 0, 0, 0, 0, 0)
 
     def set_lease(self, grant: int, until: float) -> None:
-        """The worker with this grant may answer reads until this time of the boot clock, in seconds."""
+        """Allow the worker with this grant to answer reads until `until`, in seconds of the boot clock."""
         end = min(int(max(until, 0.0) * _BILLION), _LARGEST) if until < inf else _LARGEST
         _LEASE.pack_into(self._memory, _LEASE_AT, grant, end, _checksum(grant, end))
 
@@ -183,12 +183,12 @@ class NoteReader:
 
 
 def _checksum(grant: int, end: int) -> int:
-    """Different for any mixture of the bytes of two leases, but for one in 2^64."""
+    """Detects a mixture of the bytes of two leases, except with a probability of 2^-64."""
     return (grant * 0x9E3779B97F4A7C15 + end * 0xC2B2AE3D27D4EB4F + 1) & _LARGEST
 
 
 def end_leases(node_dir: Path) -> None:
-    """A gossip process starts: workers that still run have no lease from the one before any more."""
+    """Revoke the leases that a previous gossip process gave to workers that are still running."""
     for path in node_dir.glob("w-*.running"):
         note = NoteReader(path)
         note.set_lease(0, 0.0)
@@ -201,7 +201,7 @@ def note_path(node_dir: Path, group: int) -> Path:
 
 
 def read_crash(path: Path, group: int) -> WorkerCrash | None:
-    """The crash that a page shows; None if no request was running or its worker may still run."""
+    """Return the crash recorded in a page; None if no request was running or its worker may be alive."""
     page = path.read_bytes().ljust(_SIZE, b"\0")
     running, boot, connection, sequence = _NOTE.unpack_from(page, 0)
     pid, started, kernel = _OWNER.unpack_from(page, _OWNER_AT)
@@ -217,7 +217,7 @@ def read_crash(path: Path, group: int) -> WorkerCrash | None:
 def _map(path: Path, flags: int) -> mmap.mmap:
     descriptor = os.open(path, flags | os.O_CLOEXEC, 0o600)
     try:
-        allocate(descriptor, _SIZE)  # or a write to memory on a full disk ends the process
+        allocate(descriptor, _SIZE)  # a write to a sparse mapping raises SIGBUS when the disk is full
         return mmap.mmap(descriptor, _SIZE)
     finally:
         os.close(descriptor)

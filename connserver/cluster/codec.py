@@ -1,8 +1,8 @@
-"""Encodes messages between processes, and entries of the log.
+"""Encodes and decodes log entries and messages between processes.
 
-Each is a version byte, then a record of `connserver.cluster.messages`, which is one msgpack array: `[tag,
-field, …]`. What is received is checked against the annotations of its class, so that a peer of another
-version or program causes a WireError here and no fault elsewhere.
+The encoding is a version byte followed by a record of `connserver.cluster.messages`, as the msgpack array
+`[tag, field, …]`. Decoding validates the fields against their annotations, so that data from an incompatible
+peer raises WireError here instead of causing a failure elsewhere.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from connserver.limits import WIRE_MESSAGE_BYTES
 from connserver.protocol.records import Row, pack_record, record_reader
 
 WIRE_VERSION = 1
-"""Stored entries have it, too, so a higher one must still read this one."""
+"""Stored log entries also carry this byte, so any later version must still read this one."""
 _VERSION = bytes((WIRE_VERSION,))
 _SMALL_BYTES = 16_384
 
@@ -54,7 +54,7 @@ def decode(data: bytes) -> Any:
 
 
 def _with_names(packed: bytes | memoryview, problem: str) -> str:
-    """Name the message and the field in which the problem is, where it gives only a position: `$[7]`."""
+    """Rewrite a validation error to name the message and the field, instead of a position such as `$[7]`."""
     try:
         tag = _read_tag(_read_items(packed)[0])
         message = next(each for each in _MESSAGES if each.__struct_config__.tag == tag)

@@ -1,19 +1,20 @@
-"""What processes may send and write while two releases run side by side: the *levels*.
+"""Feature levels, which limit what processes send and write while two releases run side by side.
 
-A level is a number for what a release has begun to send or to write. A process reads everything of the
-levels that it knows. It sends and writes only what belongs to the level that the cluster uses, or to a lower
-one. So a process of the release before understands it, and the owner can go back to that release.
+Each feature level stands for the messages and formats that a release introduced. A process reads everything
+up to the highest feature level that it supports, but sends and writes only what the cluster's *active*
+feature level allows. Processes of the previous release therefore understand it, and the operator can roll
+back.
 
-The used level rises when the owner finishes an upgrade (`cs-cluster upgrade --finish`), and never falls. Each
-node stores it and says it in its heartbeats, and the highest one counts. A new cluster begins with the
-highest level that all its nodes know.
+The active feature level rises when the operator finishes an upgrade (`cs-cluster upgrade --finish`), and
+never falls. Each node stores it and advertises it in heartbeats, and the highest value wins. A new cluster
+starts at the highest feature level that all its nodes support.
 
-To send or write something new, add a level here, and ask for it where the new thing *begins*:
+To send or write something new, add a feature level here and check it where the new data is *created*:
 
-    if self.host.level >= Level.ROSTERS:
+    if self.host.level >= Level.HTTP:
 
-What exists already is read and continued at any level. A process that has just started uses the first level
-until it is told another one. Nothing has to ask before it sends a new field that its reader can ignore.
+Existing data is read, and operations in progress are completed, at any feature level. A process uses the
+first one from its start until it learns the active one. A new field that readers can ignore needs no check.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ T = TypeVar("T")
 
 
 class Level(IntEnum):
-    """All levels, and what begins with each."""
+    """The feature levels, and what each one enables."""
 
     FIRST = 1
     """The first release that can run beside the next one."""
@@ -46,23 +47,25 @@ class Level(IntEnum):
 
 
 KNOWN: Final = max(Level)
-"""The highest level that this release knows."""
+"""The highest feature level that this release supports."""
 LOG_FORMATS: Final = {Level.FIRST: 3, Level.ROSTERS: 4}
-"""The format of new segments of the write-ahead log, from each level that changes it on."""
+"""The format of new write-ahead log segments, keyed by the feature level that introduces it."""
 SCHEMAS: Final = {Level.FIRST: "0004"}
-"""The schema of the tables in PostgreSQL, from each level that changes it on."""
+"""The version of the PostgreSQL schema, keyed by the feature level that introduces it."""
 LEVEL_FILE: Final = "level"
-"""In the folder of a node: the used level, as `gossip.placement.node_folder` stores it."""
+"""The file in a node's directory where `gossip.placement.node_folder` stores the active feature level."""
 
 
 def at(level: int, values: Mapping[Level, T]) -> T:
-    """The value that counts at this level."""
+    """Return the value that applies at this feature level."""
     return values[max(since for since in values if since <= level)]
 
 
 def stored_level(folders: Iterable[Path]) -> int | None:
-    """The used level that nodes have stored in these folders, also while they run; None if all are new. Their
-    gossip processes report damaged files."""
+    """Return the highest feature level stored in these node directories, or None if all nodes are new.
+
+    The nodes may be running. Damaged files are left for their gossip processes to report.
+    """
     return max(filter(None, map(_stored, folders)), default=None)
 
 

@@ -1,8 +1,7 @@
-"""Which version of ConnServer this is, as processes of different machines compare it.
+"""The release identifier that processes on different machines compare.
 
-Two checkouts of the source can have the same `__version__` and yet send different messages. So `release`
-contains a hash of all messages between processes and of the form in which long ones are sent, which follows
-every change of them by itself.
+Two checkouts can have the same `__version__` but different messages. The identifier therefore includes a hash
+of all message definitions and of the chunk format, which changes automatically with them.
 """
 
 from __future__ import annotations
@@ -21,7 +20,7 @@ from connserver.transport.chunks import FORM
 
 @cache
 def release() -> str:
-    """Such as "0.1.0+2c92d709". Only processes that have the same one work together."""
+    """Return the release identifier, such as "0.1.0+2c92d709"."""
     said = [f"{name}: {_describe(getattr(messages, name))}" for name in sorted(messages.__all__)]
     text = "\n".join([str(WIRE_VERSION), FORM, *said])
     return f"{__version__}+{blake2b(text.encode(), digest_size=4).hexdigest()}"

@@ -1,9 +1,9 @@
-"""Keeps a process's routing table up to date, from the gossip processes of all nodes.
+"""Keeps a process's routing table up to date.
 
-It subscribes to all of them, so that routes stay current if the local one crashes. Routes published before a
-subscription was complete would be missed, so the tables are also requested, at growing intervals, until the
-gossip processes of this host have published something. Most processes are backups that need no routes; they
-do not subscribe, or each failover would wake them.
+The feed subscribes to the gossip processes of all nodes, so that routes stay current if the local one
+crashes. Routes published before a subscription is established are lost, so the feed also polls for the table,
+with backoff, until every gossip process on this host has published something. Most processes are backups that
+need no routes. They do not subscribe, since every failover would wake them.
 """
 
 from __future__ import annotations
@@ -26,20 +26,20 @@ if TYPE_CHECKING:
     from connserver.config import ClusterConfig, Locations
 
 QUERY_DELAYS_S = Backoff(0.004, 1.0)
-"""Time between two queries. The first one is sent before the connection is ready, so the second follows
-soon."""
+"""The delay between queries. It starts short because the first query is sent before the connection is ready.
+"""
 ROUTES_TOPIC = b"routes"
 
 
 class RouteReader:
-    """Decodes routing tables. Gossip processes repeat theirs regularly, so the last ones are cached."""
+    """Decodes routing tables, and caches recent ones because gossip processes republish them unchanged."""
 
     def __init__(self, senders: int) -> None:
         self._senders = senders
         self._recent: dict[bytes, Routes] = {}
 
     def read(self, data: bytes) -> Routes | None:
-        """The table in these bytes; None if they hold something else."""
+        """Decode a routing table; return None if the data is anything else."""
         routes = self._recent.get(data)
         if routes is not None:
             return routes
@@ -56,15 +56,14 @@ class RouteReader:
 
 
 class TableQueries:
-    """Decides how long tables are queried. `nodes`: the nodes on this host, to which there is no subscription
-    yet."""
+    """Decides how long to poll for the routing table. `nodes` are the nodes on this host."""
 
     def __init__(self, nodes: Iterable[str]) -> None:
         self._missing = set(nodes)
         self._sent = 0
 
     def subscribed(self, node: str) -> None:
-        """A message from the node's gossip process has arrived, so the subscription works."""
+        """Record that the subscription to this node works, because a message has arrived on it."""
         self._missing.discard(node)
 
     def are_complete(self, table: RouteTable) -> bool:
@@ -112,7 +111,7 @@ class RouteFeed:
         self._queries = TableQueries(node.name for node in self._config.host_nodes)
 
     def listen(self) -> None:
-        """Subscribe, unless it has done so."""
+        """Subscribe, unless already subscribed."""
         if self._ports:
             return
         for node in self._config.nodes:
@@ -126,13 +125,16 @@ class RouteFeed:
         self._timer = self._loop.call_soon(self._send_queries)
 
     def entry(self, group: int) -> RouteEntry | None:
-        """The route of a group; None if it is not known yet. Then `on_change` will report it."""
+        """Return a group's route, or None if it is unknown. `on_change` reports it when it arrives."""
         self.listen()
         return self._table.entry(group)
 
     def ask(self) -> None:
-        """Request the table once. A change is published by one node only, and so is missed while the
-        subscription to that one does not work, for example just after its restart."""
+        """Request the table once.
+
+        Only one node publishes each change, so the change is missed while the subscription to that node is
+        down, for example just after its restart.
+        """
         for port in self._query_ports:
             port.send([encode(GetRoutes(self._process))])
 

@@ -1,11 +1,11 @@
-"""The routing table: which worker serves which group.
+"""The routing table, which maps each group to the worker that serves it.
 
-All gossip processes publish entries for every group, and some are late. The entry with the greatest (era,
-view, grant) wins. Among equal ones, that of the worker's own node wins while the node is publishing. So a
-late gossip process can never replace a newer route.
+All gossip processes publish entries for every group, and some of them lag. The entry with the greatest (era,
+view, grant) wins, so a lagging process can never replace a newer route. Ties go to the worker's own node for
+as long as that node keeps publishing.
 
-Tables of gossip processes of another cluster, or with another database, are ignored. So the processes of a
-node that the others refuse find no worker.
+Tables from another cluster, or from a node with another database, are ignored. As a result, the processes of
+a node that its peers reject find no workers.
 """
 
 from __future__ import annotations
@@ -15,20 +15,23 @@ from typing import Final
 from connserver.cluster.messages import RouteEntry, Routes
 
 OWNER_TIMEOUT_S: Final = 3.0
-"""Routes are published every two seconds. If a node is silent for this long, others are believed about its
-workers."""
+"""How long a node may be silent before other nodes' reports about its workers are accepted. Routes are
+published every two seconds.
+"""
 
 Rank = tuple[int, int, int]
 
 
 def rank(entry: RouteEntry) -> Rank:
-    """Of two entries of a group the one with the greater rank is newer."""
+    """Return the key that orders the entries of a group from older to newer."""
     return entry.era, entry.view, entry.grant
 
 
 class RouteTable:
-    """The newest known entry of each group. `digest`: that of its configuration. `groups`: how many there are
-    at least."""
+    """The newest known entry of each group.
+
+    `digest` is the hash of this process's configuration, and `groups` is the minimum number of groups.
+    """
 
     __slots__ = ("_digest", "_entries", "_groups", "_owner_reported_at")
 

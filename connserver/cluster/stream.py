@@ -1,8 +1,8 @@
-"""Numbered streams: between two processes no message is lost or repeated while both run.
+"""Numbered streams, which deliver each message once and in order for as long as both processes run.
 
-ZeroMQ loses what is in flight when a connection breaks. So each side numbers its messages from 1, keeps them
-until they are acknowledged, and requests missing ones again. A stream belongs to one boot and one grant; a
-new grant begins new streams. Pure; times are in seconds.
+ZeroMQ loses messages in flight when a connection breaks. Each side therefore numbers its messages from 1,
+retains them until they are acknowledged, and requests the retransmission of missing ones. A stream belongs to
+one boot and one grant; a new grant starts new streams. This module does no I/O. Times are in seconds.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from connserver.limits import STREAM_PROBE_MS, STREAM_RETAINED_MESSAGES
 
 
 class Sender(Struct):
-    """The sending half. `unacknowledged`: (number, bytes) of each message that may have to be sent again."""
+    """The sending half of a stream. `unacknowledged` holds (number, data) for retransmission."""
 
     next_number: int = 1
     unacknowledged: deque[tuple[int, bytes]] = field(default_factory=deque)
@@ -31,7 +31,7 @@ class Sender(Struct):
         return self.next_number
 
     def sent(self, data: bytes, now: float) -> bool:
-        """Keep a message that was sent with `next_number`. False: STREAM_RETAINED_MESSAGES is exceeded."""
+        """Retain a message sent as `next_number`. Return False if STREAM_RETAINED_MESSAGES is exceeded."""
         if not self.unacknowledged:
             self.idle_since = now
         self.unacknowledged.append((self.next_number, data))
@@ -40,14 +40,14 @@ class Sender(Struct):
         return len(self.unacknowledged) <= STREAM_RETAINED_MESSAGES
 
     def acknowledged(self, upto: int, now: float) -> None:
-        """The receiver has everything up to this number."""
+        """Discard the messages up to this number, which the receiver has acknowledged."""
         if self.unacknowledged and self.unacknowledged[0][0] <= upto:
             self.idle_since = now
             while self.unacknowledged and self.unacknowledged[0][0] <= upto:
                 self.unacknowledged_bytes -= len(self.unacknowledged.popleft()[1])
 
     def resend(self, first: int, now: float) -> list[bytes]:
-        """The kept messages from this number on."""
+        """Return the retained messages, starting at number `first`."""
         self.idle_since = now
         return [data for number, data in self.unacknowledged if number >= first]
 
@@ -66,7 +66,7 @@ class Sender(Struct):
 
 
 class Receiver(Struct):
-    """The receiving half. `received`: the last number received in order, which is acknowledged."""
+    """The receiving half of a stream. `received` is the last number received in order."""
 
     received: int = 0
     requested: int = 0
@@ -79,9 +79,9 @@ class Receiver(Struct):
         return True
 
     def missing(self, newest: int) -> int:
-        """The first number to request again if the message `newest` exists, else 0.
+        """Given that message `newest` was sent, return the first number to request again, or 0 for none.
 
-        Each gap is requested once. After a probe, `request_again` allows another request.
+        Each gap is requested only once, unless `request_again` is called.
         """
         if newest <= self.received or self.requested == self.received + 1:
             return 0
@@ -94,9 +94,9 @@ class Receiver(Struct):
 
 
 class Duplex:
-    """Both halves of a stream, with the messages that acknowledge, probe and resend.
+    """Both halves of a stream, with acknowledgements, probes and retransmission.
 
-    `send` passes bytes to the peer; they may get lost.
+    `send` transmits bytes to the peer, and may lose them.
     """
 
     __slots__ = ("_ack_due", "_send", "grant", "last_received", "receiver", "sender")
@@ -110,8 +110,7 @@ class Duplex:
         self._ack_due = False
 
     def send(self, make: Callable[[int, int], Any], now: float) -> bool:
-        """Send `make(number, acked)`. False: the peer is too far behind, so the stream must be opened
-        anew."""
+        """Send `make(number, acked)`. Return False if the peer lags so far that the stream must be reopened."""
         data = encode(make(self.sender.number(), self.receiver.received))
         self._ack_due = False
         within = self.sender.sent(data, now)
@@ -131,11 +130,11 @@ class Duplex:
         return False
 
     def hears(self, now: float) -> None:
-        """A part of a long message has arrived, so the peer is not silent."""
+        """Record that the peer is alive, because a chunk of a large message has arrived."""
         self.last_received = now
 
     def handle_control(self, message: StreamAck | StreamProbe | StreamResend, now: float) -> None:
-        """Handle an acknowledgement, a probe, or a request to send again."""
+        """Handle an acknowledgement, a probe or a retransmission request."""
         self.last_received = now
         match message:
             case StreamAck():
@@ -159,8 +158,10 @@ class Duplex:
         return not (self._ack_due or self.sender.unacknowledged)
 
     def tick(self, now: float, *, heartbeat: bool = False) -> None:
-        """Acknowledge if no other message did, and probe if the peer does not acknowledge. `heartbeat`: probe
-        in any case, so that each process learns that the other is alive."""
+        """Send a pending acknowledgement, and probe a peer that has stopped acknowledging.
+
+        With `heartbeat`, always probe, so that each process learns that the other is alive.
+        """
         if self._ack_due:
             self._ack_due = False
             self._send(encode(StreamAck(self.grant, self.receiver.received)))

@@ -1,9 +1,10 @@
-"""How gateways and workers connect to a worker: over a pipe or ZeroMQ, as the worker's endpoint says.
+"""Connections to a worker from gateways and other workers, over a pipe or ZeroMQ.
 
-`pipe://PATH`, between processes of one machine, is a pipe (`connserver.transport.pipes`): a message wakes
-only the process that receives it. `tcp://…` and `ipc://…` are ZeroMQ sockets, which encrypt connections
-between machines; a message then also wakes a thread on each side. Either way it arrives whole and in order,
-or not at all, and a new connection replaces an older one of the same identity.
+The worker's endpoint selects the transport. `pipe://PATH` connects processes on one machine
+(`connserver.transport.pipes`), and a message wakes only its receiver. `tcp://…` and `ipc://…` use ZeroMQ,
+which encrypts connections between machines but also wakes an I/O thread on each side. With either transport,
+a message arrives complete and in order or not at all, and a new connection replaces an older one with the
+same identity.
 """
 
 from __future__ import annotations
@@ -18,30 +19,30 @@ from connserver.transport.pipes import Pipe, PipeServer
 from connserver.transport.sockets import Context, Sent
 
 PIPE: Final = "pipe://"
-"""Begins the endpoint of a worker that listens on a pipe."""
+"""The prefix of the endpoint of a worker that listens on a pipe."""
 
 
 class Channel(Protocol):
-    """A connection to a worker. It is made again whenever it ends."""
+    """A connection to a worker that reconnects automatically."""
 
     def send(self, payload: bytes) -> Sent:
         """Send without waiting."""
 
     def close(self) -> None:
-        """Close for good; can be called twice."""
+        """Close permanently. Idempotent."""
 
 
 class Listener(Protocol):
-    """The end of a worker, for all who connect to it."""
+    """The worker's end of all connections to it."""
 
     def send(self, identity: bytes, payload: bytes) -> Sent:
         """Send to the newest connection of this identity, without waiting."""
 
     def set_reading(self, reading: bool) -> None:
-        """False: pause reading. Messages then wait, at last at their senders."""
+        """Pause or resume reading. While paused, messages queue up, eventually at their senders."""
 
     def close(self) -> None:
-        """Close all connections and stop listening; can be called twice."""
+        """Close all connections and stop listening. Idempotent."""
 
 
 def connect(
@@ -53,10 +54,10 @@ def connect(
     on_connected: Callable[[], None] = lambda: None,
     on_piece: Callable[[], None] = lambda: None,
 ) -> Channel:
-    """Connect to a worker; zmq.ZMQError if the endpoint is invalid.
+    """Connect to a worker. Raises zmq.ZMQError if the endpoint is invalid.
 
-    `on_connected()` is called after each connect, but only by pipes. `on_piece()` is called while a long
-    message arrives from another machine.
+    Pipes call `on_connected()` after each connect. ZeroMQ calls `on_piece()` while a large message is
+    arriving.
     """
     if endpoint.startswith(PIPE):
         return Pipe(loop, endpoint.removeprefix(PIPE), identity, on_message, on_connected)
@@ -70,10 +71,10 @@ def listen(
     on_message: Callable[[bytes, bytes], None],
     on_piece: Callable[[bytes], None] = lambda identity: None,
 ) -> tuple[Listener, str]:
-    """Listen, and return the endpoint for others, with the port if a wildcard was given.
+    """Listen, and return the listener and its endpoint, with a wildcard port resolved.
 
-    `on_message(identity, payload)` is called for each message, and `on_piece(identity)` while a long one
-    arrives from another machine. Raises OSError or zmq.ZMQError.
+    `on_message(identity, payload)` is called for each message, and `on_piece(identity)` while a large one is
+    arriving over ZeroMQ. Raises OSError or zmq.ZMQError.
     """
     if endpoint.startswith(PIPE):
         return PipeServer(loop, endpoint.removeprefix(PIPE), on_message), endpoint

@@ -1,11 +1,11 @@
-"""Long messages over ZeroMQ, which sends them in pieces.
+"""Splits large ZeroMQ messages into chunks, and reassembles them.
 
-A message arrives as a whole or not at all, and until then its connection is silent: over a slow line, some
-MB take longer than the silence after which a process counts as dead. So each piece that arrives is reported,
-as a sign that the sender is alive.
+ZeroMQ delivers a message only when it is complete, and until then the connection appears silent. On a slow
+link, a few megabytes take longer than the failure detector's timeout. Each arriving chunk is therefore
+reported as a sign that the sender is alive.
 
-A piece begins with MARK, which begins no message. Random bytes name the message that it belongs to: a lost
-connection, or a full queue of a publisher, can drop the end of one message and the beginning of the next.
+A chunk starts with MARK, which no ordinary message does. It also carries a random message id, because a lost
+connection or a publisher's full queue can drop the end of one message and the start of the next.
 """
 
 from __future__ import annotations
@@ -18,35 +18,37 @@ from typing import Final
 from connserver.limits import WIRE_MESSAGE_BYTES
 
 PIECE_BYTES: Final = 32_768
-"""Size of a piece. At 2 Mbit/s it takes an eighth of a second, less than any silence that matters."""
+"""Size of a chunk. At 2 Mbit/s it takes an eighth of a second, which is below every timeout."""
 MARK: Final = b"\xc1"
 """MessagePack never uses this byte."""
 UNFINISHED_BYTES: Final = 4 * WIRE_MESSAGE_BYTES
-"""Incomplete messages that a socket keeps, in total. Those of lost connections stay until then."""
+"""Total size of the incomplete messages that a socket buffers. Only this limit evicts those of lost
+connections.
+"""
 
 _HEAD = Struct(">c8sII")
-"""MARK, the name of the message, the offset of the piece, and the size of the whole message."""
+"""MARK, the message id, the offset of the chunk, and the size of the whole message."""
 FORM: Final = f"{PIECE_BYTES} {_HEAD.format}"
-"""Processes must agree on it."""
+"""Describes the chunk format, on which all processes must agree."""
 
 
 def split(message: bytes) -> Iterator[bytes]:
-    """The pieces of a message that is longer than one."""
+    """Yield the chunks of a message that is larger than one chunk."""
     name, step = os.urandom(8), PIECE_BYTES - _HEAD.size
     for offset in range(0, len(message), step):
         yield _HEAD.pack(MARK, name, offset, len(message)) + message[offset : offset + step]
 
 
 class Joiner:
-    """Joins the pieces that one socket receives, at most one message of each source at a time."""
+    """Reassembles the chunks that one socket receives, one message per source at a time."""
 
     def __init__(self) -> None:
         self._unfinished: dict[tuple[bytes, ...], tuple[bytes, bytearray]] = {}
-        """Name and beginning of each, in the order in which they last grew."""
+        """The id and received prefix of each source's message, least recently extended first."""
         self._bytes = 0
 
     def add(self, source: tuple[bytes, ...], piece: bytes) -> bytes | None:
-        """The message that this piece completes; None if there is none, or if a piece before it was lost."""
+        """Add a chunk. Return the message if it is now complete and no chunk was lost, otherwise None."""
         if len(piece) < _HEAD.size:
             return None
         _, name, offset, size = _HEAD.unpack_from(piece)

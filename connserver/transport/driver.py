@@ -1,7 +1,7 @@
-"""ZeroMQ sockets on an asyncio loop, and flushing once at the end of a turn.
+"""Runs ZeroMQ sockets on an asyncio loop, and coalesces flushes at the end of a turn.
 
-The file descriptor of a ZeroMQ socket is edge-triggered: it must be read until it is empty, and checked after
-every send, or a message is never noticed.
+A ZeroMQ socket's file descriptor is edge-triggered. The socket must be drained on every event and checked
+after every send, or a message can go unnoticed.
 """
 
 from __future__ import annotations
@@ -23,8 +23,7 @@ from connserver.transport.sockets import Context, Sent, Socket
 
 DRAIN_MESSAGES = 256
 DRAIN_S = 0.02
-"""At most so many messages are read from one socket, and for at most so long, before other sockets are
-read."""
+"""One socket is read for at most this long, and at most DRAIN_MESSAGES, before other sockets get a turn."""
 
 BURST_GAP_S = 0.00006
 """Marks at most this far apart belong to one burst; reading one message takes as long."""
@@ -34,10 +33,10 @@ BATCHING_BURSTS = 3.0
 less than the separate flushes. Lower where a flush is expensive for others."""
 
 WINDOW_DELAYS = 8
-"""Bursts are counted over so many delays before the decision is made again."""
+"""Length of the window over which bursts are counted, as a multiple of the flush delay."""
 
 FOLLOW_S = 2.0
-"""Interval at which a process looks whether the cluster's secret or the address of a host has changed."""
+"""Interval at which a process checks whether the cluster's secret or a host's address has changed."""
 
 _EVENTS, _POLLIN = zmq.EVENTS, int(zmq.POLLIN)
 
@@ -45,9 +44,10 @@ log = telemetry.get_logger(__name__)
 
 
 def process_loop() -> asyncio.AbstractEventLoop:
-    """Make the event loop of a gateway, worker or gossip process; called once, before it has any state.
+    """Create the event loop of a gateway, worker or gossip process. Call it once, before creating any state.
 
-    Full garbage collections of many objects take long: they become rare, and what exists now is exempt.
+    Full garbage collections are slow with many objects, so this also makes them rare and freezes the objects
+    that already exist.
     """
     loop = new_loop()
     asyncio.set_event_loop(loop)
@@ -95,15 +95,17 @@ def open_context(loop: asyncio.AbstractEventLoop, secret_file: Path | None) -> C
         with contextlib.suppress(RuntimeError):  # the loop is closed
             loop.call_soon_threadsafe(follow)
 
-    context.links.on_answer = answered  # so without names and a secret, there is no timer
+    context.links.on_answer = answered  # starts the timer, which is not needed without host names or a secret
     if keyring is not None:
         timer = loop.call_later(FOLLOW_S, follow)
     return context
 
 
 class Port:
-    """One ZeroMQ socket on the loop; calls `on_message(frames)` for each message, and `on_piece(frames)`
-    while a long one arrives."""
+    """A ZeroMQ socket on the event loop.
+
+    Calls `on_message(frames)` for each message, and `on_piece(frames)` while a large one is arriving.
+    """
 
     __slots__ = ("_closed", "_descriptor", "_is_paused", "_loop", "_on_message", "_pending", "socket")
 
@@ -136,7 +138,7 @@ class Port:
         return outcome
 
     def set_reading(self, reading: bool) -> None:
-        """False: pause reading. Messages then wait in the socket, and when that is full, at the sender."""
+        """Pause or resume reading. While paused, messages queue in the socket and then at the sender."""
         if self._closed or self._is_paused is not reading:
             return
         self._is_paused = not reading
@@ -147,7 +149,7 @@ class Port:
             self._loop.remove_reader(self._descriptor)
 
     def close(self) -> None:
-        """Close the socket; can be called twice."""
+        """Close the socket. Idempotent."""
         if not self._closed:
             self._closed = self._is_paused = True
             self._loop.remove_reader(self._descriptor)
@@ -163,7 +165,7 @@ class Port:
             self._loop.call_soon(self._drain)
 
     def _drain(self) -> None:
-        self._pending = True  # no other check is needed for what is sent meanwhile
+        self._pending = True  # sends from the callbacks need not schedule another drain
         is_drained = False
         until = time.monotonic() + DRAIN_S
         try:
@@ -186,10 +188,10 @@ class Port:
 
 
 class Flush:
-    """Calls `action` once for all marks, as soon as a loop turn brings no more of them, at most `delay_ms`
-    after the first.
+    """Coalesces calls of `mark` into one call of `action`.
 
-    While marks arrive in at least `batching_bursts` bursts per delay, `action` is called only once per
+    The action runs as soon as a turn of the loop adds no more marks, and at most `delay_ms` after the first.
+    Under load, when marks arrive in at least `batching_bursts` bursts per delay, it runs only once per
     `delay_ms`.
     """
 
@@ -229,7 +231,7 @@ class Flush:
         self._marked_since_check = False
 
     def mark(self) -> None:
-        """There is something to flush."""
+        """Schedule a flush."""
         now = self._clock()
         if now - self._last_mark > BURST_GAP_S:
             self._bursts += 1

@@ -1,11 +1,11 @@
-"""Connects ZeroMQ sockets to peers whose keys or addresses can change while they are connected.
+"""Connects ZeroMQ sockets to peers whose keys or addresses can change at run time.
 
-ZeroMQ gets only IP addresses: it would look up names in the one thread that serves all connections of the
-process, and again for each attempt to connect. `connserver.util.resolver` does it elsewhere.
+ZeroMQ is given only IP addresses. It would resolve a host name on every connection attempt, blocking the I/O
+thread that serves all connections of the process, so `connserver.util.resolver` resolves names instead.
 
-A socket is connected to one address of its peer, also if the host has several, such as one of IPv4 and one
-of IPv6. With two connections a SUB would receive everything twice, and a DEALER would divide its messages
-between them. The resolver tries which address accepts connections.
+A socket connects to only one address of its peer, even if the host has several, such as IPv4 and IPv6. With
+two connections, a SUB would receive everything twice and a DEALER would alternate between them. The resolver
+probes which address accepts connections.
 """
 
 from __future__ import annotations
@@ -23,10 +23,10 @@ from connserver.util.backoff import Backoff
 from connserver.util.resolver import RESOLVER, UNKNOWN_HOST, Schedule, is_address
 
 RECONNECT_MS = Backoff(10, 200)
-"""Before a lost connection is made again."""
+"""Backoff before reconnecting."""
 
 SPARE_RECONNECT_MS = 250
-"""The same while the secret is being changed, because each socket then has a connection that always fails."""
+"""Reconnect interval during a secret rotation, when each socket has one connection that always fails."""
 
 Socket = zmq.Socket[bytes]
 
@@ -38,12 +38,12 @@ class Links:
 
     def __init__(self, keyring: Keyring | None) -> None:
         self.on_answer: Callable[[], None] = lambda: None
-        """Called in another thread when a name was looked up; then `update` is due."""
+        """Called from the resolver's thread when a lookup completes. It must schedule `update`."""
         self._keyring = keyring
         self._links: WeakKeyDictionary[Socket, Link] = WeakKeyDictionary()
         self._schedules: dict[str, Schedule] = {}
         self._unknown: set[str] = set()
-        """The names without an address that are logged."""
+        """The unresolvable host names that have already been logged."""
 
     def connect(self, socket: Socket, endpoint: str, *, urgent: bool) -> None:
         """Connect a new socket, now or as soon as the address of the host is known."""
@@ -54,9 +54,9 @@ class Links:
         self._follow(socket, link)
 
     def update(self) -> None:
-        """Use the present keys and addresses also for sockets that are connected already.
+        """Apply the current keys and addresses to the connected sockets.
 
-        Call it in the thread of the sockets: every few seconds, and after `on_answer`.
+        Call this from the sockets' thread, every few seconds and after `on_answer`.
         """
         names: dict[str, Link] = {}
         for socket, link in list(self._links.items()):
@@ -83,10 +83,10 @@ class Links:
 
 
 class Link:
-    """The connections of one socket to one peer: one for each key, of which the peer accepts one.
+    """The connections from one socket to one peer: one per key, of which the peer accepts one.
 
-    A socket connects only once to the same endpoint, so each further connection writes the port with one more
-    zero before it. `urgent`: always reconnect quickly with the newest key.
+    ZeroMQ connects a socket only once to each endpoint string, so every additional connection prefixes the
+    port with another zero. With `urgent`, the newest key always reconnects quickly.
     """
 
     def __init__(self, host: str, port: str, *, urgent: bool) -> None:
@@ -97,8 +97,7 @@ class Link:
         self._zeros = count()
 
     def use(self, socket: Socket, address: str, pairs: tuple[KeyPair | None, ...]) -> None:
-        """Connect with the keys that are new, and end connections with keys that are not valid any more. If
-        the address has changed, that applies to all of them."""
+        """Connect with new keys and disconnect removed ones. If the address has changed, reconnect all keys."""
         has_moved = address != self._address
         for pair in list(self._endpoints):
             if has_moved or pair not in pairs:

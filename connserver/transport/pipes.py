@@ -22,7 +22,7 @@ from connserver.transport.links import RECONNECT_MS
 from connserver.transport.sockets import Sent
 
 NAME_BYTES = 255
-"""Longest name of a process that connects."""
+"""Maximum size of a connecting process's name."""
 BACKLOG = 1_024
 """Connections that may wait to be accepted: all workers of a node start together."""
 
@@ -39,7 +39,7 @@ class _Connection(asyncio.Protocol):
     ) -> None:
         self.name = b""
         self.number = 0
-        """Counts the connections of a server, whose names can be read in another order."""
+        """The order in which the server accepted this connection. Names can arrive in a different order."""
         self._on_message = on_message
         self._on_lost = on_lost
         self._unread = bytearray()
@@ -118,10 +118,10 @@ class _Connection(asyncio.Protocol):
 
 
 class PipeServer:
-    """Accepts connections and identifies them by name; `on_message(name, payload)`. A new connection replaces
-    an older one of the same name.
+    """Accepts named connections, and calls `on_message(name, payload)` for each message.
 
-    OSError if it cannot listen at the path. An existing socket file is replaced.
+    A new connection replaces an older one with the same name. An existing socket file is replaced. Raises
+    OSError if it cannot listen at `path`.
     """
 
     def __init__(
@@ -161,14 +161,13 @@ class PipeServer:
         return Sent.UNREACHABLE if connection is None else connection.send(payload)
 
     def set_reading(self, reading: bool) -> None:
-        """False: pause reading. Messages then wait in the sockets, and when these are full, at their
-        senders."""
+        """Pause or resume reading. While paused, messages queue in the sockets and then at their senders."""
         self._is_reading = reading
         for connection in [*self._connections.values(), *self._unnamed]:
             connection.set_reading(reading, self._loop)
 
     def close(self) -> None:
-        """Close all connections and stop listening; can be called twice."""
+        """Close all connections and stop listening. Idempotent."""
         self._opening.cancel()
         if self._server is not None:
             self._server.close()
@@ -185,6 +184,7 @@ class PipeServer:
             self._unnamed.discard(connection)
             connection.name = payload
             known = self._connections.setdefault(payload, connection)
+            # An older connection's name can be read after a newer one's, and must not displace it.
             if known.number < connection.number:
                 self._connections[payload] = connection
                 known.close()
@@ -200,11 +200,11 @@ class PipeServer:
 
 
 class Pipe:
-    """Connects to a PipeServer, and connects again whenever the connection ends.
+    """A connection to a PipeServer that reconnects automatically.
 
-    `on_message(payload)` is called for each message, `on_connected()` after each connect. `on_exited()`: the
-    process at the other end has exited, because it was connected and nothing listens there now; called again
-    with each attempt to connect.
+    Calls `on_message(payload)` for each message and `on_connected()` after each connect. Once it has been
+    connected, it calls `on_exited()` after every attempt that finds nothing listening, which means that the
+    peer has exited.
     """
 
     def __init__(
@@ -234,7 +234,7 @@ class Pipe:
         return Sent.UNREACHABLE if self._connection is None else self._connection.send(payload, before)
 
     def close(self) -> None:
-        """Close for good; can be called twice."""
+        """Close permanently. Idempotent."""
         self._closed = True
         self._timer.cancel()
         if self._connecting is not None:

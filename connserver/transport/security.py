@@ -1,15 +1,15 @@
-"""The secret of a cluster, which encrypts and authenticates the connections between its machines.
+"""The cluster secret, which encrypts and authenticates the connections between machines.
 
-The secret file (`cs-cluster keygen` makes it) is the same on all machines: one secret per line, the newest
-first. From each secret follows a pair of keys for CURVE, the encryption of ZeroMQ. Both ends of a connection
-use that pair, so only a process that has the secret can begin a handshake. Listening sockets use the newest
-secret; connecting ones try all of them. So the secret can be changed while the cluster runs.
+The secret file, created by `cs-cluster keygen`, is identical on all machines and has one secret per line,
+newest first. A key pair for CURVE, ZeroMQ's encryption, is derived from each secret. Both ends of a
+connection use that pair, so only a process that has the secret can start a handshake. Listening sockets use
+the newest secret and connecting sockets try all of them, which allows rotation while the cluster runs.
 
 A second key derived from each secret encrypts the stored plugin secrets (`connserver.plugin.secret_cipher`).
-When a secret is replaced, that key stays in the file as a comment, so that stored values and backups stay
+When a secret is retired, that key remains in the file as a comment, so that stored values and backups stay
 readable.
 
-Begin at `Keyring`. It needs the file only, not a cluster.toml.
+The entry point is `Keyring`, which needs only the file and no cluster.toml.
 """
 
 from __future__ import annotations
@@ -25,9 +25,9 @@ from connserver.errors import ConfigError, Fault
 from connserver.util.text_file import decode_text
 
 SECRET_CHARS: Final = 32
-"""Shortest secret. `keygen` makes longer ones, with 256 random bits."""
+"""Minimum length of a secret. `keygen` generates longer ones, with 256 random bits."""
 SECRETS: Final = 4
-"""Most secrets in one file; a change of the secret needs two. Each connection tries all of them."""
+"""Maximum number of secrets in a file, since each connection tries them all. A rotation needs two."""
 FILE_BYTES: Final = 65_536
 
 _PURPOSE: Final = b"connserver-curve"
@@ -48,10 +48,10 @@ class KeyPair:
 
 
 class Keyring:
-    """The keys of a cluster, from its secret file; ConfigError if that cannot be used.
+    """The keys derived from a cluster's secret file. Raises ConfigError if the file is unusable.
 
-    `pairs` follows changes of the file. If a changed file cannot be used, the keys stay as they are, and
-    `problem` says why.
+    `pairs` reloads the file when it changes. If it has become unusable, the previous keys remain in use and
+    `problem` gives the reason.
     """
 
     def __init__(self, file: Path) -> None:
@@ -79,7 +79,7 @@ class Keyring:
 
 
 def key_pair(secret: str) -> KeyPair:
-    """The keys that follow from a secret."""
+    """Derive the CURVE keys from a secret."""
     import zmq  # not at the top, because all commands import this module to check the configuration
     from zmq.utils import z85
 
@@ -88,7 +88,7 @@ def key_pair(secret: str) -> KeyPair:
 
 
 def storage_key(secret: str) -> bytes:
-    """The key for plugin secrets that follows from a cluster secret. It does not reveal the CURVE keys."""
+    """Derive the key for plugin secrets from a cluster secret. It does not reveal the CURVE keys."""
     return blake2b(secret.encode(), digest_size=32, person=_STORAGE_PURPOSE).digest()
 
 
@@ -147,7 +147,7 @@ def is_exposed(descriptor: int) -> bool:
 
 
 def _stamp(file: Path) -> Stamp:
-    """Changes with the file; zeros if it cannot be read."""
+    """Return a value that changes whenever the file does; zeros if it cannot be read."""
     try:
         found = file.stat()
     except OSError:

@@ -1,18 +1,18 @@
-"""Creates all ZeroMQ sockets, with the options they need.
+"""Creates all ZeroMQ sockets, with the options that they need.
 
-Why each option is set (libzmq 4.3.5, found by experiment):
+Each option overrides one of these default behaviours, observed with libzmq 4.3.5:
 
 * ROUTER_MANDATORY: a ROUTER silently drops messages for an unknown peer or above its high-water mark.
 * IMMEDIATE: a DEALER queues messages for a peer that is not connected.
 * ROUTER_HANDOVER: a second peer with the same identity is ignored.
 * RECONNECT_IVL: reconnecting takes 100 ms.
-* HEARTBEAT_*: a SUB or PUB does not notice when the other host has lost power or its network: the SUB
-  receives nothing more, and the PUB keeps everything it publishes.
+* HEARTBEAT_*: a SUB or PUB does not notice that the other host has lost power or its network. The SUB
+  receives nothing more, and the PUB queues everything that it publishes.
 * LINGER: a process waits at exit for unsent messages.
-* CURVE_*: connections are neither encrypted nor authenticated. Used for TCP if the context has a keyring.
-* HANDSHAKE_IVL: a process that is not admitted learns it only after 30 s.
+* CURVE_*: connections are neither encrypted nor authenticated. Set for TCP if the context has a keyring.
+* HANDSHAKE_IVL: a rejected process finds out only after 30 s.
 
-Messages in flight are lost when a connection breaks, so every protocol on top numbers its messages.
+Messages in flight are lost when a connection breaks, so every protocol above this layer numbers its messages.
 """
 
 from __future__ import annotations
@@ -37,8 +37,8 @@ from connserver.transport.links import split as split_endpoint
 from connserver.transport.security import Keyring
 from connserver.util.resolver import RESOLVER, UNKNOWN_HOST, is_address
 
-# pyzmq's send_multipart and recv_multipart take twice the time of what they call; so does combining flags per
-# message
+# Precomputed for the hot path: pyzmq's send_multipart and recv_multipart double the cost of a message, and so
+# does combining flags each time.
 _NOW, _MORE = zmq.NOBLOCK, zmq.NOBLOCK | zmq.SNDMORE
 _RCVMORE = zmq.RCVMORE
 
@@ -52,7 +52,7 @@ _FAILED = (
 _numbers = count()
 
 HANDSHAKE_MS = 2_000
-"""Until an encrypted connection is complete. Less than GOSSIP_RECONNECT_MS, so that failures are noticed."""
+"""Timeout of the CURVE handshake. It is below GOSSIP_RECONNECT_MS, so that failures are noticed."""
 
 
 class Socket(zmq.Socket[bytes]):
@@ -121,10 +121,10 @@ def _ignore(frames: list[bytes]) -> None:
 
 
 def _admit_members(context: Context, keyring: Keyring) -> None:
-    """Have ZeroMQ ask for each new connection to encrypted sockets of this context whether it is admitted.
+    """Start the ZAP handler (ZeroMQ RFC 27), which authenticates connections to encrypted sockets.
 
-    ZeroMQ asks over a socket (RFC 27). A thread answers, so that a busy event loop delays no connection. It
-    ends with the context.
+    The handler runs in a thread, so that a busy event loop does not delay connections. It ends with the
+    context.
     """
     # Not `context.socket`, because `Context.destroy` would close it in another thread than this one.
     requests: zmq.Socket[bytes] = zmq.Socket(context, zmq.REP)
@@ -138,7 +138,7 @@ def _answer(requests: zmq.Socket[bytes], keyring: Keyring) -> None:
         while True:
             version, number, _domain, _address, _identity, mechanism, *keys = requests.recv_multipart()
             is_member = mechanism == b"CURVE" and keyring.admits(z85.encode(keys[0]))
-            # 300: the other end tries again. After 400 it would not, even if it gets the right secret.
+            # After status 300 the peer retries. After 400 it would not, even once it has the right secret.
             status = b"200" if is_member else b"300"
             requests.send_multipart([version, number, status, b"", b"", b""])
     requests.close()
@@ -191,7 +191,7 @@ def _bind_name(socket: Socket, name: str, port: str) -> str:
             port = split_endpoint(bound[0])[1]
     if missing is not None and not bound:
         raise missing
-    # with several, each peer finds out which one it reaches
+    # With several addresses, return the name, so that each peer picks one that it can reach.
     return bound[0] if len(bound) == 1 else join(name, port)
 
 
@@ -211,8 +211,10 @@ def dealer(ctx: Context, identity: bytes, endpoint: str) -> Socket:
 
 
 def watched_dealer(ctx: Context, identity: bytes, endpoint: str) -> tuple[Socket, PeerMonitor]:
-    """The same with a monitor, which sees the connection from its beginning. It notices an exit by the first
-    attempt to reconnect, so that is made quickly."""
+    """Create a DEALER and a `PeerMonitor` that is attached before it connects.
+
+    The monitor detects an exit when the first reconnect is refused, so this socket reconnects quickly.
+    """
     socket = _make_dealer(ctx, identity)
     monitor = PeerMonitor(ctx, socket)
     _connect(socket, endpoint, urgent=True)
@@ -259,10 +261,10 @@ class Peer(Enum):
 
 
 class PeerMonitor:
-    """Detects that the peer of a socket has exited, or has another secret.
+    """Detects that a socket's peer has exited or uses a different secret.
 
-    `watched_dealer` creates it before the socket connects. Read `socket`, and pass what it returns to `read`.
-    A lost host is not detected, because it refuses nothing.
+    Pass the messages that arrive on `socket` to `read`. A lost host is not detected, because it does not
+    refuse connections.
     """
 
     def __init__(self, ctx: Context, watched: Socket) -> None:
@@ -274,7 +276,7 @@ class PeerMonitor:
         self._is_connected = self._was_connected = self._has_failed = False
 
     def read(self, frames: list[bytes]) -> Peer | None:
-        """What these frames report, if it matters. It is reported again for each attempt to connect."""
+        """Interpret a monitor event; None if it is irrelevant. Results repeat with each connection attempt."""
         event = int.from_bytes(frames[0][:2], sys.byteorder)  # pyzmq's parser would import asyncio and ssl
         if event == _SUCCEEDED:
             self._is_connected = self._was_connected = True
@@ -283,7 +285,8 @@ class PeerMonitor:
             self._has_failed = True
             return None if self._is_connected else Peer.OTHER_SECRET
         if event == zmq.EVENT_DISCONNECTED:
-            # After a failed handshake, that connection has ended, and not one with another key.
+            # After a failed handshake, this event is for that connection, not for a working one with another
+            # key.
             self._is_connected, self._has_failed = self._is_connected and self._has_failed, False
             return None
         return Peer.EXITED if self._was_connected and not self._is_connected else None
@@ -294,7 +297,7 @@ class PeerMonitor:
 
 
 def send(socket: Socket, frames: list[bytes]) -> Sent:
-    """Send without blocking, a long message in pieces. Expected failures are returned, not raised."""
+    """Send without blocking, in chunks if the message is large. Expected failures are returned, not raised."""
     if len(frames[-1]) > PIECE_BYTES:
         outcomes = (send(socket, [*frames[:-1], piece]) for piece in split(frames[-1]))
         return next((outcome for outcome in outcomes if outcome is not Sent.YES), Sent.YES)
@@ -312,7 +315,7 @@ def send(socket: Socket, frames: list[bytes]) -> Sent:
 
 
 def receive(socket: Socket) -> list[bytes] | None:
-    """The frames of the next message; None if there is none now, or only a part of a long one."""
+    """Return the frames of the next message, or None if no complete message is available."""
     while True:
         try:
             frames = [socket.recv(_NOW)]

@@ -1,4 +1,4 @@
-"""What hosts, addresses and origins are, without asking any network."""
+"""Classifies host names, IP addresses and origins, without network access."""
 
 from __future__ import annotations
 

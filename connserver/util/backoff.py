@@ -1,4 +1,4 @@
-"""Delays between attempts, which double up to a maximum."""
+"""Exponential backoff."""
 
 from __future__ import annotations
 

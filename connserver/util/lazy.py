@@ -1,7 +1,4 @@
-"""For packages whose modules are imported when one of their names is needed first.
-
-So commands and short processes start fast, which need only some of them.
-"""
+"""Lazy re-exports, so that commands and short-lived processes import only the modules that they use."""
 
 from __future__ import annotations
 
@@ -12,7 +9,7 @@ from typing import Any
 
 
 def importer(package: str, names: Collection[str], modules: Collection[str]) -> Callable[[str], Any]:
-    """The `__getattr__` of a package that offers `names`. `modules` are searched in this order."""
+    """Return a package `__getattr__` that imports each of `names` from the first of `modules` that has it."""
 
     def find(name: str) -> Any:
         if name in names:

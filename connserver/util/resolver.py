@@ -1,10 +1,10 @@
-"""Finds the IP addresses of host names, so that a slow or silent DNS server stops nothing.
+"""A caching DNS resolver that does not let a slow or unresponsive server block its callers.
 
-The system waits up to half a minute for DNS servers, and nothing can interrupt it. So each name is looked up
-in a thread of its own, for which callers wait only as long as they want to. An answer counts until there is
-another one: what was found is kept, also in files that the processes of this machine share.
+`getaddrinfo` can block for half a minute and cannot be interrupted. Each lookup therefore runs in its own
+thread, and callers wait for it with a timeout. A result stays valid until a later lookup succeeds, and is
+also cached in files that the processes of this machine share.
 
-`RESOLVER` is that of this process. It is not asked for IP addresses.
+`RESOLVER` is the instance for this process.
 """
 
 from __future__ import annotations
@@ -24,22 +24,22 @@ from connserver.util.addresses import is_host, packed_address
 from connserver.util.backoff import Backoff
 
 KNOWN_S: Final = 1.0
-"""So long a caller waits for newer addresses of a name if there are earlier ones."""
+"""How long a caller waits for a lookup if it can fall back on cached addresses."""
 UNKNOWN_S: Final = 15.0
-"""The same without earlier ones. After five seconds the system asks the second DNS server."""
+"""How long a caller waits if nothing is cached. The system tries the second DNS server after five seconds."""
 ACCEPT_S: Final = 1.0
-"""For one address of several to accept a connection."""
+"""Timeout for probing one of a host's addresses."""
 AGAIN_S: Final = Backoff(1.0, 15.0)
-"""Shortest and longest time between two questions for a host that cannot be reached."""
+"""Backoff between lookups of an unreachable host."""
 REFRESH_S: Final = 60.0
-"""The same, for all processes of this machine together, while nothing is wrong."""
+"""Interval between lookups of a reachable host, for all processes of this machine together."""
 FAILED_S: Final = 1.0
-"""So long a failure is the answer to all who ask, because each of them would wait for it again."""
+"""How long a failure is cached, so that successive callers do not each wait for it."""
 ADDRESSES: Final = 16
-"""Most addresses of one host that are used."""
+"""Maximum number of addresses used per host."""
 
 UNKNOWN_HOST: Final = "check /etc/hosts and the DNS servers of this machine, or write the IP address"
-"""What to do about a name without addresses."""
+"""The advice in errors about an unresolvable name."""
 
 Addresses = tuple[str, ...]
 
@@ -56,8 +56,7 @@ class _Question(Struct):
 
 
 class Resolver:
-    """Looks up names, and knows the last good answers. `folder`: where processes share these; None: they do
-    not."""
+    """Resolves host names and caches the results. Processes share the cache in `folder`, unless it is None."""
 
     def __init__(self, folder: Path | None = None) -> None:
         self.folder = folder
@@ -66,8 +65,7 @@ class Resolver:
         self._questions: dict[str, _Question] = {}
 
     def known(self, name: str) -> Addresses:
-        """The last good answer that a process of this machine has got, the best address first; () if there is
-        none. Does not wait."""
+        """Return the cached addresses, best first, or () if there are none. Does not block."""
         file = self._file(name)
         if file is not None:
             with contextlib.suppress(OSError, UnicodeDecodeError):
@@ -81,13 +79,13 @@ class Resolver:
         return self._found.get(name, ())
 
     def answered_at(self, name: str) -> float:
-        """When a process of this machine has got the last good answer, in Unix seconds; 0: never."""
+        """Return the Unix time of the last successful lookup on this machine, or 0 if there was none."""
         return self._stamps.get(name, (0, 0))[0] / 1e9
 
     def look_up(self, name: str, port: int = 0) -> Future[Addresses]:
-        """Ask for the addresses of a host; () if there is no answer, or none with addresses.
+        """Start a lookup, or join the one in progress. Its result is () if it fails.
 
-        Of several addresses, the first is then one that accepts connections to `port`.
+        If the host has several addresses, one that accepts connections on `port` is put first.
         """
         last = self._questions.get(name)
         if last is not None and (not last.answer.done() or time.monotonic() - last.failed_at < FAILED_S):
@@ -99,10 +97,10 @@ class Resolver:
         return question.answer
 
     def find(self, host: str, port: int = 0, unknown_s: float = UNKNOWN_S) -> Addresses:
-        """Wait for the addresses of a host, but only until KNOWN_S after the question if earlier ones are
-        known.
+        """Resolve a host, blocking for a limited time.
 
-        () if none are found within `unknown_s`.
+        Falls back on cached addresses KNOWN_S after the lookup started. Without any, returns () after
+        `unknown_s`.
         """
         if is_address(host):
             return (host,)
@@ -113,10 +111,9 @@ class Resolver:
         return known
 
     def own_address(self, host: str) -> str:
-        """The address at which this machine listens under a name: that of IPv4, if there is one. OSError if
-        there is none.
+        """Return the address to listen on for a host name, preferring IPv4. Raises OSError if there is none.
 
-        `::` stands for all addresses of both families, also on a machine without IPv6.
+        `::` means all addresses of both families, and is accepted even on a machine without IPv6.
         """
         if host == "::" and not _has_ipv6():
             return "0.0.0.0"
@@ -140,7 +137,7 @@ class Resolver:
         try:
             rows = socket.getaddrinfo(name, None, type=socket.SOCK_STREAM)
             found = tuple(dict.fromkeys(str(row[4][0]) for row in rows))[:ADDRESSES]
-            if known and known[0] in found:  # a connection that works must stay
+            if known and known[0] in found:  # keep the current address first, so that its connections survive
                 found = (known[0], *(each for each in found if each != known[0]))
             if len(found) > 1 and port:
                 found = _accepting_first(found, port)
@@ -167,8 +164,10 @@ RESOLVER = Resolver()
 
 
 def _accepting_first(addresses: Addresses, port: int) -> Addresses:
-    """Move to the front the first address that accepts a connection, or else the first that refuses it: there
-    the host can be reached, but the process does not run."""
+    """Move the first address that accepts a connection to the front.
+
+    Failing that, use the first that refuses it: the host is reachable there, although the process is down.
+    """
     best = ""
     for address in addresses:
         try:
@@ -184,10 +183,10 @@ def _accepting_first(addresses: Addresses, port: int) -> Addresses:
 
 
 class Schedule:
-    """Decides when a process looks up the name of a host to which it connects. Pure; times in Unix seconds.
+    """Decides when to resolve a peer's host name again. It does no I/O; times are in Unix seconds.
 
-    While the host can be reached, its addresses are looked up now and then, since a container that moves gets
-    others. A new connection is a sign that the last one did not work.
+    A reachable host is refreshed periodically, since a container's addresses change when it moves. A new
+    connection suggests that the previous one failed, and triggers a lookup with backoff.
     """
 
     def __init__(self) -> None:
@@ -195,7 +194,7 @@ class Schedule:
         self._doubts = 0
 
     def connecting(self, now: float) -> bool:
-        """A connection is being made. Whether to look up the name now."""
+        """Record a connection attempt, and return whether to look up the name now."""
         passed = abs(now - self._asked_at)
         if passed >= REFRESH_S:
             self._doubts = 0
@@ -205,7 +204,7 @@ class Schedule:
         return True
 
     def tick(self, now: float, answered_at: float, *, is_known: bool) -> bool:
-        """The same, from time to time. `answered_at`: when a process of this machine got an answer."""
+        """Return whether a periodic lookup is due. `answered_at` is the last successful one on this machine."""
         if not is_known:
             return self.connecting(now)
         if min(abs(now - self._asked_at), abs(now - answered_at)) < REFRESH_S:

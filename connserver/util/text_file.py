@@ -1,7 +1,7 @@
-"""Text files that people write, as editors and shells of all systems save them.
+"""Decodes hand-edited text files, whichever editor, shell or operating system saved them.
 
-Every such file is decoded here: cluster.toml, local.toml, plugin.toml, secrets, certificates and DSNs.
-Windows adds a byte order mark or writes UTF-16, and a secret often has a line end that is no part of it.
+This covers cluster.toml, local.toml, plugin.toml, secrets, certificates and DSNs. Windows tools add a byte
+order mark or write UTF-16, and a secret often has a trailing newline that is not part of it.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ def decode_text(data: bytes) -> str:
 
 
 def encode_like(text: str, original: bytes) -> bytes:
-    """An edited text, with the encoding and the line ends of the file that it was decoded from."""
+    """Encode edited text with the encoding and line endings of the original file."""
     encoding = detect_encoding(original)
     return (text.replace("\n", "\r\n") if "\r\n" in original.decode(encoding) else text).encode(encoding)
 
@@ -37,10 +37,10 @@ def versions(files: Iterable[Path]) -> list[tuple[int, int, int]]:
 
 
 def secret_forms(content: bytes) -> tuple[bytes, ...]:
-    """What programs take for the secret in a file, without duplicates.
+    """Return the distinct ways in which programs interpret a secret file.
 
-    First the bytes without white space at both ends, with which `cs-cluster` signs; then the text in UTF-8,
-    which is the same unless an editor has changed the encoding; then the whole file, with its line end.
+    In order: the stripped bytes, with which `cs-cluster` signs; the stripped text in UTF-8, which differs
+    only if an editor changed the encoding; and the whole file, including its trailing newline.
     """
     forms = [content.strip()]
     try:
@@ -57,8 +57,10 @@ def unquoted(text: str) -> str:
 
 
 def dsn_of(content: bytes) -> str:
-    """The DSN in a file: alone, in quotes, or after a name such as `DSN=`; UnicodeDecodeError if it is no
-    text."""
+    """Extract the DSN from a file, where it may be quoted or follow a name such as `DSN=`.
+
+    Raises UnicodeDecodeError if the file is not text.
+    """
     lines = [line.strip() for line in decode_text(content).split("\n")]
     dsn = " ".join(line for line in lines if line and not line.startswith("#"))
     if assigned := _ASSIGNED.fullmatch(dsn):

@@ -1,14 +1,19 @@
-"""All messages between processes: one record per message. A tag must never be used again for another message.
+"""The specification of all messages between processes, with one record type for each message.
 
 * `streams`: between gateways and workers, and between workers.
+* `inputs`, `updates`: the bodies of the stream items that carry player inputs and state updates.
 * `workers`: between a worker and the gossip process of its node.
 * `log`: the entries of a group's log, and snapshots.
 * `nodes`: between gossip processes.
-* `routes`: the routing table, and reports of gateways and supervisors.
-* `administration`: requests of the command line, and of gateways that join from other machines.
+* `routes`: the routing table, and the reports of gateways and supervisors.
+* `administration`: requests from operators' tools, and from gateways that join from other machines.
 
-A *grant* is a worker's right to execute for its group. A *boot* is a random number for one run of a process.
-A *stream* is the numbered sequence of messages between one boot and one grant, in one direction.
+A *grant* is a worker's right to execute requests for its group. A *boot* is a random number that identifies
+one run of a process. A *stream* is the numbered sequence of messages between one boot and one grant, in one
+direction. An *op* is a position in a group's log, and an *era* is its recovery epoch.
+
+Records are encoded as arrays, so fields are identified by position. To stay compatible with earlier releases,
+only append fields, give them defaults, and never reuse a tag.
 """
 
 from connserver.cluster.activity_page import WorkerCrash

@@ -1,5 +1,7 @@
-"""The contents of a group's log: images of changed objects, and outputs to send after the commit. Also
-snapshots."""
+"""The entries of a group's log, and the snapshots that replace a prefix of it.
+
+An entry holds images of the changed objects, and the outputs to send once it is committed.
+"""
 
 from __future__ import annotations
 
@@ -7,7 +9,9 @@ from connserver.protocol.records import Row, field
 
 
 class Image(Row):
-    """An object after a change. `data`: a msgpack map of its stored fields, None if it was deleted."""
+    """The state of an object after a change. `data` is a msgpack map of its stored fields, or None if the
+    object was deleted.
+    """
 
     oid: int
     kind: str
@@ -16,12 +20,12 @@ class Image(Row):
 
 
 class Entry(Row, tag=1):
-    """What one turn of a worker changed, and the outputs to send once it is committed.
+    """The changes of one turn of a worker, and the outputs to send once they are committed.
 
-    `received`: (gateway boot, op): the gateway needs no outputs up to this op any more, so replicas drop
-    them. `suspects`: requests that were running when a worker crashed: (gateway boot, connection, sequence),
-    or (0, group + 1, number) for a parcel, or zeros for a tick. They are counted when the entry is
-    applied.
+    * `received`: pairs of (gateway boot, op). The gateway no longer needs the outputs up to that op, so
+      replicas discard them.
+    * `suspects`: the requests that were running when a worker crashed, each an `activity_page.Source`. They
+      are counted when the entry is applied.
     """
 
     images: list[Image]
@@ -31,10 +35,11 @@ class Entry(Row, tag=1):
 
 
 class OutputBatch(Row):
-    """Outputs for one gateway, as parallel arrays.
+    """The outputs for one gateway, as parallel arrays.
 
-    `targets[i]`: the numbers of the connections that get `bodies[i]`. `kinds[i]`: an OutputKind.
-    `answers[i]`: the sequence of the answered request for a REPLY, else 0.
+    * `targets[i]`: the numbers of the connections that receive `bodies[i]`.
+    * `kinds[i]`: an `OutputKind`.
+    * `answers[i]`: for a REPLY, the sequence number of its request; otherwise 0.
     """
 
     gateway: int
@@ -45,10 +50,10 @@ class OutputBatch(Row):
 
 
 class Patch(Row):
-    """A change of an object whose former image had `length` bytes.
+    """A binary delta against an object's previous image, which has `length` bytes.
 
-    For each i, `keep[i]` bytes of that stay, and the following `drop[i]` are replaced by `insert[i]`; then
-    the rest stays. `crc`: of the new image.
+    For each i, copy `keep[i]` bytes, then replace the next `drop[i]` bytes with `insert[i]`. Finally, copy
+    the remainder. `crc` is the checksum of the resulting image.
     """
 
     oid: int
@@ -60,7 +65,7 @@ class Patch(Row):
 
 
 class PatchedEntry(Row, tag=67):
-    """An entry in the log, if it changes large objects whose former images its reader has."""
+    """An `Entry` that encodes large objects as patches. Its reader must have their previous images."""
 
     images: list[Image]
     patches: list[Patch]
@@ -70,13 +75,15 @@ class PatchedEntry(Row, tag=67):
 
 
 class Cause(Row):
-    """A callback or an operator's command that has changed objects, for the history.
+    """The history record of a callback or an operator's command that changed objects.
 
-    `action`: 16 bytes that it shares with all calls that followed from the same request, timer or command;
-    `depth`: how many of them have led to it. `at`: Unix seconds. `user`, `name`: who has caused it; 0 and ""
-    for the server, 0 and "operator" for an operator. `called`: the method or command. `former`: objects as
-    they were before, without data if they did not exist. `patches`: the same for large ones, to be applied to
-    what they were afterwards.
+    * `action`: 16 bytes shared by all calls that descend from the same request, timer or command.
+    * `depth`: the number of calls in that chain before this one.
+    * `at`: Unix time in seconds.
+    * `user`, `name`: the initiator; 0 and "" for the server, 0 and "operator" for an operator.
+    * `called`: the method or command.
+    * `former`: the images before the change, without data for objects that did not exist.
+    * `patches`: replace `former` for large objects; they apply to the images after the change.
     """
 
     action: bytes
@@ -90,9 +97,9 @@ class Cause(Row):
 
 
 class RecordedEntry(Entry, tag=70):
-    """An entry with the causes of its changes. It is written only while history is kept.
+    """An entry with the causes of its changes, written only while history is enabled.
 
-    `patches`: as in a PatchedEntry.
+    `patches` has the same meaning as in `PatchedEntry`.
     """
 
     causes: list[Cause] = field(default_factory=list)
@@ -100,10 +107,10 @@ class RecordedEntry(Entry, tag=70):
 
 
 class GetSnapshot(Row, tag=2):
-    """A worker that cannot read the archive requests the group's state from the group's primary worker.
+    """Requests a group's state from its primary worker. Sent by a worker that cannot read the archive.
 
-    `request`: a number chosen by the worker for the whole snapshot. It requests part 0 first, and each
-    further part when the previous one has arrived. A part that did not arrive is requested again.
+    `request` is chosen by the sender and identifies the whole transfer. The sender requests the parts one at
+    a time, starting at 0, and repeats a request that is not answered.
     """
 
     group: int
@@ -112,8 +119,7 @@ class GetSnapshot(Row, tag=2):
 
 
 class SnapshotPart(Row, tag=3):
-    """One part of the committed state after `op` of `era`. `archived`: the op up to which the archive is
-    complete."""
+    """One part of the committed state after `op` of `era`. The archive is complete up to op `archived`."""
 
     group: int
     request: int

@@ -1,4 +1,4 @@
-"""Messages between gossip processes: heartbeats, records of nodes, introductions, and forwarded requests."""
+"""Messages between gossip processes: heartbeats, node records, introductions and forwarded requests."""
 
 from __future__ import annotations
 
@@ -9,16 +9,18 @@ from connserver.cluster.messages.routes import GatewayReport, ProcessRecord, Row
 from connserver.protocol.records import Meta, Number, Row, field
 
 TEXT_CHARS = 1 << 20
-"""Longest text of the settings of a cluster, and of a cluster.toml."""
+"""Maximum length of a cluster's serialized settings, and of a cluster.toml."""
 SettingsText: TypeAlias = Annotated[str, Meta(max_length=TEXT_CHARS)]
 Milliseconds: TypeAlias = Annotated[int, Meta(ge=0, le=60_000)]
 
 
 class Sighting(Row):
-    """The newest heartbeat of another node that the sender knows of, directly or through others.
+    """The latest heartbeat of another node that the sender has seen, directly or through gossip.
 
-    `state`: "alive", "suspect", "dead" or "stopped". `declared_dead`: alive here, but another node has
-    declared this incarnation dead, so that the node must raise it. `process`: which process sent it.
+    * `state`: "alive", "suspect", "dead" or "stopped".
+    * `declared_dead`: the sender considers the node alive, but another node has declared this incarnation
+      dead. The node must refute that by raising its incarnation.
+    * `process`: the id of the process that sent the heartbeat.
     """
 
     node: str
@@ -30,7 +32,7 @@ class Sighting(Row):
 
 
 class RecordVersion(Row):
-    """The newest record of a node that the sender has. The greater (incarnation, version) is newer."""
+    """The version of a node's record that the sender holds. Versions are ordered by (incarnation, version)."""
 
     node: str
     incarnation: int
@@ -38,15 +40,19 @@ class RecordVersion(Row):
 
 
 class Heartbeat(Row, tag=60):
-    """Sent ten times a second from each gossip process to all others. `number` rises by one each time.
+    """Sent by each gossip process to all others every GOSSIP_HEARTBEAT_MS, and sooner after a change.
 
-    `digest`: hash of the settings that must be equal on all nodes. `settings` and `settings_number` name the
-    settings in force (`connserver.config.in_force`). `nodes`: hash of the names of all nodes. `heartbeat_ms`
-    and `suspicion_ms`: those of its logs, 0 if it does not say.
-    `placement`: hash of the placement, "" if there is none yet. `leaving`: the node is stopping in order.
-    `failure`: why this process must exit now, or "". `process`: the id of this run of a gossip process
-    (`gossip.peers.handshake`). `wall_ms`: the Unix time at the sender, 0 if it does not say. `level`:
-    the one that the cluster uses, as far as the sender knows.
+    * `number`: increases by one with each heartbeat.
+    * `leaving`: the node is shutting down gracefully.
+    * `digest`: a hash of the settings that must be equal on all nodes.
+    * `placement`: a hash of the placement, or "" if there is none yet.
+    * `failure`: why this process must exit now, or "".
+    * `process`: the id of this run of the gossip process (see `gossip.peers.handshake`).
+    * `wall_ms`: the sender's Unix time, or 0 if not reported.
+    * `settings`, `settings_number`: identify the active settings (see `connserver.config.in_force`).
+    * `nodes`: a hash of the names of all nodes.
+    * `heartbeat_ms`, `suspicion_ms`: the timing of the sender's replicas, or 0 if not reported.
+    * `level`: the cluster's active feature level, as far as the sender knows.
     """
 
     cluster: str
@@ -70,12 +76,15 @@ class Heartbeat(Row, tag=60):
 
 
 class GroupPosition(Row):
-    """The state of a node's replica of a group. `status`: blank, forming, normal, view_change or recovering;
-    following if it copies the log, and the group may move there.
+    """The state of a node's replica of a group.
 
-    `head`, `commit`, `base` and `archived` are ops of its log. `ready`: its worker could become primary.
-    `problem`: why the replica does not take part, or "". `nodes`: which have the group in this view, as far
-    as it knows. `waits`: what keeps it from moving to others, if that takes long.
+    * `status`: "blank", "forming", "normal", "view_change" or "recovering"; or "following" for a learner,
+      which copies the log so that the group can move to its node.
+    * `head`, `commit`, `base`, `archived`: ops of its log.
+    * `ready`: its worker could become the primary.
+    * `problem`: why the replica does not participate, or "".
+    * `nodes`: the group's members in this view, as far as the replica knows.
+    * `waits`: what blocks a move to other nodes, once the move has taken long.
     """
 
     group: Number
@@ -93,14 +102,18 @@ class GroupPosition(Row):
 
 
 class WorkerRecord(Row):
-    """A worker of a node. `state`: "serving" (it holds `grant`), "ready" (it applies the log), "loading", or
-    "gone" (exited). `grant` is the last one it had, even if it is void.
+    """The state of one of a node's workers.
 
-    `quarantined`: methods that are not run any more because they crashed workers. `failing`: methods that
-    failed recently. `parked_calls` and `held_timers` wait for an operator or a plugin. `damaged`: objects
-    whose stored form cannot be read. `full_mb`: the memory limit, if it is reached, else 0; `filling_mb`: the
-    same if it is near. `slow`: methods that run less often than declared, because the worker has too much to
-    do. `groups`: those that it knows, as in `StreamOpened`.
+    * `grant`: its most recent grant, even if that has been revoked.
+    * `state`: "serving" (it holds `grant`), "ready" (it applies the log), "loading", or "gone" (it has
+      exited).
+    * `quarantined`: methods that are disabled because they crashed workers.
+    * `parked_calls`, `held_timers`: how many calls and timers wait for an operator or a plugin.
+    * `failing`: methods that failed recently.
+    * `damaged`: objects whose stored form cannot be read.
+    * `full_mb`, `filling_mb`: the memory limit if it is reached or nearly reached, respectively; otherwise 0.
+    * `slow`: methods that run less often than declared because the worker is overloaded.
+    * `groups`: the groups that the worker knows, as in `StreamOpened`.
     """
 
     group: Number
@@ -125,8 +138,11 @@ class WorkerRecord(Row):
 
 
 class AlertRecord(Row):
-    """A problem that needs a person. `severity`: "warning" or "critical"; `since_ms`: Unix time; `name`: see
-    `gossip.alerts.registry`."""
+    """A problem that needs an operator's attention.
+
+    `since_ms` is Unix time, `severity` is "warning" or "critical", and `name` is one of those in
+    `gossip.alerts.registry`.
+    """
 
     since_ms: int
     severity: Text
@@ -136,9 +152,14 @@ class AlertRecord(Row):
 
 
 class SettingsUse(Row):
-    """Which settings a node uses, as hashes of `connserver.config.shared`. `running`: those with which it was
-    started; `file`: those of its cluster.toml, which has changed since the settings came into force if
-    `is_edited`. `turn`: whether it restarts for new settings, and `waits`: for what, see `gossip.rollout`."""
+    """The settings of a node, as hashes computed by `connserver.config.shared`.
+
+    * `running`: the settings with which the node was started.
+    * `file`: the settings in its cluster.toml.
+    * `is_edited`: that file has changed since the active settings were applied.
+    * `turn`, `waits`: whether the node is restarting for new settings, and what blocks it (see
+      `gossip.rollout`).
+    """
 
     running: str
     file: str
@@ -148,12 +169,16 @@ class SettingsUse(Row):
 
 
 class NodeRecord(Row):
-    """The state of one node, written only by the node itself. `refusal`: why it serves nothing, or "".
-    `crashes`: crashes of its workers that their groups do not know yet. `receives_from`: the nodes whose
-    heartbeats it receives directly. `peers`: the other nodes of its cluster.toml; None if it does not say.
-    `release`: its version, and `level`: the highest one that it knows. `even`: whether groups must be spread
-    evenly over the nodes, as far as it knows. `planned`: the first partition of each group, with the one that
-    is made next."""
+    """The state of one node. Only that node writes it.
+
+    * `refusal`: why the node serves nothing, or "".
+    * `crashes`: worker crashes that have not been reported to their groups yet.
+    * `receives_from`: the nodes whose heartbeats it receives directly.
+    * `peers`: the other nodes in its cluster.toml, or None if not reported.
+    * `release`, `level`: its version, and the highest feature level that it supports.
+    * `even`: whether groups must be balanced across the nodes, as far as it knows.
+    * `planned`: the first partition of each group, including the group that the next split creates.
+    """
 
     node: str
     incarnation: Number
@@ -176,19 +201,19 @@ class NodeRecord(Row):
 
 
 class GetRecords(Row, tag=61):
-    """Request the newest records of these nodes, which the receiver has according to its heartbeat."""
+    """Requests the latest records of these nodes, which the receiver advertised in its heartbeat."""
 
     nodes: list[str]
 
 
 class Records(Row, tag=62):
-    """The answer to GetRecords."""
+    """The reply to `GetRecords`."""
 
     records: list[NodeRecord]
 
 
 class GetIntroduction(Row, tag=63):
-    """Request an Introduction. The sender lacks a placement, or has another configuration."""
+    """Requests an `Introduction`. Sent by a node that lacks a placement or has a different configuration."""
 
     cluster: str
 
@@ -212,7 +237,7 @@ class Introduction(Row, tag=64):
 
 
 class Forward(Row, tag=65):
-    """An administrator's request for the worker of `group` on the receiving node."""
+    """An admin request, forwarded to the worker of `group` on the receiving node."""
 
     number: int
     group: int
@@ -230,11 +255,11 @@ class ForwardReply(Row, tag=66):
 
 
 class GetSettings(Row, tag=68):
-    """Request the settings in force, of which the receiver has newer ones according to its heartbeat."""
+    """Requests the active settings from a node whose heartbeat advertised newer ones."""
 
 
 class Settings(Row, tag=69):
-    """The answer to GetSettings: the fields of `connserver.config.in_force.InForce`."""
+    """The reply to `GetSettings`, with the fields of `connserver.config.in_force.InForce`."""
 
     number: Number
     text: SettingsText

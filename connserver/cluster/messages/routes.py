@@ -11,16 +11,17 @@ T = TypeVar("T")
 Rows: TypeAlias = Annotated[list[T], Meta(max_length=RECORD_ROWS)]
 Text: TypeAlias = Annotated[str, Meta(max_length=RECORD_TEXT_CHARS)]
 Shown: TypeAlias = dict[str, str | int | float | bool | None]
-"""A row that `status` and alerts show, such as a plugin."""
+"""One row of `status` or of an alert, such as a plugin."""
 StorageState: TypeAlias = Annotated[dict[str, Any], Meta(max_length=64)]
-"""What the supervisor reports of PostgreSQL."""
+"""The state of PostgreSQL, as reported by the supervisor."""
 
 
 class RouteEntry(Row):
-    """Which worker serves a group. `state`: "ready", "starting" or "unavailable"; `reason` says why.
+    """The worker that serves a group. Entries of one group are ordered by (era, view, grant).
 
-    `replicas`: the nodes that have the group; `moving_to`: those that it is moving to, if it is.
-    Of two entries for a group the one with the greater (era, view, grant) is newer.
+    * `replicas`: the nodes that replicate the group.
+    * `state`: "ready", "starting" or "unavailable"; `reason` explains it.
+    * `moving_to`: the target nodes while the group is being moved.
     """
 
     group: int
@@ -38,11 +39,13 @@ class RouteEntry(Row):
 
 
 class Routes(Row, tag=40):
-    """The routing table of one gossip process. Complete in replies and every two seconds; in between only the
-    changed entries are published.
+    """The routing table of one gossip process.
 
-    `digest`: the hash of its configuration. Processes with another one ignore the table. `prepared`: the
-    nodes of further groups, which will come from divisions.
+    Replies contain the complete table, and it is published every two seconds. In between, only changed
+    entries are published.
+
+    * `digest`: a hash of the sender's configuration. Processes with a different one ignore the table.
+    * `prepared`: the nodes of the groups that pending splits will create.
     """
 
     digest: str
@@ -53,19 +56,20 @@ class Routes(Row, tag=40):
 
 
 class GetRoutes(Row, tag=41):
-    """Request the complete Routes from a local gossip process, because a new subscription may have missed
-    some."""
+    """Requests the complete `Routes` from a local gossip process, since a new subscriber can miss updates."""
 
     process: str
 
 
 class GatewayReport(Row, tag=42):
-    """Sent once a second from each gateway to the gossip process of its node, which answers with
-    GatewayAdvice and has the last one in its node record.
+    """Sent once a second by each gateway to the gossip process of its node.
 
-    `missing`: the groups that this gateway does not reach, or that are not served. `problem`: why it does not
-    serve, or "". `advice`: what to change so that clients can connect that were refused lately. `release`:
-    its version, and `level`: the highest one that it knows.
+    The gossip process replies with `GatewayAdvice` and includes the latest report in its node record.
+
+    * `missing`: the groups that this gateway cannot reach, or that have no primary worker.
+    * `problem`: why the gateway is not serving, or "".
+    * `advice`: what to change so that recently rejected clients can connect.
+    * `release`, `level`: its version, and the highest feature level that it supports.
     """
 
     name: Text
@@ -81,9 +85,13 @@ class GatewayReport(Row, tag=42):
 
 
 class GatewayAdvice(Row, tag=44):
-    """`leave`: why the gateway must leave its clients to those of other nodes, or "". `settings`: hash of
-    those of the gossip process. `at_once`: the reason has already lasted longer than a failover. `level`:
-    what the gateway may send (`connserver.cluster.feature_levels`)."""
+    """The reply to a `GatewayReport`.
+
+    * `leave`: why the gateway must hand its clients over to the gateways of other nodes, or "".
+    * `settings`: a hash of the gossip process's settings.
+    * `at_once`: the reason to leave has already lasted longer than a failover.
+    * `level`: the active feature level, which limits what the gateway may send.
+    """
 
     leave: str
     settings: str
@@ -92,9 +100,10 @@ class GatewayAdvice(Row, tag=44):
 
 
 class ProcessRecord(Row):
-    """A process as its supervisor sees it. `state`: starting, ready, stopped, failed or backoff.
+    """A process as its supervisor sees it.
 
-    `last_end`: how the previous run ended, if it failed.
+    `state` is "starting", "ready", "stopped", "failed" or "backoff". `last_end` describes how the previous
+    run ended, if it failed.
     """
 
     node: Text
@@ -109,9 +118,11 @@ class ProcessRecord(Row):
 
 
 class ProcessTable(Row, tag=43):
-    """Sent from the supervisor of a host to the gossip processes of its nodes, on every change and every two
-    seconds. `low_disk` and `low_memory`: what the host has little of and what to do, or "". `outdated`: nodes
-    that must restart for changed settings of the host."""
+    """Sent by a host's supervisor to its nodes' gossip processes, on every change and every two seconds.
+
+    * `low_disk`, `low_memory`: a description of the shortage with its remedy, or "".
+    * `outdated`: the nodes that must restart to apply changed host settings.
+    """
 
     host: str
     processes: Rows[ProcessRecord]
@@ -122,6 +133,6 @@ class ProcessTable(Row, tag=43):
 
 
 class RestartNode(Row, tag=45):
-    """To the supervisor: restart the processes of this node, with the settings that are in its folder."""
+    """Asks the supervisor to restart a node's processes with the settings in the node's directory."""
 
     node: str

@@ -1,4 +1,9 @@
-"""Numbered streams between gateways and workers, and between workers."""
+"""The messages of the numbered streams between gateways and workers, and between workers.
+
+`Requests`, `Outputs` and the two outbox messages carry the stream's `grant`, their own sequence `number`, and
+`acked`, the last number received in the opposite direction. `connserver.cluster.stream` implements
+acknowledgement and retransmission.
+"""
 
 from __future__ import annotations
 
@@ -12,45 +17,56 @@ class RequestKind(IntEnum):
     """The kind of a request from a gateway. Each body is a packed canonical map, unless stated otherwise."""
 
     CALL = 0
-    """A message of a client."""
+    """A message from a client."""
     LOGIN = 1
-    """`{user, roles, next, encoding, address, message?, claims?, proof?}`: bind this connection to the user;
-    answer BOUND.
+    """Binds this connection to a user; answered with BOUND.
 
-    `message`: the login message to reply to; without it the login is implicit. `proof`: the credentials to
-    check, if a plugin is the login provider. `claims`: what a token says about the user. `other_names`:
-    further forms of the name, for OTHER_NAME.
-    `next`: the digest of the secret with which the client can resume the session on another connection.
-    `address`: the client's, for `ctx.address`; gateways of earlier releases omit it.
+    The body is `{user, roles, next, encoding, address, message?, claims?, proof?, other_names?}`.
+
+    * `next`: the digest of the secret with which the client can resume the session on another connection.
+    * `address`: the client's address, for `ctx.address`. Gateways of earlier releases omit it.
+    * `message`: the login message to reply to. Without it, the login is implicit.
+    * `claims`: the claims of the user's token.
+    * `proof`: the credentials to check, if a plugin is the login provider.
+    * `other_names`: alternative forms of the user's name, for OTHER_NAME.
     """
     RESUME = 2
-    """`{resume, next, n, rooms, encoding, address, message}`: bind this connection to an existing session.
+    """Binds this connection to an existing session.
 
-    `resume`: the hashed token, see `connserver.auth.resume_tokens`; `next`: as in LOGIN. With
-    `rebind`, and without `message`, the gateway tells a new grant which session this connection has. With
-    `confirmed` it repeats the request after CONFIRM.
+    The body is `{resume, next, n, rooms, encoding, address, message}`. `resume` is the hashed token (see
+    `connserver.auth.resume_tokens`), and `next` is as in LOGIN. A gateway sets `rebind` and omits `message`
+    to tell a new grant which session the connection has. It sets `confirmed` when it repeats the request
+    after CONFIRM.
     """
     REJECTED = 3
-    """A refused message: the body is the error reply, which the worker sends back in order."""
+    """A message that the gateway rejected. The body is the error reply, which the worker echoes so that
+    replies stay in order.
+    """
     GONE = 4
     """The connection is closed. Its session can still be resumed for a while. The body is empty."""
     HTTP = 5
-    """An HTTP request, from `Level.HTTP` on. The body is an `HttpCall`, and the reply can have the field
-    `elsewhere`: the group whose worker must get it; with `partition`, the one that has that partition."""
+    """An HTTP request, from `Level.HTTP` on. The body is an `HttpCall`.
+
+    The reply can redirect the request: `elsewhere` names the group that must handle it. If `partition` is
+    also set, the group that owns that partition must.
+    """
     INPUT = 6
     """A player's input for a room of this group, which gets no REPLY; see
     `connserver.cluster.messages.inputs`.
     """
     PLAIN_UPDATES = 7
-    """This connection has the whole state of `room` and reads no compact updates, so the worker need not pack
-    them for it. From `Level.INPUTS` on. A hint, which gets no REPLY and may be lost."""
+    """A hint that this connection has the full state of `room` and does not read compact updates, so the
+    worker need not encode them for it. It gets no REPLY and may be lost. From `Level.INPUTS` on.
+    """
 
 
 class OutputKind(IntEnum):
     """The kind of an output to a gateway. Each body is a packed canonical map, unless stated otherwise."""
 
     REPLY = 0
+    """The reply to the request whose sequence number is in `answers`."""
     EVENT = 1
+    """A message that the server sends on its own initiative."""
     BOUND = 2
     """This connection is logged in. The body is a `Bound`."""
     CLOSE = 3
@@ -58,11 +74,13 @@ class OutputKind(IntEnum):
     VOLATILE = 4
     """Volatile values with `room` and `key`s. For a slow client the gateway keeps only the latest ones."""
     CONFIRM = 5
-    """The client may have given this RESUME up: if it still waits, repeat the request with `confirmed`, and
-    those after it. The body is an empty map."""
+    """The client may have abandoned this RESUME. If it is still waiting, the gateway repeats the request with
+    `confirmed`, followed by all later requests. The body is an empty map.
+    """
     OTHER_NAME = 6
-    """There is no user with the name of this LOGIN: repeat it, and the requests after it, with the first of
-    its `other_names`, at the home of that name. The body is an empty map."""
+    """No user has the name in this LOGIN. The gateway repeats it and all later requests with the first of its
+    `other_names`, at the group that owns that name. The body is an empty map.
+    """
     INPUT_METHODS = 7
     """Which methods accept inputs; see `connserver.cluster.messages.inputs.InputMethods`."""
     RECEIVED = 8
@@ -80,26 +98,31 @@ UNLOGGED_OUTPUTS: Final = frozenset(
 
 
 class Bound(Record):
-    """`resume`: the hashed token of its session. Its client has the direct events up to `n`."""
+    """The body of `OutputKind.BOUND`. `resume` is the session's hashed token, and the client has received the
+    session's direct events up to number `n`.
+    """
 
     resume: str
     n: int = 0
 
 
 class Closing(Record):
-    """`code`: a WebSocket close code."""
+    """The body of `OutputKind.CLOSE`. `code` is a WebSocket close code."""
 
     code: int = 1000
     reason: str = ""
 
 
 class HttpCall(Record, kw_only=True, omit_defaults=True):
-    """An HTTP request, whose headers have names in small letters.
+    """The body of `RequestKind.HTTP`.
 
-    `login`: whom the token in it belongs to, as in a LOGIN; empty without a token. `refusal`: why that was
-    not accepted, or "". `call`: the method to call with the `arguments` from the body; "" for requests that
-    plugins answer. `number`: that of the request at its gateway, which stays when another group gets it.
-    `address`: the client's.
+    * `headers`: with lowercase names.
+    * `login`: the identity in the request's token, as in a LOGIN; empty without a token.
+    * `refusal`: why the token was rejected, or "".
+    * `call`: the method to call with the `arguments` from the body; "" if a plugin's HTTP handler answers.
+    * `number`: identifies the request at its gateway, and is preserved when it is redirected to another
+      group.
+    * `address`: the client's address.
     """
 
     method: str
@@ -115,12 +138,14 @@ class HttpCall(Record, kw_only=True, omit_defaults=True):
 
 
 class OpenStream(Row, tag=10):
-    """The first message to a worker. `sender`: the name of a gateway, or "group:N" of a worker.
+    """Opens a stream; the first message to a worker.
 
-    `received`: the `op` of the last Outputs that this gateway has from the group under any grant, 0 for none.
-    The stream begins after it. `digest`: the hash of the gateway's configuration, which decides who may log
-    in. `attempt`: rises with each OpenStream of a gateway for a group, so that a late one is recognized; 0 if
-    the sender does not count.
+    * `sender`: the name of a gateway, or "group:N" for a worker.
+    * `received`: the `op` of the last `Outputs` that this gateway received from the group under any grant, or
+      0. The stream resumes after it.
+    * `digest`: a hash of the gateway's configuration, which determines who may log in.
+    * `attempt`: increases with each `OpenStream` from a gateway to a group, so that a delayed one can be
+      recognized; 0 if the sender does not count attempts.
     """
 
     sender: str
@@ -132,10 +157,10 @@ class OpenStream(Row, tag=10):
 
 
 class StreamOpened(Row, tag=11):
-    """The worker has this grant, and both streams begin with number 1.
+    """Confirms that the worker holds this grant. Both directions start at number 1.
 
-    `groups`: the partition groups that it knows, by the first partition of each; empty until one was divided.
-    `attempt`: that of the OpenStream; 0 from a worker of an earlier release.
+    * `groups`: the first partition of each group that the worker knows; empty until the first split.
+    * `attempt`: copied from the `OpenStream`; 0 from a worker of an earlier release.
     """
 
     grant: int
@@ -144,18 +169,18 @@ class StreamOpened(Row, tag=11):
 
 
 class WrongGrant(Row, tag=12):
-    """The worker has another grant (0: none), so the sender needs a newer route."""
+    """The worker holds grant `current` (0 for none) instead of `grant`, so the sender needs a newer route."""
 
     grant: int
     current: int
 
 
 class Requests(Row, tag=13):
-    """All requests of a gateway for one worker in a loop turn, as parallel arrays.
+    """All requests from a gateway to one worker in one turn of the event loop, as parallel arrays.
 
-    `connections`: numbers from the gateway, never used twice in a boot. `sequences`: rising per connection,
-    from 1. `number` and `acked`: the number of this message, and the last one received in the other
-    direction.
+    * `connections`: assigned by the gateway, and never reused within a boot.
+    * `kinds`: each a `RequestKind`.
+    * `sequences`: increase per connection, starting at 1.
     """
 
     grant: int
@@ -168,7 +193,10 @@ class Requests(Row, tag=13):
 
 
 class Outputs(Row, tag=14):
-    """All outputs of a worker for one gateway after a commit. `op`: the log position that they depend on."""
+    """All outputs from a worker to one gateway after a commit.
+
+    `op` is the log position that they depend on. The arrays are those of `log.OutputBatch`.
+    """
 
     grant: int
     number: int

@@ -1,7 +1,7 @@
-"""Worker ↔ the gossip process of its node: attaching, roles, and the group's log.
+"""Messages between a worker and the gossip process of its node: attachment, roles and the group's log.
 
-A worker receives its messages in the order in which the replica created them: a Role "primary" comes after
-all entries that must be applied before.
+A worker receives messages in the order in which the replica created them. In particular, the `Role` that
+makes it primary follows all entries that it must apply first.
 
 A new message to a worker is defined here, created in `gossip.consensus.worker_side` and handled in
 `partition.worker`.
@@ -19,11 +19,12 @@ NO_STATE = -1
 
 
 class Attach(Row, tag=30):
-    """A worker runs and listens at `endpoint`. Sent until a Role is received, and to attach again.
+    """Announces a worker that listens at `endpoint`. Repeated until a `Role` arrives; also sent to reattach.
 
     Unless `applied` is NO_STATE, the worker has the state after op `applied` of `era`, without uncommitted
-    changes, and asks for the entries after op `after` (at most `applied`; up to `applied` it needs only their
-    outputs). `attempt` rises each time it wants to attach again; the same number means a repeated message.
+    changes. It requests the entries after op `after`, which is at most `applied`; of the entries up to
+    `applied`, it needs only the outputs. `attempt` increases with each new attachment, so an unchanged number
+    identifies a retransmission.
     """
 
     group: int
@@ -40,15 +41,17 @@ PRIMARY, DRAINING, BACKUP = "primary", "draining", "backup"
 
 
 class Role(Row, tag=31):
-    """The role of a worker from now on; repeated every ROLE_MS.
+    """Assigns a worker its role; repeated every ROLE_MS.
 
-    With `grant` 0 it must not execute. If it is not `attached`, the replica sends it no entries, and a worker
-    that has a state must attach. `commit` and `archived` are ops of the group, as far as this node knows.
-    `gossip` is the boot of the gossip process; a new one knows nothing about this worker. `cluster_id` is ""
-    while the node has no placement. `level`: what the worker may write (`connserver.cluster.feature_levels`).
+    * `grant`: 0 if the worker must not execute requests.
+    * `attached`: if false, the replica sends no entries, and a worker that has loaded its state must attach.
+    * `commit`, `archived`: ops of the group, as far as this node knows.
+    * `gossip`: the boot of the gossip process. After a restart, that process knows nothing about this worker.
+    * `cluster_id`: "" while the node has no placement.
+    * `level`: the active feature level, which limits what the worker may write.
 
-    A worker that loses its grant is not attached any more. It attaches again at the op it has applied, or is
-    replaced by a new process if it executed more than that.
+    A worker that loses its grant is detached. It reattaches at the op that it has applied, or is replaced by
+    a new process if it has executed beyond that op.
     """
 
     group: int
@@ -65,8 +68,11 @@ class Role(Row, tag=31):
 
 
 class WorkerReport(Row, tag=32):
-    """For `status` and alerts, once a second: what a WorkerRecord has besides the process and its grant.
-    `is_loading`: it has no state yet."""
+    """Sent by a worker once a second, for `status` and alerts.
+
+    `is_loading` is true until the worker has loaded its state. `nodes.WorkerRecord` describes the other
+    fields.
+    """
 
     group: int
     commit: Number
@@ -90,9 +96,9 @@ class WorkerReport(Row, tag=32):
 
 
 class Submit(Row, tag=20):
-    """What the worker executed under this grant: packed Entries, from op `first_op` on.
+    """Appends the packed entries that the worker executed under this grant, starting at op `first_op`.
 
-    Entries that the log has already are skipped. Answered with Committed or Refused.
+    Entries that are already in the log are skipped. Answered with `Committed` or `Refused`.
     """
 
     group: int
@@ -102,7 +108,7 @@ class Submit(Row, tag=20):
 
 
 class GetBarrier(Row, tag=21):
-    """Asks whether the grant still holds. Answered with BarrierPassed once a majority has confirmed it."""
+    """Requests a read barrier. Answered with `BarrierPassed` once a majority has confirmed the grant."""
 
     group: int
     grant: int
@@ -147,7 +153,7 @@ STALE_GRANT, GAP, OVERLOADED = "stale_grant", "gap", "overloaded"
 
 
 class Refused(Row, tag=26):
-    """A Submit (or, with `first_op` 0, a GetBarrier) was refused. The log ends at op `head`."""
+    """A `Submit` was refused, or a `GetBarrier` if `first_op` is 0. The log ends at op `head`."""
 
     grant: int
     first_op: int
@@ -156,7 +162,7 @@ class Refused(Row, tag=26):
 
 
 class BarrierPassed(Row, tag=27):
-    """What was read before this barrier was requested was current."""
+    """Confirms that all reads made before the barrier was requested saw the current state."""
 
     grant: int
     token: int
