@@ -10,9 +10,10 @@ import inspect
 import typing
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
-from typing import Any, ClassVar, Final, Literal, TypeVar
+from typing import Any, ClassVar, Final, Literal, TypeVar, get_args
 
 from connserver import Object, Plugin, RoomObject
+from connserver.plugin.source_lines import caller
 
 F = TypeVar("F", bound=Callable[..., Any])
 C = TypeVar("C", bound=type[Object])
@@ -73,7 +74,7 @@ class Part:
 
         Counter(plugin, "visits")  # clients call `visits.add`; the stored kind is `visits-total`
 
-    A subclass that overrides a handler inherits its declaration.
+    A subclass that overrides a handler inherits its declaration. See [Writing your own parts](parts.md).
     """
 
     type_name: ClassVar[str] = ""  # what error messages call the part, if not the name of its class
@@ -83,6 +84,7 @@ class Part:
         self.name = name
         self.__kinds: dict[type[Object], type[Object]] = {}
         members = list(_declared_members(type(self)))
+        # Kinds come first, because the annotations of handlers must name this instance's copies of them.
         for attribute, member, declaration in members:
             if isinstance(member, type):
                 setattr(self, attribute, self.__register_kind(member, declaration))
@@ -146,9 +148,25 @@ def _declared_members(cls: type[Part]) -> Iterator[tuple[str, Any, _Declaration]
         yield attribute, getattr(cls, attribute), declaration
 
 
-def _declare(suffix: str, decorators: tuple[str, ...], options: Mapping[str, Any]) -> Callable[[Any], Any]:
+def _declare(
+    decorator: str, suffix: str, options: Mapping[str, Any], events: tuple[Event, ...] = ()
+) -> Callable[[Any], Any]:
+    """Return a decorator that records a declaration. Mistakes raise `PluginLoadError` at the class body."""
+    if not isinstance(suffix, str):
+        caller().refuse(f'@part.{decorator} needs a name: write @part.{decorator}("name")')
+    label = f'@part.{decorator}("{suffix}")'
+    if decorator == "hook":
+        if not events or not set(events) <= set(get_args(Event)):
+            caller().refuse(f"{label}: after the name, list one or more of {', '.join(get_args(Event))}")
+    elif unknown := options.keys() - inspect.signature(getattr(Plugin, decorator)).parameters.keys():
+        caller().refuse(f"{label}: unknown option `{min(unknown)}`; use those of @plugin.{decorator}")
+
     def record(member: Any) -> Any:
-        setattr(member, _DECLARATION, _Declaration(suffix, decorators, options))
+        if _DECLARATION in vars(member):
+            caller().refuse(
+                f"{label}: {member.__name__} is already declared; write a method for each decorator"
+            )
+        setattr(member, _DECLARATION, _Declaration(suffix, events or (decorator,), options))
         return member
 
     return record
@@ -156,17 +174,17 @@ def _declare(suffix: str, decorators: tuple[str, ...], options: Mapping[str, Any
 
 def kind(suffix: str, **options: Any) -> Callable[[C], C]:
     """Declare the kind `NAME-suffix`. Its objects reach the part through the class attribute `PART`."""
-    return _declare(suffix, ("kind",), options)
+    return _declare("kind", suffix, options)
 
 
 def room(suffix: str, **options: Any) -> Callable[[R], R]:
     """Declare the room kind `NAME-suffix`, or `NAME` if `suffix` is empty."""
-    return _declare(suffix, ("room",), options)
+    return _declare("room", suffix, options)
 
 
 def method(suffix: str, **options: Any) -> Callable[[F], F]:
     """Declare the method `NAME.suffix`, which clients can call."""
-    return _declare(suffix, ("method",), options)
+    return _declare("method", suffix, options)
 
 
 def internal(suffix: str, **options: Any) -> Callable[[F], F]:
@@ -174,19 +192,19 @@ def internal(suffix: str, **options: Any) -> Callable[[F], F]:
 
     Timers and pending calls store this name, so keep it when you rename the Python method.
     """
-    return _declare(suffix, ("internal",), options)
+    return _declare("internal", suffix, options)
 
 
 def background(suffix: str, **options: Any) -> Callable[[F], F]:
     """Declare the background function `PLUGIN.NAME.suffix`."""
-    return _declare(suffix, ("background",), options)
+    return _declare("background", suffix, options)
 
 
 def guard(suffix: str, topic: str) -> Callable[[F], F]:
     """Declare a guard for `topic`; see `Plugin.guard`."""
-    return _declare(suffix, ("guard",), {"topic": topic})
+    return _declare("guard", suffix, {"topic": topic})
 
 
 def hook(suffix: str, *events: Event) -> Callable[[F], F]:
     """Declare a handler for one or more events, named as on `Plugin`: `@part.hook("away", "on_lost")`."""
-    return _declare(suffix, events, {})
+    return _declare("hook", suffix, {}, events)

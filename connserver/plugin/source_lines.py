@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ast
 import inspect
+import os
 import sys
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
@@ -15,7 +16,7 @@ from connserver.errors import PluginLoadError
 
 F = TypeVar("F", bound=Callable[..., Any])
 
-_OWN_FOLDER = str(Path(__file__).parent)
+_LIBRARY_FOLDERS = tuple(f"{Path(__file__).parents[1] / name}{os.sep}" for name in ("plugin", "parts"))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -31,9 +32,9 @@ class SourceLine:
 
 
 def caller() -> SourceLine:
-    """The line of the plugin that called into this package."""
+    """Return the line of the game that called the plugin API, directly or through a built-in part."""
     frame = sys._getframe(1)
-    while frame.f_back is not None and frame.f_code.co_filename.startswith(_OWN_FOLDER):
+    while frame.f_back is not None and frame.f_code.co_filename.startswith(_LIBRARY_FOLDERS):
         frame = frame.f_back
     return SourceLine(file=frame.f_code.co_filename, line=frame.f_lineno)
 

@@ -6,8 +6,9 @@ import pytest
 
 from connserver import Context, Member, Object, Plugin, Ref, Refused, Reply, RoomObject, shared
 from connserver.errors import PluginLoadError
-from connserver.parts import Part, part
+from connserver.parts import Leaderboard, Part, part
 from partition.testing import TestWorld
+from tests.support.docs import python_blocks
 
 
 class Counter(Part):
@@ -89,3 +90,35 @@ def test_a_mistake_is_reported_at_the_line_of_the_handler():
     Broken(plugin, "broken")
     with pytest.raises(PluginLoadError, match=r"test_part_base\.py:\d+: broken\.go: argument `where`"):
         TestWorld([plugin])
+
+
+@pytest.mark.parametrize(
+    ("declare", "message"),
+    [
+        (lambda handler: part.internal(handler), r'needs a name: write @part.internal\("name"\)'),
+        (lambda handler: part.hook("on_join")(handler), "after the name, list one or more of login, "),
+        (lambda handler: part.hook("greet", "on_login")(handler), "after the name, list one or more of"),
+        (lambda handler: part.method("go", rate=1)(handler), "unknown option `rate`; use those of @plugin"),
+        (lambda handler: part.method("go")(part.internal("go")(handler)), "handler is already declared"),
+    ],
+)
+def test_a_misused_decorator_is_reported_at_its_line(declare, message):
+    def handler(self: Part, ctx: Context, me: Object) -> None:
+        pass
+
+    with pytest.raises(PluginLoadError, match=rf"test_part_base\.py:\d+: .*{message}"):
+        declare(handler)
+
+
+def test_an_invalid_name_is_reported_where_the_game_adds_the_part():
+    with pytest.raises(PluginLoadError, match=r"test_part_base\.py:\d+: 'Best-board' cannot be the name"):
+        Leaderboard(Plugin("game", "1.0"), "Best")
+
+
+def test_the_example_in_the_documentation(tmp_path):
+    (tmp_path / "plugin.toml").write_text(
+        'name = "game"\nversion = "1.0"\nlanguage = "python"\nentry = "main.py"\n'
+    )
+    *game, test = python_blocks("parts.md")
+    (tmp_path / "main.py").write_text("\n\n".join(game))
+    exec(test.replace('"game"', repr(str(tmp_path))), {})
