@@ -14,7 +14,7 @@ from typing import Any, Final, NoReturn
 from connserver.errors import ClientError
 from connserver.limits import KEY_CHARS, Limits
 from connserver.plugin import Context, Object, Plugin
-from connserver.plugin.declare import MethodDeclaration
+from connserver.plugin.declarations import MethodDeclaration
 from connserver.plugin.rooms import OWN_PREFIXES
 from connserver.plugin.source_lines import SourceLine
 from connserver.protocol.conversion import to_text

@@ -12,7 +12,7 @@ from typing import Annotated, Any, Final
 
 from connserver import Bounds, Context, Member, Refused, RoomObject, method, shared
 from connserver.limits import KEY_CHARS
-from connserver.plugin.rooms import has_hook
+from connserver.plugin.room_declarations import has_hook
 
 AWAY_S: Final = 15.0
 """A member who is disconnected for this long is no longer waited for, and cannot stay the host."""

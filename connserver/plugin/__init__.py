@@ -5,8 +5,8 @@ runs the handlers.
 """
 
 from connserver.plugin.context import Bot, Context, Log, Objects, Room, Timer
-from connserver.plugin.declare import Plugin
 from connserver.plugin.http import HttpRequest, HttpResponse
+from connserver.plugin.registry import Plugin
 from connserver.plugin.results import Login, Reply, Result
 from connserver.plugin.rooms import Member, RoomObject, every, method, shared
 from connserver.plugin.secrets import secret

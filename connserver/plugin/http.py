@@ -13,7 +13,8 @@ from typing import Any, Final
 from urllib.parse import parse_qsl, unquote
 
 from connserver.errors import ClientError, Refused
-from connserver.plugin.source_lines import SourceLine, plain, source_of
+from connserver.plugin.declarations import plain
+from connserver.plugin.source_lines import SourceLine, source_of
 from connserver.plugin.values import outgoing
 from connserver.protocol.model import Message, Value
 

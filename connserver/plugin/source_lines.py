@@ -6,15 +6,13 @@ import ast
 import inspect
 import os
 import sys
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 from textwrap import dedent
-from typing import Any, NoReturn, TypeVar
+from typing import Any, NoReturn
 
 from connserver.errors import PluginLoadError
-
-F = TypeVar("F", bound=Callable[..., Any])
 
 _LIBRARY_FOLDERS = tuple(f"{Path(__file__).parents[1] / name}{os.sep}" for name in ("plugin", "parts"))
 
@@ -60,22 +58,3 @@ def source_of_attribute(cls: type, name: str) -> SourceLine | None:
         if file is not None and any(isinstance(one, ast.Name) and one.id == name for one in targets):
             return SourceLine(file=file, line=first + statement.lineno - 1)
     return None
-
-
-def plain(function: F, name: str) -> F:
-    """The same function; PluginLoadError if it cannot be a callback."""
-    if inspect.iscoroutinefunction(function) or inspect.isasyncgenfunction(function):
-        source_of(function).refuse(
-            f"{name} is `async def`, but a callback cannot wait; write `def`, and do blocking or "
-            "asynchronous work in ctx.background(…), which passes its result to an internal method"
-        )
-    if inspect.isgeneratorfunction(function):
-        source_of(function).refuse(f"{name} contains `yield`; a callback must use `return`")
-    if not inspect.isfunction(function):
-        caller().refuse(f"{name}: a callback must be a function, not a {type(function).__name__}")
-    return function
-
-
-def texts(given: Iterable[str]) -> tuple[str, ...]:
-    """The names; a text is one name, although it is an iterable of letters."""
-    return (given,) if isinstance(given, str) else tuple(given)

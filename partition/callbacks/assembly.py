@@ -12,14 +12,14 @@ from collections.abc import Callable, Container, Iterable
 from typing import Any
 
 from connserver.errors import ClientError, PluginLoadError
-from connserver.plugin.declare import (
+from connserver.plugin.declarations import (
     EveryDeclaration,
     HookDeclaration,
     InternalDeclaration,
     MethodDeclaration,
-    Plugin,
     PresenceDeclaration,
 )
+from connserver.plugin.registry import Plugin
 from connserver.plugin.results import Login
 from connserver.plugin.rooms import RoomObject
 from connserver.plugin.source_lines import SourceLine

@@ -23,7 +23,7 @@ from connserver.cluster.messages import Image
 from connserver.cluster.messages.inputs import MAX_INPUT_DELAY_S
 from connserver.errors import ClientError, InvalidName
 from connserver.limits import SLOW_CALLBACK_MS
-from connserver.plugin.declare import Presence
+from connserver.plugin.declarations import Presence
 from connserver.plugin.http import Envelope, HttpRequest, HttpResponse
 from connserver.plugin.results import Reply, Result
 from connserver.plugin.rooms import Member

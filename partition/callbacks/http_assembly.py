@@ -9,8 +9,8 @@ from typing import Any, Final
 
 from connserver.errors import ClientError
 from connserver.plugin.context import Context
-from connserver.plugin.declare import Plugin
 from connserver.plugin.http import KEY_HEADER, HttpDeclaration, HttpRequest
+from connserver.plugin.registry import Plugin
 from connserver.plugin.rooms import RoomObject
 from connserver.protocol.model import is_text
 from connserver.protocol.objects import Object

@@ -11,8 +11,9 @@ from collections.abc import Container
 from typing import Any, ClassVar, get_origin
 
 from connserver.limits import NAME_CHARS
-from connserver.plugin.declare import KindDeclaration, Plugin
+from connserver.plugin.declarations import KindDeclaration
 from connserver.plugin.fixed_options import option_text
+from connserver.plugin.registry import Plugin
 from connserver.plugin.rooms import RoomObject, Shared
 from connserver.plugin.source_lines import SourceLine, source_of_attribute
 from connserver.protocol.model import is_name

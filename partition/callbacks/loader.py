@@ -17,7 +17,7 @@ from types import ModuleType
 from typing import Any
 
 from connserver.errors import PluginLoadError
-from connserver.plugin.declare import Plugin
+from connserver.plugin.registry import Plugin
 from partition.callbacks.assembly import assemble
 from partition.callbacks.log_attribution import log_as
 from partition.callbacks.manifest import CLASSIC, NATIVE, PYTHON, Manifest, check_needs, read_manifest

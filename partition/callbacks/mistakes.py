@@ -11,15 +11,15 @@ from collections import deque
 from collections.abc import Iterator
 from typing import Any, TypeAlias
 
-from connserver.plugin.declare import (
+from connserver.plugin.declarations import (
     EveryDeclaration,
     HookDeclaration,
     InternalDeclaration,
     KindDeclaration,
     MethodDeclaration,
-    Plugin,
 )
 from connserver.plugin.http import HttpDeclaration
+from connserver.plugin.registry import Plugin
 from connserver.plugin.rooms import DECLARED, RoomObject
 from connserver.plugin.source_lines import source_of, source_of_attribute
 from connserver.protocol.objects import Object

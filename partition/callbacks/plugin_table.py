@@ -15,8 +15,9 @@ from msgspec import Struct, field
 
 from connserver.errors import PluginLoadError
 from connserver.limits import DEFAULT_SEND_HZ
-from connserver.plugin.declare import Presence
-from connserver.plugin.rooms import RoomDeclaration, RoomObject
+from connserver.plugin.declarations import Presence
+from connserver.plugin.room_declarations import RoomDeclaration
+from connserver.plugin.rooms import RoomObject
 from connserver.plugin.source_lines import SourceLine
 from connserver.protocol.model import Message
 from partition.callbacks.arguments import Parameter, Signature, describe_arguments

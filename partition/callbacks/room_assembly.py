@@ -13,8 +13,9 @@ from typing import Any, cast
 from msgspec.structs import replace
 
 from connserver.errors import PluginLoadError
-from connserver.plugin.declare import Plugin
-from connserver.plugin.rooms import HOOKS, RoomDeclaration, RoomObject, has_hook, inherit_method
+from connserver.plugin.registry import Plugin
+from connserver.plugin.room_declarations import HOOKS, RoomDeclaration, has_hook, inherit_method
+from connserver.plugin.rooms import RoomObject
 from connserver.plugin.source_lines import SourceLine, source_of
 from partition.callbacks.arguments import Parameter, Signature, argument, read_room_signature, type_hints
 from partition.callbacks.kind_assembly import require_defaults

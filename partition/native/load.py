@@ -18,7 +18,7 @@ from connserver import system
 from connserver.errors import PluginLoadError
 from connserver.limits import NATIVE_LIBRARY_BYTES
 from connserver.native.build import host_library
-from connserver.plugin.declare import Plugin
+from connserver.plugin.registry import Plugin
 from connserver.telemetry import get_logger
 from partition.native.bridge import OPERATIONS
 from partition.native.collisions import Loaded, compare

@@ -17,7 +17,7 @@ from typing import Any, Final, TypeAlias
 
 from connserver.errors import PluginLoadError, Refused
 from connserver.limits import NATIVE_TYPE_LEVELS
-from connserver.plugin.declare import Plugin
+from connserver.plugin.registry import Plugin
 from connserver.plugin.results import Result
 from connserver.plugin.rooms import RoomObject
 from connserver.plugin.source_lines import SourceLine

@@ -17,7 +17,7 @@ from msgspec import Struct, field
 from connserver.cluster.messages import Image
 from connserver.errors import PluginLoadError
 from connserver.limits import OBJECT_BYTES
-from connserver.plugin.declare import UndoPolicy
+from connserver.plugin.declarations import UndoPolicy
 from connserver.plugin.rooms import Shared
 from connserver.protocol.ids import format_oid
 from connserver.protocol.objects import UNCHANGEABLE, Object, copied

@@ -13,7 +13,7 @@ from pathlib import Path
 from msgspec import Struct
 
 from connserver.errors import PluginLoadError
-from connserver.plugin.declare import Plugin
+from connserver.plugin.registry import Plugin
 from partition.callbacks.assembly import assemble
 from partition.callbacks.deadline import TimeLimits
 from partition.callbacks.loader import PACKAGE, load_manifest

@@ -18,7 +18,7 @@ import pytest
 
 from connserver.errors import PluginLoadError
 from connserver.native.build import EXPORTS, HERE, build_plugin, find_compiler
-from connserver.plugin.declare import Plugin
+from connserver.plugin.registry import Plugin
 from partition.callbacks.loader import load_plugin
 from partition.callbacks.manifest import NATIVE, read_manifest
 from tests.support.shared import once

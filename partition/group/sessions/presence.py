@@ -11,7 +11,7 @@ from collections.abc import Callable
 from functools import partial
 from math import inf
 
-from connserver.plugin.declare import Presence as Hook
+from connserver.plugin.declarations import Presence as Hook
 from connserver.protocol.ids import format_oid
 from partition.group.faults.crash_guard import CrashGuard, NoCrashGuard
 from partition.group.faults.suspects import key_of

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from connserver.errors import PluginLoadError
-from connserver.plugin.declare import Plugin
+from connserver.plugin.registry import Plugin
 from partition.callbacks.loader import load_plugin
 from partition.native import load
 from partition.native.collisions import ENTRY, File, Loaded, Report, compare

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from connserver.errors import PluginLoadError
-from connserver.plugin.declare import Plugin
+from connserver.plugin.registry import Plugin
 from partition.callbacks.loader import load_plugin, load_plugins
 from partition.testing import TestWorld
 from tests.support.native import KEPT_APART, folder, library

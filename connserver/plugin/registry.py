@@ -8,125 +8,37 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable, Mapping
-from dataclasses import dataclass, field
-from typing import Any, Literal, TypeVar, get_args, overload
+from typing import Any, TypeVar, get_args, overload
 
 from connserver.limits import BACKGROUND_QUEUE_JOBS
-from connserver.plugin import renames
-from connserver.plugin.http import HttpDeclaration, HttpRequest, declare_http
-from connserver.plugin.rooms import (
-    OWN_PREFIXES,
-    RoomDeclaration,
-    RoomObject,
-    check_method_name,
-    declare_room,
+from connserver.plugin.declarations import (
+    BackgroundDeclaration,
+    EveryDeclaration,
+    GuardDeclaration,
+    HookDeclaration,
+    InternalDeclaration,
+    KindDeclaration,
+    MethodDeclaration,
+    MigrationDeclaration,
+    Presence,
+    PresenceDeclaration,
+    UndoPolicy,
+    plain,
+    texts,
 )
-from connserver.plugin.source_lines import SourceLine, caller, plain, source_of, texts
+from connserver.plugin.http import HttpDeclaration, HttpRequest, declare_http
+from connserver.plugin.migrations import declare_renames
+from connserver.plugin.room_declarations import RoomDeclaration, declare_room
+from connserver.plugin.rooms import OWN_PREFIXES, RoomObject, check_method_name
+from connserver.plugin.source_lines import caller, source_of
 from connserver.protocol.objects import Object
 
 F = TypeVar("F", bound=Callable[..., Any])
 C = TypeVar("C", bound=type[Object])
 R = TypeVar("R", bound=type[RoomObject])
 
-Presence = Literal["on_join", "on_leave", "on_expire", "on_lost", "on_back", "on_http", "on_payment"]
-UndoPolicy = Literal["reverse", "skip", "protect"]
-
 _plugin_name = re.compile(r"[a-z][a-z0-9_-]{0,31}\Z").match
 _kind_name = re.compile(r"[a-z][a-z0-9_-]{0,47}\Z").match
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class KindDeclaration:
-    """A kind of object: `@plugin.kind`."""
-
-    name: str
-    cls: type[Object]
-    schema: int
-    index: tuple[str, ...]
-    unique: tuple[str, ...]
-    source: SourceLine
-    undo: UndoPolicy = "reverse"
-    fixed: Mapping[str, Any] = field(default_factory=dict)
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class MethodDeclaration:
-    """A method that clients can call: `@plugin.method`."""
-
-    name: str
-    function: Callable[..., Any]
-    roles: frozenset[str]
-    rate_hz: float
-    source: SourceLine
-    guard: str = ""
-    payment: bool = False
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class InternalDeclaration:
-    """A method that only plugins can call: `@plugin.internal`."""
-
-    name: str
-    function: Callable[..., Any]
-    create: bool
-    source: SourceLine
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class EveryDeclaration:
-    """A periodic callback: `@plugin.every`."""
-
-    name: str
-    function: Callable[..., Any]
-    period_s: float
-    kind: type[Object] | None
-    where: Mapping[str, Any]
-    source: SourceLine
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class MigrationDeclaration:
-    """A migration from schema `to - 1`, or with `down` from `to + 1`: `@plugin.migrate`."""
-
-    kind: type[Object] | str
-    to: int
-    down: bool
-    function: Callable[[dict[str, Any]], dict[str, Any]]
-    source: SourceLine
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class HookDeclaration:
-    """A callback without settings: `@plugin.login`, `admit`, `profile`, `on_delete` and so on."""
-
-    name: str
-    function: Callable[..., Any]
-    source: SourceLine
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class PresenceDeclaration(HookDeclaration):
-    """A callback for users that come and go: `@plugin.on_join`, `on_leave`, `on_lost` and so on."""
-
-    hook: Presence
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class GuardDeclaration(HookDeclaration):
-    """A callback that can veto what a user does: `@plugin.guard`."""
-
-    topic: str
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class BackgroundDeclaration:
-    """A function that runs in another thread and can block: `@plugin.background`."""
-
-    name: str
-    function: Callable[..., Any]
-    source: SourceLine
-    queue: str = ""
-    threads: int = 1
 
 
 class Plugin:
@@ -458,42 +370,22 @@ class Plugin:
         if renamed or dropped:
             if down:
                 source.refuse("migrate: `renamed` and `dropped` also migrate back; leave `down` out")
-            self._add_renames(kind, to, dict(renamed or {}), texts(dropped), source)
+            self.migrations += declare_renames(kind, to, dict(renamed or {}), texts(dropped), source)
             return None
 
         def declare(function: F) -> F:
-            self._add_migration(kind, to, plain(function, "migrate"), source_of(function), down=down)
+            self.migrations.append(
+                MigrationDeclaration(
+                    kind=kind,
+                    to=to,
+                    down=down,
+                    function=plain(function, "migrate"),
+                    source=source_of(function),
+                )
+            )
             return function
 
         return declare
-
-    def _add_renames(
-        self,
-        kind: type[Object] | str,
-        to: int,
-        renamed: dict[str, str],
-        dropped: tuple[str, ...],
-        source: SourceLine,
-    ) -> None:
-        try:
-            renames.check_paths(renamed, dropped)
-        except ValueError as error:
-            source.refuse(f"migrate: {error}")
-        self._add_migration(kind, to, renames.up(renamed, dropped), source)
-        self._add_migration(kind, to - 1, renames.down(renamed), source, down=True)
-
-    def _add_migration(
-        self,
-        kind: type[Object] | str,
-        to: int,
-        function: Callable[[dict[str, Any]], dict[str, Any]],
-        source: SourceLine,
-        *,
-        down: bool = False,
-    ) -> None:
-        self.migrations.append(
-            MigrationDeclaration(kind=kind, to=to, down=down, function=function, source=source)
-        )
 
     def login(self, function: F) -> F:
         """Declare the handler that authenticates logins when `[auth] provider = "plugin"` is configured.

@@ -9,21 +9,39 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any
 
+from connserver.plugin.declarations import MigrationDeclaration
+from connserver.plugin.source_lines import SourceLine
+from connserver.protocol.objects import Object
+
 Fields = dict[str, Any]
 
 
-def check_paths(renamed: Mapping[str, str], dropped: Iterable[str]) -> None:
-    """ValueError says what is wrong with these arguments of `migrate`."""
+def declare_renames(
+    kind: type[Object] | str,
+    to: int,
+    renamed: Mapping[str, str],
+    dropped: tuple[str, ...],
+    source: SourceLine,
+) -> list[MigrationDeclaration]:
+    """Return the migrations to schema `to` and back. Raises `PluginLoadError` if the paths are invalid."""
+    _check_paths(renamed, dropped, source)
+    return [
+        MigrationDeclaration(kind=kind, to=to, down=False, function=_up(renamed, dropped), source=source),
+        MigrationDeclaration(kind=kind, to=to - 1, down=True, function=_down(renamed), source=source),
+    ]
+
+
+def _check_paths(renamed: Mapping[str, str], dropped: Iterable[str], source: SourceLine) -> None:
     for path, name in renamed.items():
         if "." in name or name == path.rpartition(".")[2]:
-            raise ValueError(
-                f"`renamed` must have the new name alone, such as {{{path!r}: 'name'}}, not {name!r}"
+            source.refuse(
+                f"migrate: `renamed` must have the new name alone, such as {{{path!r}: 'name'}}, not {name!r}"
             )
     if both := sorted({*dropped} & renamed.keys()):
-        raise ValueError(f"{both[0]!r} is in `renamed` and in `dropped`")
+        source.refuse(f"migrate: {both[0]!r} is in `renamed` and in `dropped`")
 
 
-def up(renamed: Mapping[str, str], dropped: Iterable[str]) -> Callable[[Fields], Fields]:
+def _up(renamed: Mapping[str, str], dropped: Iterable[str]) -> Callable[[Fields], Fields]:
     """The migration to the schema with the new names."""
 
     def migrate(fields: Fields) -> Fields:
@@ -38,7 +56,7 @@ def up(renamed: Mapping[str, str], dropped: Iterable[str]) -> Callable[[Fields],
     return migrate
 
 
-def down(renamed: Mapping[str, str]) -> Callable[[Fields], Fields]:
+def _down(renamed: Mapping[str, str]) -> Callable[[Fields], Fields]:
     """The migration back. What was dropped is gone, so its fields get their defaults."""
 
     def migrate(fields: Fields) -> Fields:

@@ -1,0 +1,133 @@
+"""The records that the decorators of `Plugin` create, and the checks that all decorators share.
+
+`partition/callbacks/` builds a worker's dispatch tables from these records. Those of rooms are in
+`room_declarations`, and those of HTTP endpoints in `http`.
+"""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass, field
+from typing import Any, Literal, TypeVar
+
+from connserver.plugin.source_lines import SourceLine, caller, source_of
+from connserver.protocol.objects import Object
+
+F = TypeVar("F", bound=Callable[..., Any])
+
+Presence = Literal["on_join", "on_leave", "on_expire", "on_lost", "on_back", "on_http", "on_payment"]
+UndoPolicy = Literal["reverse", "skip", "protect"]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class KindDeclaration:
+    """A kind of object: `@plugin.kind`."""
+
+    name: str
+    cls: type[Object]
+    schema: int
+    index: tuple[str, ...]
+    unique: tuple[str, ...]
+    source: SourceLine
+    undo: UndoPolicy = "reverse"
+    fixed: Mapping[str, Any] = field(default_factory=dict)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class MethodDeclaration:
+    """A method that clients can call: `@plugin.method`."""
+
+    name: str
+    function: Callable[..., Any]
+    roles: frozenset[str]
+    rate_hz: float
+    source: SourceLine
+    guard: str = ""
+    payment: bool = False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class InternalDeclaration:
+    """A method that only plugins can call: `@plugin.internal`."""
+
+    name: str
+    function: Callable[..., Any]
+    create: bool
+    source: SourceLine
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class EveryDeclaration:
+    """A periodic callback: `@plugin.every`."""
+
+    name: str
+    function: Callable[..., Any]
+    period_s: float
+    kind: type[Object] | None
+    where: Mapping[str, Any]
+    source: SourceLine
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class MigrationDeclaration:
+    """A migration from schema `to - 1`, or with `down` from `to + 1`: `@plugin.migrate`."""
+
+    kind: type[Object] | str
+    to: int
+    down: bool
+    function: Callable[[dict[str, Any]], dict[str, Any]]
+    source: SourceLine
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class HookDeclaration:
+    """A callback without settings: `@plugin.login`, `admit`, `profile`, `on_delete` and so on."""
+
+    name: str
+    function: Callable[..., Any]
+    source: SourceLine
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PresenceDeclaration(HookDeclaration):
+    """A callback for users that come and go: `@plugin.on_join`, `on_leave`, `on_lost` and so on."""
+
+    hook: Presence
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class GuardDeclaration(HookDeclaration):
+    """A callback that can veto what a user does: `@plugin.guard`."""
+
+    topic: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BackgroundDeclaration:
+    """A function that runs in another thread and can block: `@plugin.background`."""
+
+    name: str
+    function: Callable[..., Any]
+    source: SourceLine
+    queue: str = ""
+    threads: int = 1
+
+
+def plain(function: F, name: str) -> F:
+    """The same function; PluginLoadError if it cannot be a callback."""
+    if inspect.iscoroutinefunction(function) or inspect.isasyncgenfunction(function):
+        source_of(function).refuse(
+            f"{name} is `async def`, but a callback cannot wait; write `def`, and do blocking or "
+            "asynchronous work in ctx.background(…), which passes its result to an internal method"
+        )
+    if inspect.isgeneratorfunction(function):
+        source_of(function).refuse(f"{name} contains `yield`; a callback must use `return`")
+    if not inspect.isfunction(function):
+        caller().refuse(f"{name}: a callback must be a function, not a {type(function).__name__}")
+    return function
+
+
+def texts(given: Iterable[str]) -> tuple[str, ...]:
+    """The names; a text is one name, although it is an iterable of letters."""
+    return (given,) if isinstance(given, str) else tuple(given)

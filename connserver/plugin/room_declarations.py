@@ -1,0 +1,175 @@
+"""Validates the options and the class of a `@plugin.room`, and collects its methods and tick handlers."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from difflib import get_close_matches
+from math import inf
+from typing import Any, Final, cast
+
+from connserver.limits import MAX_SEND_HZ
+from connserver.plugin.declarations import plain
+from connserver.plugin.rooms import DECLARED, RoomMethod, RoomObject, RoomTick
+from connserver.plugin.source_lines import SourceLine, source_of
+
+HOOKS: Final = (
+    "on_create", "on_join", "on_watch", "on_start", "on_lost", "on_back", "on_profile", "on_leave", "on_end",
+)  # fmt: skip
+"""Methods of a RoomObject that the server calls."""
+
+LATER_HOOKS: Final = frozenset({"on_watch", "on_end"})
+"""Those that were added later. Earlier plugins can have fields, and methods for clients, of these names."""
+
+MAX_STEPS_PER_TICK: Final = 6.5
+"""The steps of one tick must leave room in a member's queue of inputs."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RoomDeclaration:
+    """A kind of room: `@plugin.room`. The kind of its object has the same name."""
+
+    name: str
+    cls: type[RoomObject]
+    least: int
+    most: int | None
+    """None: any number, all in one room. Else a join finds a room with a free place."""
+    by: tuple[str, ...]
+    wait_s: float | None
+    """None: it never starts by itself."""
+    late: bool
+    kept_s: float
+    names: bool
+    """False: clients get no login name of another member, and keys are not made of names."""
+    live: bool
+    """Clients notice within three seconds when their connection is dead, also if nothing happens."""
+    send_hz: float
+    """Updates a second of fast fields and volatile values."""
+    open: bool
+    """Clients can join by themselves; else only plugins let users in."""
+    create: bool
+    """Clients can create a room by joining it by its name."""
+    methods: tuple[tuple[RoomMethod, Callable[..., Any]], ...]
+    ticks: tuple[tuple[RoomTick, Callable[..., Any]], ...]
+    source: SourceLine
+
+
+def declare_room(
+    name: str,
+    cls: type[RoomObject],
+    source: SourceLine,
+    *,
+    members: tuple[int, int] | None,
+    by: tuple[str, ...],
+    wait_s: float | None,
+    late: bool,
+    kept_s: float | None,
+    names: bool,
+    live: bool,
+    send_hz: float,
+    open: bool,
+    create: bool,
+) -> RoomDeclaration:
+    """The declaration of a kind of room, with the methods of its class; PluginLoadError if it is wrong."""
+    if not (isinstance(cls, type) and issubclass(cls, RoomObject)):
+        source.refuse(f"room {name}: write class {getattr(cls, '__name__', 'X')}(RoomObject)")
+    least, most = members or (1, None)
+    if least < 1 or (most is not None and most < least):
+        source.refuse(f"room {name}: `members` must be (least, most), from 1 on, not {members!r}")
+    if members is None and (by or wait_s != 0 or not late):
+        source.refuse(f"room {name}: `by`, `wait_s` and `late` need `members`, by which rooms are found")
+    if (wait_s is not None and wait_s < 0) or (kept_s is not None and kept_s < 0):
+        source.refuse(f"room {name}: `wait_s` and `kept_s` must not be negative")
+    for option, value in (("names", names), ("live", live), ("open", open), ("create", create)):
+        if not isinstance(value, bool):
+            source.refuse(f"room {name}: `{option}` must be True or False, not {value!r}")
+    if type(send_hz) not in (int, float) or not 1 <= send_hz <= MAX_SEND_HZ:
+        source.refuse(
+            f"room {name}: `send_hz` must be a number of updates a second from 1 to {MAX_SEND_HZ}, not "
+            f"{send_hz!r}; to simulate more often than that, raise `hz` in `@every`"
+        )
+    methods: list[tuple[RoomMethod, Callable[..., Any]]] = []
+    ticks: list[tuple[RoomTick, Callable[..., Any]]] = []
+    for attribute in dict.fromkeys(one for base in reversed(cls.__mro__) for one in vars(base)):
+        if attribute.startswith("__annotat"):
+            continue  # since Python 3.14, reading these evaluates names that the module may define later
+        function = getattr(cls, attribute, None)
+        declared = _declared(cls, attribute) if callable(function) else None
+        if isinstance(declared, RoomMethod):
+            methods.append((declared, plain(cast("Callable[..., Any]", function), declared.name)))
+        elif isinstance(declared, RoomTick):
+            ticks.append((declared, plain(cast("Callable[..., Any]", function), f"{name}.{attribute}")))
+        elif attribute in HOOKS:
+            if has_hook(cls, attribute):
+                plain(cast("Callable[..., Any]", function), f"{name}.{attribute}")
+        elif attribute.startswith("on_") and callable(function):
+            near = get_close_matches(attribute, HOOKS, n=1, cutoff=0.8) or HOOKS
+            source_of(function).refuse(
+                f"room {name}: the server never calls {attribute}; write {' or '.join(near)}, or begin the "
+                'name of a method of your own with "_"'
+            )
+    for declared, function in methods:
+        if [one.name for one, _ in methods].count(declared.name) > 1:
+            source_of(function).refuse(f"room {name}: two methods have the name {declared.name}")
+    _check_step_rates(name, methods, ticks)
+    if kept_s is None:
+        kept_s = 0.0 if members else 600.0
+    return RoomDeclaration(
+        name=name,
+        cls=cls,
+        least=least,
+        most=most,
+        by=by,
+        wait_s=None if wait_s is None else float(wait_s),
+        late=late,
+        kept_s=float(kept_s),
+        names=names,
+        live=live,
+        send_hz=float(send_hz),
+        open=open,
+        create=create,
+        methods=tuple(methods),
+        ticks=tuple(ticks),
+        source=source,
+    )
+
+
+def _check_step_rates(
+    name: str,
+    methods: list[tuple[RoomMethod, Callable[..., Any]]],
+    ticks: list[tuple[RoomTick, Callable[..., Any]]],
+) -> None:
+    """PluginLoadError unless at most one method has `step_hz`, and the room ticks often enough for it."""
+    stepped = [(declared, function) for declared, function in methods if declared.step_hz]
+    if len(stepped) > 1:
+        names_of_stepped = " and ".join(declared.name for declared, _ in stepped)
+        source_of(stepped[1][1]).refuse(
+            f"room {name}: only one method can have `step_hz`, but {names_of_stepped} do; merge them"
+        )
+    for declared, function in stepped:
+        if declared.step_hz * min((tick.period_s for tick, _ in ticks), default=inf) > MAX_STEPS_PER_TICK:
+            source_of(function).refuse(
+                f"method {declared.name}: `step_hz` needs a tick that runs the steps; add a method with "
+                f"@every(hz={declared.step_hz:g})"
+            )
+
+
+def _declared(cls: type, attribute: str) -> RoomMethod | RoomTick | None:
+    """What `method` or `every` has declared of an attribute, in the class or in the one that it overrides."""
+    found = (getattr(vars(base).get(attribute), DECLARED, None) for base in cls.__mro__)
+    return next((one for one in found if one is not None), None)
+
+
+def has_hook(cls: type[RoomObject], hook: str) -> bool:
+    """Whether a class overrides a hook."""
+    function = getattr(cls, hook)
+    if hook in LATER_HOOKS and not (callable(function) and _declared(cls, hook) is None):
+        return False
+    return function is not getattr(RoomObject, hook)
+
+
+def inherit_method(first: type, second: type, name: str) -> bool:
+    """Whether two kinds of room have a method of this name from one class."""
+    common = [base for base in first.__mro__ if base in second.__mro__]
+    declared = (getattr(one, DECLARED, None) for base in common for one in vars(base).values())
+    return any(isinstance(one, RoomMethod) and one.name == name for one in declared)
