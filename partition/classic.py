@@ -15,7 +15,7 @@ from connserver.errors import ClientError
 from connserver.limits import KEY_CHARS, Limits
 from connserver.plugin import Context, Object, Plugin
 from connserver.plugin.declarations import MethodDeclaration
-from connserver.plugin.rooms import OWN_PREFIXES
+from connserver.plugin.rooms import RESERVED_PREFIXES
 from connserver.plugin.source_lines import SourceLine
 from connserver.protocol.conversion import to_text
 from connserver.protocol.encodings import Encoding, decode
@@ -59,7 +59,7 @@ def _checked_name(name: Any, source: SourceLine) -> str:
             'a classic module must have a line like message = "name" for the message that it handles; a name '
             "has ASCII letters, digits, '_', '.' and '-'"
         )
-    if name in BUILTINS or name.split(".")[0] in OWN_PREFIXES:
+    if name in BUILTINS or name.split(".")[0] in RESERVED_PREFIXES:
         source.refuse(f"message = {name!r}: this name belongs to a built-in method; choose another")
     return name
 

@@ -58,7 +58,7 @@ class InternalDeclaration:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class EveryDeclaration:
+class PeriodicDeclaration:
     """A periodic callback: `@plugin.every`."""
 
     name: str
@@ -114,7 +114,7 @@ class BackgroundDeclaration:
     threads: int = 1
 
 
-def plain(function: F, name: str) -> F:
+def checked_callback(function: F, name: str) -> F:
     """The same function; PluginLoadError if it cannot be a callback."""
     if inspect.iscoroutinefunction(function) or inspect.isasyncgenfunction(function):
         source_of(function).refuse(
@@ -128,6 +128,6 @@ def plain(function: F, name: str) -> F:
     return function
 
 
-def texts(given: Iterable[str]) -> tuple[str, ...]:
+def as_names(names: Iterable[str]) -> tuple[str, ...]:
     """The names; a text is one name, although it is an iterable of letters."""
-    return (given,) if isinstance(given, str) else tuple(given)
+    return (names,) if isinstance(names, str) else tuple(names)

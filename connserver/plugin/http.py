@@ -13,7 +13,7 @@ from typing import Any, Final
 from urllib.parse import parse_qsl, unquote
 
 from connserver.errors import ClientError, Refused
-from connserver.plugin.declarations import plain
+from connserver.plugin.declarations import checked_callback
 from connserver.plugin.source_lines import SourceLine, source_of
 from connserver.plugin.values import outgoing
 from connserver.protocol.model import Message, Value
@@ -31,8 +31,8 @@ METHODS: Final = ("GET", "POST", "PUT", "PATCH", "DELETE")
 _is_path: Final = re.compile(r"/[!$&'()*+,\-./0-9:;=@A-Z_a-z~]*\Z").match
 _is_header: Final = re.compile(r"[-!#$%&'*+.^_`|~0-9A-Za-z]+\Z").match
 _split_signatures: Final = re.compile(r"[,; \t]+").split
-_OWN_PATHS: Final = ("/healthz", "/.connserver")
-_OWN_HEADERS: Final = frozenset(
+_RESERVED_PATHS: Final = ("/healthz", "/.connserver")
+_RESERVED_HEADERS: Final = frozenset(
     {"connection", "content-length", "date", "keep-alive", "trailer", "transfer-encoding", "upgrade"}
 )
 
@@ -79,7 +79,9 @@ class HttpRequest:
 
     def _parse_json(self, make_object: Callable[[dict[str, Any]], Any] | None) -> Any:
         try:
-            return json.loads(self.body, object_hook=make_object, parse_constant=_finite, parse_float=_finite)
+            return json.loads(
+                self.body, object_hook=make_object, parse_constant=_parse_finite, parse_float=_parse_finite
+            )
         except (ValueError, RecursionError):
             raise ClientError("bad_message", "the body is not valid JSON") from None
 
@@ -113,7 +115,7 @@ class HttpRequest:
         raise Refused("forged", f"the header {header} does not have a valid signature")
 
 
-def _finite(text: str) -> float:
+def _parse_finite(text: str) -> float:
     """Python's parser also accepts NaN and infinity, which JSON does not have and no field can store."""
     if not isfinite(number := float(text)):
         raise ValueError(f"{text} is not a finite number")
@@ -155,7 +157,7 @@ class HttpResponse:
                 raise ValueError(
                     f"the header {name!r}: {value!r} cannot be sent; use ASCII, with no blanks at its ends"
                 )
-            if name.lower() in _OWN_HEADERS:
+            if name.lower() in _RESERVED_HEADERS:
                 raise ValueError(f"the gateway sets the header {name} itself; leave it out")
 
     def to_message(self) -> Message:
@@ -164,12 +166,12 @@ class HttpResponse:
         try:
             body = outgoing(self.body)
         except ValueError as error:
-            content_type, body = _serialized(self.body, error)
+            content_type, body = _serialize(self.body, error)
             headers = {"content-type": content_type, **headers}
         return Envelope({RESPONSE: {"status": int(self.status), "headers": headers, "body": body}})
 
 
-def _serialized(body: Any, error: ValueError) -> tuple[str, Value]:
+def _serialize(body: Any, error: ValueError) -> tuple[str, Value]:
     """(content type, bytes) for a body that HTTP can carry but a message cannot, such as a 64-bit integer.
 
     Raises `error` if it is not JSON either.
@@ -216,7 +218,7 @@ def declare_http(
         source.refuse(f"{name}: {method!r} is not possible here; use one of {', '.join(METHODS)}")
     if not _is_path(path):
         source.refuse(f"{name}: {path!r} cannot be the path of a request; write it like '/pay', in ASCII")
-    if path.startswith((*_OWN_PATHS, CALLS)) or path.endswith("/refusal"):
+    if path.startswith((*_RESERVED_PATHS, CALLS)) or path.endswith("/refusal"):
         source.refuse(f"{name}: gateways answer {path} themselves; choose another path")
     if key_scope:
         key_scope = f"{method} {key_scope}" if str(key_scope).startswith("/") else str(key_scope)
@@ -231,7 +233,7 @@ def declare_http(
         key_scope=key_scope,
         create=create,
         name=name,
-        function=plain(function, name),
+        function=checked_callback(function, name),
         source=source_of(function),
     )
 

@@ -30,7 +30,7 @@ STATUSES: Final = {
     "timeout": HTTPStatus.SERVICE_UNAVAILABLE,
 }
 """The status for each error of the client protocol; 500 for others."""
-AGAIN: Final = frozenset({*NOT_NOW, "unavailable", "timeout"})
+RETRYABLE_ERRORS: Final = frozenset({*NOT_NOW, "unavailable", "timeout"})
 """Errors after which the same request can come again, in a moment."""
 
 BYTES: Final = "application/octet-stream"
@@ -61,40 +61,42 @@ def answer_of(reply: Message) -> HttpAnswer:
     """The answer for the reply to an HTTP request."""
     fields = {name: value for name, value in reply.items() if name not in ("msg", "id")}
     if fields.get("status") != 0:
-        return _refusal(fields)
+        return _error_answer(fields)
     del fields["status"]
-    given = fields.get(RESPONSE)
-    if len(fields) == 1 and isinstance(given, dict):
-        headers, status = given.get("headers"), given.get("status")
-        own = headers if isinstance(headers, dict) else {}
-        return _made(
+    response = fields.get(RESPONSE)
+    if len(fields) == 1 and isinstance(response, dict):
+        headers, status = response.get("headers"), response.get("status")
+        custom_headers = headers if isinstance(headers, dict) else {}
+        return _encode_answer(
             status if isinstance(status, int) else HTTPStatus.OK,
-            given.get("body"),
-            {name.lower(): str(value) for name, value in own.items()},
+            response.get("body"),
+            {name.lower(): str(value) for name, value in custom_headers.items()},
         )
     if not fields:
         return HttpAnswer(HTTPStatus.NO_CONTENT)
-    return _made(HTTPStatus.OK, fields["result"] if fields.keys() == {"result"} else fields, {})
+    return _encode_answer(HTTPStatus.OK, fields["result"] if fields.keys() == {"result"} else fields, {})
 
 
-def _refusal(fields: Message) -> HttpAnswer:
+def _error_answer(fields: Message) -> HttpAnswer:
     error, headers = str(fields.get("error", "")), dict[str, str]()
-    if error in AGAIN:
+    if error in RETRYABLE_ERRORS:
         after_ms = fields.get("retry_after_ms")
         headers["retry-after"] = str(-(-after_ms // 1000) if isinstance(after_ms, int) else 1)
     if error == "unauthorized":
         headers["www-authenticate"] = "Bearer"
     status = STATUSES.get(error, HTTPStatus.INTERNAL_SERVER_ERROR)
-    return _made(status, {name: value for name, value in fields.items() if name != "status"}, headers)
+    return _encode_answer(
+        status, {name: value for name, value in fields.items() if name != "status"}, headers
+    )
 
 
-def _made(status: int, value: Value, headers: dict[str, str]) -> HttpAnswer:
+def _encode_answer(status: int, value: Value, headers: dict[str, str]) -> HttpAnswer:
     if value is None:
         return HttpAnswer(status, headers)
     if isinstance(value, str):
-        kind, body = TEXT, value.encode()
+        content_type, body = TEXT, value.encode()
     elif isinstance(value, bytes):
-        kind, body = BYTES, value
-    else:
-        kind, body = JSON, encode(Encoding.JSON, value)  # type: ignore[arg-type]  # it encodes any value
-    return HttpAnswer(status, {"content-type": kind, **headers}, body)
+        content_type, body = BYTES, value
+    else:  # `encode` is annotated for messages, but accepts any value
+        content_type, body = JSON, encode(Encoding.JSON, value)  # type: ignore[arg-type]
+    return HttpAnswer(status, {"content-type": content_type, **headers}, body)

@@ -34,29 +34,31 @@ class InvisibleField(Struct, frozen=True):
 
     def __str__(self) -> str:
         """What has happened, and what the author can do."""
-        many = {None: "", 1: " in 1 object"}.get(self.objects, f" in {self.objects} objects")
+        where = {None: "", 1: " in 1 object"}.get(self.objects, f" in {self.objects} objects")
         if not self.field:
             return (
-                f"kind {self.kind} is not declared any more, and now invisible. It stays stored{many}, and "
+                f"kind {self.kind} is not declared any more, and now invisible. It stays stored{where}, and "
                 "is there again when you declare it again"
             )
         to, successor = self.schema + 1, self.successor or "NEW NAME"
         return (
             f"kind {self.kind}: {self.field} is not declared any more, and now invisible. It stays "
-            f"stored{many}, and is there again when you declare it again. To rename it, declare the kind "
+            f"stored{where}, and is there again when you declare it again. To rename it, declare the kind "
             f'with schema={to}, and add plugin.migrate("{self.kind}", to={to}, '
             f'renamed={{"{self.field}": "{successor}"}}). To delete it, write '
             f'dropped=["{self.field}"] instead'
         )
 
 
-def merged(found: Iterable[InvisibleField]) -> list[InvisibleField]:
+def merged(fields: Iterable[InvisibleField]) -> list[InvisibleField]:
     """Those of several partition groups together, each once."""
-    sums: dict[tuple[str, str], InvisibleField] = {}
-    for one in found:
-        key = one.kind, one.field
-        if (other := sums.get(key)) is not None:
-            unknown = one.objects is None or other.objects is None
-            one = replace(one, objects=None if unknown else (one.objects or 0) + (other.objects or 0))
-        sums[key] = one
-    return list(sums.values())
+    totals: dict[tuple[str, str], InvisibleField] = {}
+    for field in fields:
+        key = field.kind, field.field
+        if (other := totals.get(key)) is not None:
+            is_unknown = field.objects is None or other.objects is None
+            field = replace(
+                field, objects=None if is_unknown else (field.objects or 0) + (other.objects or 0)
+            )
+        totals[key] = field
+    return list(totals.values())

@@ -46,11 +46,11 @@ def _up(renamed: Mapping[str, str], dropped: Iterable[str]) -> Callable[[Fields]
 
     def migrate(fields: Fields) -> Fields:
         for path, name in renamed.items():
-            for holder, old in _holders(fields, path):
-                _rename(holder, old, name)
+            for parent, old in _parents(fields, path):
+                _rename(parent, old, name)
         for path in dropped:
-            for holder, old in _holders(fields, path):
-                holder.pop(old, None)
+            for parent, old in _parents(fields, path):
+                parent.pop(old, None)
         return fields
 
     return migrate
@@ -61,30 +61,30 @@ def _down(renamed: Mapping[str, str]) -> Callable[[Fields], Fields]:
 
     def migrate(fields: Fields) -> Fields:
         for path, name in reversed(list(renamed.items())):
-            for holder, old in _holders(fields, path):
-                _rename(holder, name, old)
+            for parent, old in _parents(fields, path):
+                _rename(parent, name, old)
         return fields
 
     return migrate
 
 
-def _rename(holder: Fields, old: str, new: str) -> None:
+def _rename(parent: Fields, old: str, new: str) -> None:
     """A value that already has the new name gets the old one. So nothing is lost, and a rollback works."""
-    if old in holder:
-        value = holder.pop(old)
-        if new in holder:
-            holder[old] = holder[new]
-        holder[new] = value
+    if old in parent:
+        value = parent.pop(old)
+        if new in parent:
+            parent[old] = parent[new]
+        parent[new] = value
 
 
-def _holders(fields: Fields, path: str) -> Iterator[tuple[Fields, str]]:
+def _parents(fields: Fields, path: str) -> Iterator[tuple[Fields, str]]:
     """The maps that can have the last name of a path, with that name."""
     *steps, name = path.split(".")
-    found: list[Any] = [fields]
+    nodes: list[Any] = [fields]
     for step in steps:
         if step == "*":
-            found = [one for each in found for one in (each.values() if isinstance(each, dict) else each)]
+            nodes = [child for node in nodes for child in (node.values() if isinstance(node, dict) else node)]
         else:
-            found = [each[step] for each in found if isinstance(each, dict) and step in each]
-        found = [one for one in found if isinstance(one, (dict, list))]
-    return ((one, name) for one in found if isinstance(one, dict))
+            nodes = [node[step] for node in nodes if isinstance(node, dict) and step in node]
+        nodes = [node for node in nodes if isinstance(node, (dict, list))]
+    return ((node, name) for node in nodes if isinstance(node, dict))

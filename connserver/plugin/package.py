@@ -21,10 +21,10 @@ from connserver.errors import PluginLoadError, WireError
 from connserver.limits import PLUGIN_BYTES, PLUGIN_FILES, PLUGIN_PACKED_BYTES
 from connserver.protocol.records import Meta, record_reader
 
-LEFT_OUT = frozenset({"__pycache__", "node_modules"})
+EXCLUDED_FOLDERS = frozenset({"__pycache__", "node_modules"})
 """Folders that are not packed, like all names that begin with a dot."""
 DIGEST_BYTES = 16
-NAME_CHARS = 255
+MAX_NAME_CHARS = 255
 
 Files = Mapping[str, bytes]
 _read_files = record_reader(Annotated[list[tuple[str, bytes]], Meta(max_length=PLUGIN_FILES)])
@@ -45,16 +45,16 @@ def pack(folder: Path) -> Package:
     try:
         for path in _walk(folder):
             if len(files) == PLUGIN_FILES:
-                raise _refused(folder, f"it has more than {PLUGIN_FILES} files")
+                raise _too_large(folder, f"it has more than {PLUGIN_FILES} files")
             size += path.stat().st_size
             if size > PLUGIN_BYTES:
-                raise _refused(folder, f"its files have more than {PLUGIN_BYTES} bytes")
+                raise _too_large(folder, f"its files have more than {PLUGIN_BYTES} bytes")
             files[path.relative_to(folder).as_posix()] = path.read_bytes()
     except OSError as error:
         raise PluginLoadError(f"{error.filename}: cannot be read: {error.strerror}") from None
     data = zlib.compress(msgpack.packb(sorted(files.items())), 6)
     if len(data) > PLUGIN_PACKED_BYTES:
-        raise _refused(
+        raise _too_large(
             folder,
             f"its files have {len(data)} bytes compressed, and at most {PLUGIN_PACKED_BYTES} are allowed",
         )
@@ -63,7 +63,7 @@ def pack(folder: Path) -> Package:
 
 def is_packed(path: PurePath) -> bool:
     """Whether a file with this path in a plugin's folder is part of the plugin."""
-    return not any(name.startswith(".") or name in LEFT_OUT for name in path.parts)
+    return not any(name.startswith(".") or name in EXCLUDED_FOLDERS for name in path.parts)
 
 
 def _walk(folder: Path) -> Iterator[Path]:
@@ -81,7 +81,7 @@ def _walk(folder: Path) -> Iterator[Path]:
             )
 
 
-def _refused(folder: Path, reason: str) -> PluginLoadError:
+def _too_large(folder: Path, reason: str) -> PluginLoadError:
     return PluginLoadError(f"{folder}: {reason}; keep other files than code outside this folder")
 
 
@@ -91,26 +91,26 @@ def unpack(data: bytes) -> Files:
         raise PluginLoadError(
             f"the package has {len(data)} bytes, and at most {PLUGIN_PACKED_BYTES} are allowed"
         )
-    engine = zlib.decompressobj()
+    decompressor = zlib.decompressobj()
     try:
-        content = engine.decompress(data, PLUGIN_BYTES + PLUGIN_FILES * NAME_CHARS * 4)
-        if not engine.eof:
+        content = decompressor.decompress(data, PLUGIN_BYTES + PLUGIN_FILES * MAX_NAME_CHARS * 4)
+        if not decompressor.eof:
             raise PluginLoadError(f"the package is cut off, or its files have more than {PLUGIN_BYTES} bytes")
         files = _read_files(content)
     except (zlib.error, WireError) as error:
         raise PluginLoadError(f"the package cannot be read: {error}") from None
-    found = dict(files)
-    for name in found:
-        if not _is_inside(name):
+    by_name = dict(files)
+    for name in by_name:
+        if not _is_safe_path(name):
             raise PluginLoadError(f"the package contains a file whose name is not valid: {name[:80]!r}")
-    if len(found) != len(files):
+    if len(by_name) != len(files):
         raise PluginLoadError("the package contains two files with the same name")
-    return found
+    return by_name
 
 
-def _is_inside(name: str) -> bool:
+def _is_safe_path(name: str) -> bool:
     """Whether this is a relative path as `pack` writes them, without "..", hidden names and the like."""
-    if not 0 < len(name) <= NAME_CHARS or "\0" in name or "\\" in name:
+    if not 0 < len(name) <= MAX_NAME_CHARS or "\0" in name or "\\" in name:
         return False
     path = PurePosixPath(name)
     if path.is_absolute() or path.as_posix() != name:
@@ -120,9 +120,9 @@ def _is_inside(name: str) -> bool:
 
 def digest_of(files: Files) -> str:
     """The digest of the names and contents; the order of `files` does not matter."""
-    total = blake2b(digest_size=DIGEST_BYTES)
+    digest = blake2b(digest_size=DIGEST_BYTES)
     for name, content in sorted(files.items()):
         for part in (name.encode(), content):
-            total.update(len(part).to_bytes(8, "big"))
-            total.update(part)
-    return total.hexdigest()
+            digest.update(len(part).to_bytes(8, "big"))
+            digest.update(part)
+    return digest.hexdigest()

@@ -13,23 +13,23 @@ from typing import Any, TypeVar, get_args, overload
 from connserver.limits import BACKGROUND_QUEUE_JOBS
 from connserver.plugin.declarations import (
     BackgroundDeclaration,
-    EveryDeclaration,
     GuardDeclaration,
     HookDeclaration,
     InternalDeclaration,
     KindDeclaration,
     MethodDeclaration,
     MigrationDeclaration,
+    PeriodicDeclaration,
     Presence,
     PresenceDeclaration,
     UndoPolicy,
-    plain,
-    texts,
+    as_names,
+    checked_callback,
 )
 from connserver.plugin.http import HttpDeclaration, HttpRequest, declare_http
 from connserver.plugin.migrations import declare_renames
 from connserver.plugin.room_declarations import RoomDeclaration, declare_room
-from connserver.plugin.rooms import OWN_PREFIXES, RoomObject, check_method_name
+from connserver.plugin.rooms import RESERVED_PREFIXES, RoomObject, check_method_name
 from connserver.plugin.source_lines import caller, source_of
 from connserver.protocol.objects import Object
 
@@ -37,8 +37,8 @@ F = TypeVar("F", bound=Callable[..., Any])
 C = TypeVar("C", bound=type[Object])
 R = TypeVar("R", bound=type[RoomObject])
 
-_plugin_name = re.compile(r"[a-z][a-z0-9_-]{0,31}\Z").match
-_kind_name = re.compile(r"[a-z][a-z0-9_-]{0,47}\Z").match
+_is_plugin_name = re.compile(r"[a-z][a-z0-9_-]{0,31}\Z").match
+_is_kind_name = re.compile(r"[a-z][a-z0-9_-]{0,47}\Z").match
 
 
 class Plugin:
@@ -66,7 +66,7 @@ class Plugin:
         self.kinds: list[KindDeclaration] = []
         self.methods: list[MethodDeclaration] = []
         self.internals: list[InternalDeclaration] = []
-        self.everies: list[EveryDeclaration] = []
+        self.periodic_tasks: list[PeriodicDeclaration] = []
         self.migrations: list[MigrationDeclaration] = []
         self.presences: list[PresenceDeclaration] = []
         self.backgrounds: list[BackgroundDeclaration] = []
@@ -78,12 +78,12 @@ class Plugin:
         self.guards: list[GuardDeclaration] = []
         self.admissions: list[HookDeclaration] = []
         self.rooms: list[RoomDeclaration] = []
-        self.https: list[HttpDeclaration] = []
+        self.http_routes: list[HttpDeclaration] = []
         self.source = caller()
-        if not _plugin_name(name) or name in OWN_PREFIXES:
+        if not _is_plugin_name(name) or name in RESERVED_PREFIXES:
             self.source.refuse(
                 f"{name!r} cannot be the name of a plugin: use at most 32 of a-z, 0-9, '_' and '-', "
-                f"beginning with a letter, and none of {', '.join(sorted(OWN_PREFIXES))}"
+                f"beginning with a letter, and none of {', '.join(sorted(RESERVED_PREFIXES))}"
             )
         if not version:
             self.source.refuse(f"plugin {name}: the version is empty")
@@ -119,7 +119,7 @@ class Plugin:
         source = caller()
         if undo not in get_args(UndoPolicy):
             source.refuse(f"kind {name}: `undo` must be 'reverse', 'skip' or 'protect', not {undo!r}")
-        if not _kind_name(name) or name == "user":
+        if not _is_kind_name(name) or name == "user":
             source.refuse(
                 f"{name!r} cannot be the name of a kind: use at most 48 of a-z, 0-9, '_' and '-', beginning "
                 "with a letter, and not 'user'"
@@ -135,8 +135,8 @@ class Plugin:
                     name=name,
                     cls=cls,
                     schema=schema,
-                    index=texts(index),
-                    unique=texts(unique),
+                    index=as_names(index),
+                    unique=as_names(unique),
                     undo=undo,
                     fixed=dict(fixed or {}),
                     source=source,
@@ -204,7 +204,7 @@ class Plugin:
         removes the method.
         """
         source = caller()
-        by = texts(by)
+        by = as_names(by)
 
         def declare(cls: R) -> R:
             declared = declare_room(
@@ -262,8 +262,8 @@ class Plugin:
             self.methods.append(
                 MethodDeclaration(
                     name=name,
-                    function=plain(function, name),
-                    roles=frozenset(texts(roles)),
+                    function=checked_callback(function, name),
+                    roles=frozenset(as_names(roles)),
                     rate_hz=float(rate_hz),
                     guard=guard,
                     payment=payment,
@@ -290,7 +290,10 @@ class Plugin:
             name = f"{self.name}.{function.__name__}"
             self.internals.append(
                 InternalDeclaration(
-                    name=name, function=plain(function, name), create=create, source=source_of(function)
+                    name=name,
+                    function=checked_callback(function, name),
+                    create=create,
+                    source=source_of(function),
                 )
             )
             return function
@@ -317,10 +320,10 @@ class Plugin:
 
         def declare(function: F) -> F:
             name = f"{self.name}.{function.__name__}"
-            self.everies.append(
-                EveryDeclaration(
+            self.periodic_tasks.append(
+                PeriodicDeclaration(
                     name=name,
-                    function=plain(function, name),
+                    function=checked_callback(function, name),
                     period_s=1.0 / hz,
                     kind=kind,
                     where=dict(where or {}),
@@ -370,7 +373,7 @@ class Plugin:
         if renamed or dropped:
             if down:
                 source.refuse("migrate: `renamed` and `dropped` also migrate back; leave `down` out")
-            self.migrations += declare_renames(kind, to, dict(renamed or {}), texts(dropped), source)
+            self.migrations += declare_renames(kind, to, dict(renamed or {}), as_names(dropped), source)
             return None
 
         def declare(function: F) -> F:
@@ -379,7 +382,7 @@ class Plugin:
                     kind=kind,
                     to=to,
                     down=down,
-                    function=plain(function, "migrate"),
+                    function=checked_callback(function, "migrate"),
                     source=source_of(function),
                 )
             )
@@ -506,13 +509,15 @@ class Plugin:
 
     def _hook(self, function: Callable[..., Any]) -> HookDeclaration:
         name = f"{self.name}.{function.__name__}"
-        return HookDeclaration(name=name, function=plain(function, name), source=source_of(function))
+        return HookDeclaration(
+            name=name, function=checked_callback(function, name), source=source_of(function)
+        )
 
     def _presence(self, hook: Presence, function: F) -> F:
         name = f"{self.name}.{function.__name__}"
         self.presences.append(
             PresenceDeclaration(
-                hook=hook, name=name, function=plain(function, name), source=source_of(function)
+                hook=hook, name=name, function=checked_callback(function, name), source=source_of(function)
             )
         )
         return function
@@ -570,7 +575,7 @@ class Plugin:
         source = caller()
 
         def declare(function: F) -> F:
-            self.https.append(
+            self.http_routes.append(
                 declare_http(
                     function,
                     self.name,

@@ -6,10 +6,10 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from difflib import get_close_matches
 from math import inf
-from typing import Any, Final, cast
+from typing import Any, Final
 
 from connserver.limits import MAX_SEND_HZ
-from connserver.plugin.declarations import plain
+from connserver.plugin.declarations import checked_callback
 from connserver.plugin.rooms import DECLARED, RoomMethod, RoomObject, RoomTick
 from connserver.plugin.source_lines import SourceLine, source_of
 
@@ -25,14 +25,18 @@ MAX_STEPS_PER_TICK: Final = 6.5
 """The steps of one tick must leave room in a member's queue of inputs."""
 
 
+_Methods = list[tuple[RoomMethod, Callable[..., Any]]]
+_Ticks = list[tuple[RoomTick, Callable[..., Any]]]
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RoomDeclaration:
     """A kind of room: `@plugin.room`. The kind of its object has the same name."""
 
     name: str
     cls: type[RoomObject]
-    least: int
-    most: int | None
+    min_members: int
+    max_members: int | None
     """None: any number, all in one room. Else a join finds a room with a free place."""
     by: tuple[str, ...]
     wait_s: float | None
@@ -73,9 +77,9 @@ def declare_room(
     """The declaration of a kind of room, with the methods of its class; PluginLoadError if it is wrong."""
     if not (isinstance(cls, type) and issubclass(cls, RoomObject)):
         source.refuse(f"room {name}: write class {getattr(cls, '__name__', 'X')}(RoomObject)")
-    least, most = members or (1, None)
-    if least < 1 or (most is not None and most < least):
-        source.refuse(f"room {name}: `members` must be (least, most), from 1 on, not {members!r}")
+    min_members, max_members = members or (1, None)
+    if min_members < 1 or (max_members is not None and max_members < min_members):
+        source.refuse(f"room {name}: `members` must be (minimum, maximum), both at least 1, not {members!r}")
     if members is None and (by or wait_s != 0 or not late):
         source.refuse(f"room {name}: `by`, `wait_s` and `late` need `members`, by which rooms are found")
     if (wait_s is not None and wait_s < 0) or (kept_s is not None and kept_s < 0):
@@ -88,37 +92,15 @@ def declare_room(
             f"room {name}: `send_hz` must be a number of updates a second from 1 to {MAX_SEND_HZ}, not "
             f"{send_hz!r}; to simulate more often than that, raise `hz` in `@every`"
         )
-    methods: list[tuple[RoomMethod, Callable[..., Any]]] = []
-    ticks: list[tuple[RoomTick, Callable[..., Any]]] = []
-    for attribute in dict.fromkeys(one for base in reversed(cls.__mro__) for one in vars(base)):
-        if attribute.startswith("__annotat"):
-            continue  # since Python 3.14, reading these evaluates names that the module may define later
-        function = getattr(cls, attribute, None)
-        declared = _declared(cls, attribute) if callable(function) else None
-        if isinstance(declared, RoomMethod):
-            methods.append((declared, plain(cast("Callable[..., Any]", function), declared.name)))
-        elif isinstance(declared, RoomTick):
-            ticks.append((declared, plain(cast("Callable[..., Any]", function), f"{name}.{attribute}")))
-        elif attribute in HOOKS:
-            if has_hook(cls, attribute):
-                plain(cast("Callable[..., Any]", function), f"{name}.{attribute}")
-        elif attribute.startswith("on_") and callable(function):
-            near = get_close_matches(attribute, HOOKS, n=1, cutoff=0.8) or HOOKS
-            source_of(function).refuse(
-                f"room {name}: the server never calls {attribute}; write {' or '.join(near)}, or begin the "
-                'name of a method of your own with "_"'
-            )
-    for declared, function in methods:
-        if [one.name for one, _ in methods].count(declared.name) > 1:
-            source_of(function).refuse(f"room {name}: two methods have the name {declared.name}")
+    methods, ticks = _collect_handlers(name, cls)
     _check_step_rates(name, methods, ticks)
     if kept_s is None:
         kept_s = 0.0 if members else 600.0
     return RoomDeclaration(
         name=name,
         cls=cls,
-        least=least,
-        most=most,
+        min_members=min_members,
+        max_members=max_members,
         by=by,
         wait_s=None if wait_s is None else float(wait_s),
         late=late,
@@ -134,17 +116,41 @@ def declare_room(
     )
 
 
-def _check_step_rates(
-    name: str,
-    methods: list[tuple[RoomMethod, Callable[..., Any]]],
-    ticks: list[tuple[RoomTick, Callable[..., Any]]],
-) -> None:
+def _collect_handlers(name: str, cls: type[RoomObject]) -> tuple[_Methods, _Ticks]:
+    """Return the methods and tick handlers of a room class, including inherited ones, and check its hooks."""
+    methods: _Methods = []
+    ticks: _Ticks = []
+    for attribute in dict.fromkeys(key for base in reversed(cls.__mro__) for key in vars(base)):
+        if attribute.startswith("__annotat"):
+            continue  # since Python 3.14, reading these evaluates names that the module may define later
+        function: Any = getattr(cls, attribute, None)
+        declared = _declaration_of(cls, attribute) if callable(function) else None
+        if isinstance(declared, RoomMethod):
+            methods.append((declared, checked_callback(function, declared.name)))
+        elif isinstance(declared, RoomTick):
+            ticks.append((declared, checked_callback(function, f"{name}.{attribute}")))
+        elif attribute in HOOKS:
+            if has_hook(cls, attribute):
+                checked_callback(function, f"{name}.{attribute}")
+        elif attribute.startswith("on_") and callable(function):
+            suggestions = get_close_matches(attribute, HOOKS, n=1, cutoff=0.8) or HOOKS
+            source_of(function).refuse(
+                f"room {name}: the server never calls {attribute}; write {' or '.join(suggestions)}, or begin the "
+                'name of a method of your own with "_"'
+            )
+    for declared, function in methods:
+        if [other.name for other, _ in methods].count(declared.name) > 1:
+            source_of(function).refuse(f"room {name}: two methods have the name {declared.name}")
+    return methods, ticks
+
+
+def _check_step_rates(name: str, methods: _Methods, ticks: _Ticks) -> None:
     """PluginLoadError unless at most one method has `step_hz`, and the room ticks often enough for it."""
     stepped = [(declared, function) for declared, function in methods if declared.step_hz]
     if len(stepped) > 1:
-        names_of_stepped = " and ".join(declared.name for declared, _ in stepped)
+        stepped_names = " and ".join(declared.name for declared, _ in stepped)
         source_of(stepped[1][1]).refuse(
-            f"room {name}: only one method can have `step_hz`, but {names_of_stepped} do; merge them"
+            f"room {name}: only one method can have `step_hz`, but {stepped_names} do; merge them"
         )
     for declared, function in stepped:
         if declared.step_hz * min((tick.period_s for tick, _ in ticks), default=inf) > MAX_STEPS_PER_TICK:
@@ -154,22 +160,22 @@ def _check_step_rates(
             )
 
 
-def _declared(cls: type, attribute: str) -> RoomMethod | RoomTick | None:
+def _declaration_of(cls: type, attribute: str) -> RoomMethod | RoomTick | None:
     """What `method` or `every` has declared of an attribute, in the class or in the one that it overrides."""
-    found = (getattr(vars(base).get(attribute), DECLARED, None) for base in cls.__mro__)
-    return next((one for one in found if one is not None), None)
+    declarations = (getattr(vars(base).get(attribute), DECLARED, None) for base in cls.__mro__)
+    return next((declared for declared in declarations if declared is not None), None)
 
 
 def has_hook(cls: type[RoomObject], hook: str) -> bool:
     """Whether a class overrides a hook."""
     function = getattr(cls, hook)
-    if hook in LATER_HOOKS and not (callable(function) and _declared(cls, hook) is None):
+    if hook in LATER_HOOKS and not (callable(function) and _declaration_of(cls, hook) is None):
         return False
     return function is not getattr(RoomObject, hook)
 
 
-def inherit_method(first: type, second: type, name: str) -> bool:
+def have_common_method(first: type, second: type, name: str) -> bool:
     """Whether two kinds of room have a method of this name from one class."""
     common = [base for base in first.__mro__ if base in second.__mro__]
-    declared = (getattr(one, DECLARED, None) for base in common for one in vars(base).values())
-    return any(isinstance(one, RoomMethod) and one.name == name for one in declared)
+    declarations = (getattr(member, DECLARED, None) for base in common for member in vars(base).values())
+    return any(isinstance(declared, RoomMethod) and declared.name == name for declared in declarations)

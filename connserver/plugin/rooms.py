@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
-from connserver.plugin.declarations import plain, texts
+from connserver.plugin.declarations import as_names, checked_callback
 from connserver.plugin.source_lines import SourceLine, caller
 from connserver.protocol.model import is_name
 from connserver.protocol.objects import Object
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 F = TypeVar("F", bound=Callable[..., Any])
 
-OWN_PREFIXES: Final = frozenset({"cs", "room", "session"})
+RESERVED_PREFIXES: Final = frozenset({"cs", "room", "session"})
 """Topics of the built-in methods: names of plugins and of their methods cannot begin with them."""
 
 DECLARED: Final = "_connserver_declared"
@@ -127,7 +127,7 @@ def shared(
                 self.cards[member.key] = ctx.random.sample(["ace", "king", "queen", "jack"], 2)
                 self.pot += 5
     """
-    return cast(T, Shared(default, fast, owner, frozenset(texts(roles)), at, deadline, rewind_s))
+    return cast(T, Shared(default, fast, owner, frozenset(as_names(roles)), at, deadline, rewind_s))
 
 
 class RoomObject(Object):
@@ -264,7 +264,7 @@ def method(
         )
     declared = RoomMethod(
         name=name,
-        roles=frozenset(texts(roles)),
+        roles=frozenset(as_names(roles)),
         rate_hz=float(rate_hz),
         fast=fast,
         guard=guard,
@@ -272,7 +272,7 @@ def method(
     )
 
     def declare(function: F) -> F:
-        setattr(plain(function, name), DECLARED, declared)
+        setattr(checked_callback(function, name), DECLARED, declared)
         return function
 
     return declare
@@ -302,7 +302,7 @@ def every(*, hz: float) -> Callable[[F], F]:
         source.refuse(f"every: `hz` must be above 0 and at most 1000, not {hz}")
 
     def declare(function: F) -> F:
-        setattr(plain(function, "every"), DECLARED, RoomTick(period_s=1.0 / hz))
+        setattr(checked_callback(function, "every"), DECLARED, RoomTick(period_s=1.0 / hz))
         return function
 
     return declare
@@ -310,8 +310,8 @@ def every(*, hz: float) -> Callable[[F], F]:
 
 def check_method_name(name: str, source: SourceLine) -> None:
     """PluginLoadError if a method for clients cannot have this name."""
-    if not is_name(name) or "." not in name or name.split(".")[0] in OWN_PREFIXES:
+    if not is_name(name) or "." not in name or name.split(".")[0] in RESERVED_PREFIXES:
         source.refuse(
             f"{name!r} cannot be the name of a plugin's method: write 'topic.action', with a topic other "
-            f"than {', '.join(sorted(OWN_PREFIXES))}"
+            f"than {', '.join(sorted(RESERVED_PREFIXES))}"
         )

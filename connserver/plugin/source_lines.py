@@ -55,6 +55,6 @@ def source_of_attribute(cls: type, name: str) -> SourceLine | None:
         return None
     for statement in body.body if isinstance(body, ast.ClassDef) else ():
         targets = statement.targets if isinstance(statement, ast.Assign) else ()
-        if file is not None and any(isinstance(one, ast.Name) and one.id == name for one in targets):
+        if file is not None and any(isinstance(target, ast.Name) and target.id == name for target in targets):
             return SourceLine(file=file, line=first + statement.lineno - 1)
     return None

@@ -21,7 +21,7 @@ NAME_RULE = (
 
 _LIMITS = Limits()
 
-PLACE_CHARS = 200
+MAX_PATH_CHARS = 200
 """Length of the path to a value in an error message. It is built for each value, so it must stay short."""
 
 
@@ -32,106 +32,108 @@ def outgoing(value: Any) -> Value:
     """
     if type(value) is str and len(value) <= OUTGOING_BYTES and value.isprintable():
         return value
-    return _Copy().copy(value, OUTGOING_LEVELS, "")
+    return _Copier().copy(value, OUTGOING_LEVELS, "")
 
 
 def outgoing_fields(fields: Mapping[str, Any], what: str) -> Message:
     """Like `outgoing`, for the fields of an event or a reply. `what` names it in error messages."""
-    copy = _Copy()
-    out: Message = {}
+    copier = _Copier()
+    result: Message = {}
     for name, value in fields.items():
         if type(name) is not str or not is_name(name):
             raise ValueError(f"{what}: {name!r} cannot be the name of a field: {NAME_RULE}")
-        out[name] = copy.copy(value, OUTGOING_LEVELS, name)
-    return out
+        result[name] = copier.copy(value, OUTGOING_LEVELS, name)
+    return result
 
 
 def unreserved(fields: Message, what: str) -> Message:
     """The same fields; ValueError if one has a name that the client protocol uses."""
-    taken = RESERVED.intersection(fields)
-    if taken:
-        raise ValueError(f"{what}: the field name {min(taken)!r} is reserved by the client protocol")
+    reserved = RESERVED.intersection(fields)
+    if reserved:
+        raise ValueError(f"{what}: the field name {min(reserved)!r} is reserved by the client protocol")
     return fields
 
 
-class _Copy:
+class _Copier:
     """Copies one message, and limits its size."""
 
-    __slots__ = ("bytes_left", "left")
+    __slots__ = ("bytes_left", "values_left")
 
     def __init__(self) -> None:
-        self.left = OUTGOING_VALUES
+        self.values_left = OUTGOING_VALUES
         self.bytes_left = OUTGOING_BYTES
 
-    def copy(self, value: Any, levels: int, place: str) -> Value:
+    def copy(self, value: Any, levels: int, path: str) -> Value:
         kind = type(value)
         if kind is str:
             if not value.isprintable():
-                _checked(value, place)
-            self._count(len(value), place)
+                _check_string(value, path)
+            self._count(len(value), path)
             return value  # type: ignore[no-any-return]
         if kind is int:
             if not -LARGEST_INTEGER <= value <= LARGEST_INTEGER:
-                raise ValueError(f"{_at(place)}an integer must be within ±(2^53-1); send larger ones as text")
+                raise ValueError(
+                    f"{_prefix(path)}an integer must be within ±(2^53-1); send larger ones as text"
+                )
             return value  # type: ignore[no-any-return]
         if value is None or kind is bool:
             return value  # type: ignore[no-any-return]
         if kind is bytes:
-            self._count(len(value), place)
+            self._count(len(value), path)
             return value  # type: ignore[no-any-return]
         if kind is float:
             if not isfinite(value):
-                raise ValueError(f"{_at(place)}the float {value} is not finite")
+                raise ValueError(f"{_prefix(path)}the float {value} is not finite")
             return value  # type: ignore[no-any-return]
         if isinstance(value, (list, tuple, dict)):
-            return self._container(value, levels, place)
-        return self._other(value, levels, place)
+            return self._copy_container(value, levels, path)
+        return self._copy_other(value, levels, path)
 
-    def _count(self, size: int, place: str) -> None:
+    def _count(self, size: int, path: str) -> None:
         self.bytes_left -= size
         if self.bytes_left < 0:
-            raise ValueError(f"{_at(place)}the message has more than {OUTGOING_BYTES} bytes")
+            raise ValueError(f"{_prefix(path)}the message has more than {OUTGOING_BYTES} bytes")
 
-    def _container(
-        self, value: list[Any] | tuple[Any, ...] | dict[Any, Any], levels: int, place: str
+    def _copy_container(
+        self, value: list[Any] | tuple[Any, ...] | dict[Any, Any], levels: int, path: str
     ) -> Value:
-        self.left -= len(value)
-        if self.left < 0:
-            raise ValueError(f"{_at(place)}the message has more than {OUTGOING_VALUES} values")
+        self.values_left -= len(value)
+        if self.values_left < 0:
+            raise ValueError(f"{_prefix(path)}the message has more than {OUTGOING_VALUES} values")
         if levels == 0:
-            raise ValueError(f"{_at(place)}maps and lists are nested more than {OUTGOING_LEVELS} levels")
+            raise ValueError(f"{_prefix(path)}maps and lists are nested more than {OUTGOING_LEVELS} levels")
         if not value:
             return {} if isinstance(value, dict) else []
-        place = place if len(place) <= PLACE_CHARS else place[:PLACE_CHARS] + "…"
+        path = path if len(path) <= MAX_PATH_CHARS else path[:MAX_PATH_CHARS] + "…"
         if not isinstance(value, dict):
-            return [self.copy(item, levels - 1, f"{place}[{number}]") for number, item in enumerate(value)]
-        out: Message = {}
+            return [self.copy(item, levels - 1, f"{path}[{number}]") for number, item in enumerate(value)]
+        result: Message = {}
         for name, item in value.items():
             key = str.__str__(name) if isinstance(name, str) else name
             if not is_key(key):
-                raise ValueError(f"{_at(place)}{bad_key(key)}")
-            out[key] = self.copy(item, levels - 1, f"{place}.{key}")
-        return out
+                raise ValueError(f"{_prefix(path)}{bad_key(key)}")
+            result[key] = self.copy(item, levels - 1, f"{path}.{key}")
+        return result
 
-    def _other(self, value: Any, levels: int, place: str) -> Value:
+    def _copy_other(self, value: Any, levels: int, path: str) -> Value:
         if isinstance(value, Object):
             return f"{value.oid:016x}"
         # subclasses of the model's types, such as references and members of enums
         if isinstance(value, str):
-            return self.copy(str.__str__(value), levels, place)
+            return self.copy(str.__str__(value), levels, path)
         if isinstance(value, int):
-            return self.copy(int.__int__(value), levels, place)
+            return self.copy(int.__int__(value), levels, path)
         if isinstance(value, float):
-            return self.copy(float.__float__(value), levels, place)
-        raise ValueError(f"{_at(place)}a message cannot contain a {type(value).__name__}")
+            return self.copy(float.__float__(value), levels, path)
+        raise ValueError(f"{_prefix(path)}a message cannot contain a {type(value).__name__}")
 
 
-def _checked(text: str, place: str) -> None:
+def _check_string(text: str, path: str) -> None:
     try:
         check_value(text, _LIMITS)
     except ClientError as error:
-        raise ValueError(f"{place}: {error.reason}" if place else error.reason) from None
+        raise ValueError(f"{path}: {error.reason}" if path else error.reason) from None
 
 
-def _at(place: str) -> str:
-    return f"{place}: " if place else ""
+def _prefix(path: str) -> str:
+    return f"{path}: " if path else ""

@@ -13,10 +13,10 @@ from typing import Any
 
 from connserver.errors import ClientError, PluginLoadError
 from connserver.plugin.declarations import (
-    EveryDeclaration,
     HookDeclaration,
     InternalDeclaration,
     MethodDeclaration,
+    PeriodicDeclaration,
     PresenceDeclaration,
 )
 from connserver.plugin.registry import Plugin
@@ -62,13 +62,13 @@ def assemble(
         _Callbacks(plugin, table).add()
         for room in plugin.rooms:
             add_room(room, plugin, table)
-        for http in plugin.https:
+        for http in plugin.http_routes:
             add_http(http, plugin, table)
     add_export_methods(table)
     _choose_user_kind(table, kinds)
     _check_visible(table, kinds)
     for plugin in listed:
-        for tick in plugin.everies:
+        for tick in plugin.periodic_tasks:
             _add_every(tick, plugin, table)
     return table
 
@@ -301,7 +301,7 @@ def _kind_label(kind: type[Object] | str) -> str:
     return repr(kind) if isinstance(kind, str) else kind.__name__
 
 
-def _add_every(declared: EveryDeclaration, plugin: Plugin, table: PluginTable) -> None:
+def _add_every(declared: PeriodicDeclaration, plugin: Plugin, table: PluginTable) -> None:
     if declared.name in table.everies:
         declared.source.refuse(f"{declared.name}: two @plugin.every callbacks have this name")
     each = len(inspect.signature(declared.function).parameters) > 1
@@ -332,7 +332,7 @@ def _add_every(declared: EveryDeclaration, plugin: Plugin, table: PluginTable) -
 
 
 def _kinds_of_every(
-    declared: EveryDeclaration, me: type[Object] | None, plugin: Plugin, table: PluginTable
+    declared: PeriodicDeclaration, me: type[Object] | None, plugin: Plugin, table: PluginTable
 ) -> tuple[Kind, ...]:
     """The kinds in whose partitions, or with `me` on whose objects, a callback runs regularly."""
     cls = declared.kind or (me if me is not Object else None)

@@ -279,7 +279,7 @@ class RunContext(Context):
     def require_members(self, room: str) -> None:
         """Refused if fewer members are connected than the room needs to start."""
         self.require_own(room, "start")
-        least = self.plugins.room_kind(room).declared.least
+        least = self.plugins.room_kind(room).declared.min_members
         if sum(member.online for member in self._environment.people.members(room)) < least:
             raise Refused("too_few", f"{least} members are needed to start")
 

@@ -12,11 +12,11 @@ from collections.abc import Iterator
 from typing import Any, TypeAlias
 
 from connserver.plugin.declarations import (
-    EveryDeclaration,
     HookDeclaration,
     InternalDeclaration,
     KindDeclaration,
     MethodDeclaration,
+    PeriodicDeclaration,
 )
 from connserver.plugin.http import HttpDeclaration
 from connserver.plugin.registry import Plugin
@@ -27,7 +27,7 @@ from partition.callbacks.arguments import type_hints
 from partition.callbacks.kind_assembly import type_of_default
 
 Callback: TypeAlias = (
-    MethodDeclaration | InternalDeclaration | EveryDeclaration | HookDeclaration | HttpDeclaration
+    MethodDeclaration | InternalDeclaration | PeriodicDeclaration | HookDeclaration | HttpDeclaration
 )
 
 
@@ -38,9 +38,9 @@ def refuse_mistakes(plugin: Plugin) -> None:
     callbacks: list[Callback] = [
         *plugin.methods,
         *plugin.internals,
-        *plugin.everies,
+        *plugin.periodic_tasks,
         *plugin.admissions,
-        *plugin.https,
+        *plugin.http_routes,
         *plugin.guards,
         *plugin.exports,
         *plugin.profile_changes,

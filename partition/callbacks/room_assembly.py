@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from connserver.errors import PluginLoadError
 from connserver.plugin.registry import Plugin
-from connserver.plugin.room_declarations import HOOKS, RoomDeclaration, has_hook, inherit_method
+from connserver.plugin.room_declarations import HOOKS, RoomDeclaration, has_hook, have_common_method
 from connserver.plugin.rooms import RoomObject
 from connserver.plugin.source_lines import SourceLine, source_of
 from partition.callbacks.arguments import Parameter, Signature, argument, read_room_signature, type_hints
@@ -100,7 +100,7 @@ def refuse_taken(
     advice = "choose another name"
     if room is not None and other.room:
         assert other.signature.me is not None
-        if inherit_method(room, other.signature.me, name):
+        if have_common_method(room, other.signature.me, name):
             return
         advice += ", or declare it in a class from which both kinds of rooms inherit"
     source.refuse(

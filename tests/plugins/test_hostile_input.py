@@ -206,7 +206,7 @@ def targets_of(game: str, stage: Stage) -> Iterator[Target]:
         if kind.declared.open and kind.join is not None:
             parameters = (*kind.by, *kind.join.signature.parameters)
             rooms = [room for room in stage.plausible["room"] if plugins.room_kind(room) is kind]
-            room = kind.name if kind.declared.most or not rooms else rooms[0]
+            room = kind.name if kind.declared.max_members or not rooms else rooms[0]
             yield Target("room.join", parameters, rest=True, fixed=(("room", room),))
     for name, builtin in BUILTINS.items() if game == FULL_GAME else ():
         if name not in BEFORE_SESSION:

@@ -139,7 +139,7 @@ def use(plugin: Plugin, until_s: float) -> None:
         for declared, function in room.methods:
             reply = ann.call(declared.name, room=joined, **arguments(function, bob.oid, given=3))
             assert reply["status"] == 0 or reply["error"] == "refused", reply
-    for http in plugin.https:
+    for http in plugin.http_routes:
         body = b'{"text": "hi"}'
         headers = {"X-Signature": hmac.new(b"sesame", body, "sha256").hexdigest()}
         assert world.http(http.method, http.path, body=body, headers=headers).status < 300

@@ -148,7 +148,10 @@ class Joins:
         is_expected = join.user in seats.expected(room)
         if room.started and not declared.late and join.user not in room.former and not is_expected:
             return ClientError("refused", f"{room.name} has started", code="started")
-        if declared.most is not None and seats.taken(room) + seats.needed(room, join) > declared.most:
+        if (
+            declared.max_members is not None
+            and seats.taken(room) + seats.needed(room, join) > declared.max_members
+        ):
             return ClientError("refused", f"{room.name} is full", code="full")
         return self._difference(room, join)
 

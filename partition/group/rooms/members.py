@@ -112,7 +112,7 @@ class Members:
 
     def free_a_seat(self, room: Room, kind: RoomKind) -> None:
         """Take out a lost member if a new one has taken its seat."""
-        most = kind.declared.most
+        most = kind.declared.max_members
         if most is not None and len(room.users) > most:
             for user in room.lost_users()[:1]:
                 self.put_out(room, user)
@@ -188,7 +188,10 @@ class Members:
 
     def _refuse_large_party(self, effect: RoomJoin, continuation: int) -> bool:
         """Refuse a party that fits into no room of the kind, and return whether it was refused."""
-        seats, count = self._outcomes.plugins.room_kind(effect.room).declared.most, 1 + len(effect.others)
+        seats, count = (
+            self._outcomes.plugins.room_kind(effect.room).declared.max_members,
+            1 + len(effect.others),
+        )
         if seats is None or count <= seats:
             return False
         reason = f"{effect.room}: the party has {count} users, and only {seats} fit into a room"
@@ -308,7 +311,7 @@ class Members:
             return
         lost = room.lost_users()
         count = len(room.users) - len(lost)
-        if count != declared.most and not (count >= declared.least and now >= room.start_at):
+        if count != declared.max_members and not (count >= declared.min_members and now >= room.start_at):
             return
         room.started = True
         self._rooms.write(room)

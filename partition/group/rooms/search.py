@@ -66,7 +66,7 @@ class RoomSearch:
     def _on_find(self, find: Find) -> None:
         """Send a join to a room."""
         kind = self._dispatcher.plugins.rooms.get(find.kind)
-        most = kind.declared.most if kind is not None else None
+        most = kind.declared.max_members if kind is not None else None
         if most is None:
             self._enter(msgspec.structs.replace(find.join, room=find.kind, search=0))  # changed meanwhile
             return

@@ -35,9 +35,9 @@ class Seats:
     def free(self, room: Room, kind: RoomKind) -> int:
         """How many users a room would let in, if its kind limits them."""
         declared = kind.declared
-        if declared.most is None or room.closing or (room.started and not declared.late):
+        if declared.max_members is None or room.closing or (room.started and not declared.late):
             return 0
-        return declared.most - self.taken(room)
+        return declared.max_members - self.taken(room)
 
     def taken(self, room: Room) -> int:
         """How many seats of a room a new user cannot have."""
@@ -73,7 +73,7 @@ class Seats:
         Returns until when they are kept; 0 if there are none.
         """
         self.forget(room, join.user)
-        company, most = self._without_seat(room, join), kind.declared.most
+        company, most = self._without_seat(room, join), kind.declared.max_members
         if most is not None:
             company = company[: max(0, most - self.taken(room))]
         if not company:

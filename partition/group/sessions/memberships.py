@@ -77,12 +77,12 @@ class Memberships:
         """
         kind = self._outcomes.plugins.room_kind(room)
         fields = kind.said(fields)
-        is_search = kind.declared.most is not None and ":" not in room
+        is_search = kind.declared.max_members is not None and ":" not in room
         if is_search and kind.is_watched(fields):
             raise ClientError(
                 "bad_argument", f"room.join: `watch` needs the name of a room, as in {room}:k3f9"
             )
-        if kind.declared.most is not None and not kind.is_watched(fields):
+        if kind.declared.max_members is not None and not kind.is_watched(fields):
             self._limit_matches(session, room, kind)
         join = Join(
             room=room,

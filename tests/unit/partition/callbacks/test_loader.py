@@ -233,7 +233,7 @@ ROOM_HEAD = HEAD.replace("Refused", "Refused, RoomObject, every, method, shared"
         ("members=(1, 2), by='a'", "a: list[int] = []", 5, "cannot be found `by` 'a'"),
         ("members=(1, 2), by='room'", "room: str = ''", 5, "room.join has an argument of this name"),
         ("by='mode'", "mode: str = ''", 5, "need `members`"),
-        ("members=(3, 2)", "mode: str = ''", 5, "must be \\(least, most\\)"),
+        ("members=(3, 2)", "mode: str = ''", 5, "must be \\(minimum, maximum\\)"),
     ],
 )
 def test_what_does_not_fit_a_kind_of_room_is_refused(
