@@ -17,6 +17,7 @@ from connserver.protocol.objects import Object
 F = TypeVar("F", bound=Callable[..., Any])
 
 Presence = Literal["on_join", "on_leave", "on_expire", "on_lost", "on_back", "on_http", "on_payment"]
+"""The events that run a handler on a user object."""
 UndoPolicy = Literal["reverse", "skip", "protect"]
 
 
@@ -59,7 +60,7 @@ class InternalDeclaration:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PeriodicDeclaration:
-    """A periodic callback: `@plugin.every`."""
+    """A tick handler: `@plugin.every`."""
 
     name: str
     function: Callable[..., Any]
@@ -82,7 +83,7 @@ class MigrationDeclaration:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class HookDeclaration:
-    """A callback without settings: `@plugin.login`, `admit`, `profile`, `on_delete` and so on."""
+    """A handler without options, such as `@plugin.login`, `admit`, `profile` or `on_delete`."""
 
     name: str
     function: Callable[..., Any]
@@ -91,14 +92,14 @@ class HookDeclaration:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PresenceDeclaration(HookDeclaration):
-    """A callback for users that come and go: `@plugin.on_join`, `on_leave`, `on_lost` and so on."""
+    """A handler for an event of a user, such as `@plugin.on_join`, `on_leave` or `on_lost`."""
 
     hook: Presence
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GuardDeclaration(HookDeclaration):
-    """A callback that can veto what a user does: `@plugin.guard`."""
+    """A handler that can veto what a user does: `@plugin.guard`."""
 
     topic: str
 
@@ -115,7 +116,7 @@ class BackgroundDeclaration:
 
 
 def checked_callback(function: F, name: str) -> F:
-    """The same function; PluginLoadError if it cannot be a callback."""
+    """Return the function unchanged. Raises `PluginLoadError` unless it is a plain, synchronous function."""
     if inspect.iscoroutinefunction(function) or inspect.isasyncgenfunction(function):
         source_of(function).refuse(
             f"{name} is `async def`, but a callback cannot wait; write `def`, and do blocking or "
@@ -129,5 +130,5 @@ def checked_callback(function: F, name: str) -> F:
 
 
 def as_names(names: Iterable[str]) -> tuple[str, ...]:
-    """The names; a text is one name, although it is an iterable of letters."""
+    """Return the names as a tuple. A single string counts as one name, not as a sequence of characters."""
     return (names,) if isinstance(names, str) else tuple(names)

@@ -19,11 +19,11 @@ from connserver.plugin.values import outgoing
 from connserver.protocol.model import Message, Value
 
 RESPONSE: Final = "http_response"
-"""The field of a result that holds an `HttpResponse`."""
+"""The field of a handler's result that holds an encoded `HttpResponse`."""
 KEY_HEADER: Final = "idempotency-key"
-"""The header with the key of a request, unless a route finds it in another way."""
+"""The header that carries the idempotency key, for routes without a `key` function."""
 CALLS: Final = "/call/"
-"""Below this path, programs call the methods that clients call, with a token."""
+"""The path prefix under which HTTP clients with a token can call client methods."""
 TEXT: Final = "text/plain; charset=utf-8"
 JSON: Final = "application/json"
 
@@ -109,14 +109,14 @@ class HttpRequest:
         expected = hmac.digest(key.encode() if isinstance(key, str) else key, data, digest)
         spellings = (expected.hex(), expected.hex().upper(), b64encode(expected).decode())
         for item in _split_signatures(self.headers.get(header.lower(), "")):
-            # compare_digest raises TypeError for other characters
+            # compare_digest raises TypeError for non-ASCII strings.
             if item.isascii() and any(hmac.compare_digest(item, prefix + text) for text in spellings):
                 return
         raise Refused("forged", f"the header {header} does not have a valid signature")
 
 
 def _parse_finite(text: str) -> float:
-    """Python's parser also accepts NaN and infinity, which JSON does not have and no field can store."""
+    """Parse a float. Python's JSON parser also accepts NaN and infinity, which no field can store."""
     if not isfinite(number := float(text)):
         raise ValueError(f"{text} is not a finite number")
     return number
@@ -172,7 +172,7 @@ class HttpResponse:
 
 
 def _serialize(body: Any, error: ValueError) -> tuple[str, Value]:
-    """(content type, bytes) for a body that HTTP can carry but a message cannot, such as a 64-bit integer.
+    """Return the content type and bytes of a body that a message cannot carry, such as a 64-bit integer.
 
     Raises `error` if it is not JSON either.
     """
@@ -186,14 +186,14 @@ def _serialize(body: Any, error: ValueError) -> tuple[str, Value]:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class HttpDeclaration:
-    """A callback for HTTP requests: `@plugin.http`."""
+    """An HTTP endpoint: `@plugin.http`."""
 
     method: str
     path: str
     on: Callable[[HttpRequest], str | int] | str | None
     key: Callable[[HttpRequest], str | int] | None
     key_scope: str
-    """The route whose idempotency keys it uses, such as `POST /pay`; "" if none was declared."""
+    """The route whose idempotency keys this one shares, such as `POST /pay`; empty if none was declared."""
     create: bool
     name: str
     function: Callable[..., Any]
@@ -212,7 +212,7 @@ def declare_http(
     key_scope: str,
     create: bool,
 ) -> HttpDeclaration:
-    """The declaration of a callback; PluginLoadError if the gateway cannot pass such requests to it."""
+    """Return the declaration of an endpoint. Raises `PluginLoadError` if the route is invalid or reserved."""
     name = f"{plugin}.{function.__name__}"
     if method not in METHODS:
         source.refuse(f"{name}: {method!r} is not possible here; use one of {', '.join(METHODS)}")
@@ -239,5 +239,5 @@ def declare_http(
 
 
 def path_of(target: str) -> str:
-    """The decoded path of a request's target."""
+    """Return the URL-decoded path of a request target, without the query string."""
     return unquote(target.partition("?")[0])

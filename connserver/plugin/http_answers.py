@@ -1,4 +1,4 @@
-"""Turns the reply of a worker into the answer to an HTTP request."""
+"""Converts a worker's reply into an HTTP response, for gateways and `TestWorld`."""
 
 from __future__ import annotations
 
@@ -29,9 +29,9 @@ STATUSES: Final = {
     "unavailable": HTTPStatus.SERVICE_UNAVAILABLE,
     "timeout": HTTPStatus.SERVICE_UNAVAILABLE,
 }
-"""The status for each error of the client protocol; 500 for others."""
+"""The HTTP status for each error of the client protocol. All other errors are 500."""
 RETRYABLE_ERRORS: Final = frozenset({*NOT_NOW, "unavailable", "timeout"})
-"""Errors after which the same request can come again, in a moment."""
+"""Errors whose response has a `Retry-After` header."""
 
 BYTES: Final = "application/octet-stream"
 
@@ -58,7 +58,7 @@ class HttpAnswer:
 
 
 def answer_of(reply: Message) -> HttpAnswer:
-    """The answer for the reply to an HTTP request."""
+    """Return the HTTP response for a worker's reply."""
     fields = {name: value for name, value in reply.items() if name not in ("msg", "id")}
     if fields.get("status") != 0:
         return _error_answer(fields)

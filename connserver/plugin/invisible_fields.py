@@ -1,4 +1,4 @@
-"""Says which stored data a change of plugins makes invisible, in the same words everywhere."""
+"""Describes the stored data that a plugin change makes invisible, for commands and `TestWorld`."""
 
 from __future__ import annotations
 
@@ -10,11 +10,12 @@ from msgspec.structs import asdict, replace
 
 
 class InvisibleField(Struct, frozen=True):
-    """A field of a kind that is stored, but not declared any more.
+    """A field that is still stored but no longer declared.
 
-    `field`: its path, such as "ships" or "merchants.*.wins"; "" if the whole kind is not declared any more.
-    `objects`: how many have it; None if that is unknown. `schema`: that of the kind now. `successor`: a new
-    field that may be the same under another name, or "".
+    * `field`: its path, such as "ships" or "merchants.*.wins"; empty if the whole kind is no longer declared.
+    * `objects`: the number of objects that have it, or None if unknown.
+    * `schema`: the kind's current schema version.
+    * `successor`: a new field that may be this one renamed; empty if there is no candidate.
     """
 
     kind: str
@@ -24,16 +25,16 @@ class InvisibleField(Struct, frozen=True):
     successor: str = ""
 
     def row(self) -> dict[str, Any]:
-        """As a map, for messages between processes and `--json`."""
+        """Return the field as a dict, for messages between processes and `--json`."""
         return {**asdict(self), "text": str(self)}
 
     @classmethod
     def of(cls, row: Mapping[str, Any]) -> InvisibleField:
-        """The one with this `row`."""
+        """Rebuild a field from the output of `row`."""
         return cls(row["kind"], row["field"], row["objects"], row["schema"], row["successor"])
 
     def __str__(self) -> str:
-        """What has happened, and what the author can do."""
+        """Return a warning that tells the game's author how to rename or delete the field."""
         where = {None: "", 1: " in 1 object"}.get(self.objects, f" in {self.objects} objects")
         if not self.field:
             return (
@@ -51,7 +52,7 @@ class InvisibleField(Struct, frozen=True):
 
 
 def merged(fields: Iterable[InvisibleField]) -> list[InvisibleField]:
-    """Those of several partition groups together, each once."""
+    """Merge the reports of several partition groups, adding up the counts of each field."""
     totals: dict[tuple[str, str], InvisibleField] = {}
     for field in fields:
         key = field.kind, field.field

@@ -1,7 +1,7 @@
-"""The migrations of `plugin.migrate(…, renamed=…, dropped=…)`, which need no function of the plugin.
+"""Declarative migrations: `plugin.migrate(…, renamed=…, dropped=…)`.
 
-A path is the name of a field, or of a member of a TypedDict in it: "merchants.*.wins" is the member `wins` of
-every entry of the field `merchants`.
+A path names a field, or a key of a `TypedDict` inside a field: "merchants.*.wins" is the key `wins` of every
+entry in the field `merchants`.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ def _check_paths(renamed: Mapping[str, str], dropped: Iterable[str], source: Sou
 
 
 def _up(renamed: Mapping[str, str], dropped: Iterable[str]) -> Callable[[Fields], Fields]:
-    """The migration to the schema with the new names."""
+    """Return the function that migrates to the new schema."""
 
     def migrate(fields: Fields) -> Fields:
         for path, name in renamed.items():
@@ -57,7 +57,7 @@ def _up(renamed: Mapping[str, str], dropped: Iterable[str]) -> Callable[[Fields]
 
 
 def _down(renamed: Mapping[str, str]) -> Callable[[Fields], Fields]:
-    """The migration back. What was dropped is gone, so its fields get their defaults."""
+    """Return the function that migrates back. Dropped fields cannot be restored, and get their defaults."""
 
     def migrate(fields: Fields) -> Fields:
         for path, name in reversed(list(renamed.items())):
@@ -69,7 +69,9 @@ def _down(renamed: Mapping[str, str]) -> Callable[[Fields], Fields]:
 
 
 def _rename(parent: Fields, old: str, new: str) -> None:
-    """A value that already has the new name gets the old one. So nothing is lost, and a rollback works."""
+    """Rename a key. If both keys exist, swap their values, so that nothing is lost and a rollback restores
+    them.
+    """
     if old in parent:
         value = parent.pop(old)
         if new in parent:
@@ -78,7 +80,7 @@ def _rename(parent: Fields, old: str, new: str) -> None:
 
 
 def _parents(fields: Fields, path: str) -> Iterator[tuple[Fields, str]]:
-    """The maps that can have the last name of a path, with that name."""
+    """Yield each dict that may contain the last component of a path, together with that component."""
     *steps, name = path.split(".")
     nodes: list[Any] = [fields]
     for step in steps:

@@ -22,7 +22,7 @@ from connserver.limits import PLUGIN_BYTES, PLUGIN_FILES, PLUGIN_PACKED_BYTES
 from connserver.protocol.records import Meta, record_reader
 
 EXCLUDED_FOLDERS = frozenset({"__pycache__", "node_modules"})
-"""Folders that are not packed, like all names that begin with a dot."""
+"""Folders that are not packed. Files and folders whose names begin with a dot are excluded too."""
 DIGEST_BYTES = 16
 MAX_NAME_CHARS = 255
 
@@ -32,14 +32,14 @@ _read_files = record_reader(Annotated[list[tuple[str, bytes]], Meta(max_length=P
 
 @dataclass(frozen=True, slots=True)
 class Package:
-    """`data`: the compressed files; `digest`: 32 hex digits."""
+    """A packed plugin: the compressed files in `data`, and their `digest` as 32 hex digits."""
 
     digest: str
     data: bytes
 
 
 def pack(folder: Path) -> Package:
-    """Pack a folder; PluginLoadError if it is too large or has anything but files and folders."""
+    """Pack a folder. Raises `PluginLoadError` if it is too large or contains links or special files."""
     files: dict[str, bytes] = {}
     size = 0
     try:
@@ -62,7 +62,7 @@ def pack(folder: Path) -> Package:
 
 
 def is_packed(path: PurePath) -> bool:
-    """Whether a file with this path in a plugin's folder is part of the plugin."""
+    """Whether `pack` includes the file with this path, relative to the plugin's folder."""
     return not any(name.startswith(".") or name in EXCLUDED_FOLDERS for name in path.parts)
 
 
@@ -86,7 +86,7 @@ def _too_large(folder: Path, reason: str) -> PluginLoadError:
 
 
 def unpack(data: bytes) -> Files:
-    """The files of a package by name; PluginLoadError if it is not valid."""
+    """Return the files of a package by name. Raises `PluginLoadError` if the package is invalid."""
     if len(data) > PLUGIN_PACKED_BYTES:
         raise PluginLoadError(
             f"the package has {len(data)} bytes, and at most {PLUGIN_PACKED_BYTES} are allowed"
@@ -109,7 +109,7 @@ def unpack(data: bytes) -> Files:
 
 
 def _is_safe_path(name: str) -> bool:
-    """Whether this is a relative path as `pack` writes them, without "..", hidden names and the like."""
+    """Whether `pack` could have written this name: a normalized relative path with no hidden parts."""
     if not 0 < len(name) <= MAX_NAME_CHARS or "\0" in name or "\\" in name:
         return False
     path = PurePosixPath(name)
@@ -119,7 +119,7 @@ def _is_safe_path(name: str) -> bool:
 
 
 def digest_of(files: Files) -> str:
-    """The digest of the names and contents; the order of `files` does not matter."""
+    """Return the digest of the files' names and contents, independent of their order."""
     digest = blake2b(digest_size=DIGEST_BYTES)
     for name, content in sorted(files.items()):
         for part in (name.encode(), content):

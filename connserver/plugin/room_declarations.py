@@ -16,13 +16,13 @@ from connserver.plugin.source_lines import SourceLine, source_of
 HOOKS: Final = (
     "on_create", "on_join", "on_watch", "on_start", "on_lost", "on_back", "on_profile", "on_leave", "on_end",
 )  # fmt: skip
-"""Methods of a RoomObject that the server calls."""
+"""The lifecycle handlers of a `RoomObject`."""
 
 LATER_HOOKS: Final = frozenset({"on_watch", "on_end"})
-"""Those that were added later. Earlier plugins can have fields, and methods for clients, of these names."""
+"""Hooks that the first releases lacked, so older plugins may use these names for fields or client methods."""
 
 MAX_STEPS_PER_TICK: Final = 6.5
-"""The steps of one tick must leave room in a member's queue of inputs."""
+"""Limits `step_hz` relative to the tick rate, so that one tick's inputs do not fill a member's queue."""
 
 
 _Methods = list[tuple[RoomMethod, Callable[..., Any]]]
@@ -31,28 +31,22 @@ _Ticks = list[tuple[RoomTick, Callable[..., Any]]]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RoomDeclaration:
-    """A kind of room: `@plugin.room`. The kind of its object has the same name."""
+    """A room kind: `@plugin.room`, which describes the options. Its object kind has the same name."""
 
     name: str
     cls: type[RoomObject]
     min_members: int
     max_members: int | None
-    """None: any number, all in one room. Else a join finds a room with a free place."""
+    """None if the room has no matchmaking and no limit."""
     by: tuple[str, ...]
     wait_s: float | None
-    """None: it never starts by itself."""
     late: bool
     kept_s: float
     names: bool
-    """False: clients get no login name of another member, and keys are not made of names."""
     live: bool
-    """Clients notice within three seconds when their connection is dead, also if nothing happens."""
     send_hz: float
-    """Updates a second of fast fields and volatile values."""
     open: bool
-    """Clients can join by themselves; else only plugins let users in."""
     create: bool
-    """Clients can create a room by joining it by its name."""
     methods: tuple[tuple[RoomMethod, Callable[..., Any]], ...]
     ticks: tuple[tuple[RoomTick, Callable[..., Any]], ...]
     source: SourceLine
@@ -74,7 +68,7 @@ def declare_room(
     open: bool,
     create: bool,
 ) -> RoomDeclaration:
-    """The declaration of a kind of room, with the methods of its class; PluginLoadError if it is wrong."""
+    """Return the declaration of a room kind, or raise `PluginLoadError` if it is invalid."""
     if not (isinstance(cls, type) and issubclass(cls, RoomObject)):
         source.refuse(f"room {name}: write class {getattr(cls, '__name__', 'X')}(RoomObject)")
     min_members, max_members = members or (1, None)
@@ -117,7 +111,7 @@ def declare_room(
 
 
 def _collect_handlers(name: str, cls: type[RoomObject]) -> tuple[_Methods, _Ticks]:
-    """Return the methods and tick handlers of a room class, including inherited ones, and check its hooks."""
+    """Return the client methods and tick handlers of a room class, and check its hooks."""
     methods: _Methods = []
     ticks: _Ticks = []
     for attribute in dict.fromkeys(key for base in reversed(cls.__mro__) for key in vars(base)):
@@ -145,7 +139,7 @@ def _collect_handlers(name: str, cls: type[RoomObject]) -> tuple[_Methods, _Tick
 
 
 def _check_step_rates(name: str, methods: _Methods, ticks: _Ticks) -> None:
-    """PluginLoadError unless at most one method has `step_hz`, and the room ticks often enough for it."""
+    """Raise `PluginLoadError` unless at most one method has `step_hz`, and the room ticks often enough."""
     stepped = [(declared, function) for declared, function in methods if declared.step_hz]
     if len(stepped) > 1:
         stepped_names = " and ".join(declared.name for declared, _ in stepped)
@@ -161,13 +155,13 @@ def _check_step_rates(name: str, methods: _Methods, ticks: _Ticks) -> None:
 
 
 def _declaration_of(cls: type, attribute: str) -> RoomMethod | RoomTick | None:
-    """What `method` or `every` has declared of an attribute, in the class or in the one that it overrides."""
+    """Return the `@method` or `@every` declaration of an attribute, which an override inherits."""
     declarations = (getattr(vars(base).get(attribute), DECLARED, None) for base in cls.__mro__)
     return next((declared for declared in declarations if declared is not None), None)
 
 
 def has_hook(cls: type[RoomObject], hook: str) -> bool:
-    """Whether a class overrides a hook."""
+    """Whether a room class overrides a lifecycle handler."""
     function = getattr(cls, hook)
     if hook in LATER_HOOKS and not (callable(function) and _declaration_of(cls, hook) is None):
         return False
@@ -175,7 +169,7 @@ def has_hook(cls: type[RoomObject], hook: str) -> bool:
 
 
 def have_common_method(first: type, second: type, name: str) -> bool:
-    """Whether two kinds of room have a method of this name from one class."""
+    """Whether two room classes inherit the client method `name` from the same base class."""
     common = [base for base in first.__mro__ if base in second.__mro__]
     declarations = (getattr(member, DECLARED, None) for base in common for member in vars(base).values())
     return any(isinstance(declared, RoomMethod) and declared.name == name for declared in declarations)

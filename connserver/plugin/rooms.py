@@ -24,10 +24,10 @@ T = TypeVar("T")
 F = TypeVar("F", bound=Callable[..., Any])
 
 RESERVED_PREFIXES: Final = frozenset({"cs", "room", "session"})
-"""Topics of the built-in methods: names of plugins and of their methods cannot begin with them."""
+"""The prefixes of the built-in methods, which plugins cannot use for their own names or methods."""
 
 DECLARED: Final = "_connserver_declared"
-"""The attribute in which `method` and `every` leave their declaration on a function."""
+"""The function attribute in which `method` and `every` store their declaration."""
 
 MAX_STEP_HZ: Final = 120
 
@@ -69,7 +69,11 @@ class Member:
 
 
 def member_key(name: str, user: int) -> str:
-    """The key of a user in the maps of a room. Different users have different keys."""
+    """Return a user's key in the dicts of a room: the login name if it is a valid key, or else "u" and the
+    ID.
+
+    Login names that look like the second form also get it, so two users never share a key.
+    """
     return name if is_name(name) and not _IS_ID_KEY(name) else f"u{user:016x}"
 
 
@@ -218,7 +222,7 @@ class RoomMethod:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RoomTick:
-    """A method that runs regularly in each room that has members: `@every`."""
+    """A tick handler of a room object: `@every`."""
 
     period_s: float
 
@@ -309,7 +313,7 @@ def every(*, hz: float) -> Callable[[F], F]:
 
 
 def check_method_name(name: str, source: SourceLine) -> None:
-    """PluginLoadError if a method for clients cannot have this name."""
+    """Raise `PluginLoadError` unless this is a valid name for a method that clients call."""
     if not is_name(name) or "." not in name or name.split(".")[0] in RESERVED_PREFIXES:
         source.refuse(
             f"{name!r} cannot be the name of a plugin's method: write 'topic.action', with a topic other "

@@ -1,9 +1,8 @@
-"""Encrypts plugin secrets with keys that are derived from the cluster secret
-(`connserver.transport.security`).
+"""Encrypts plugin secrets with keys derived from the cluster secret.
 
 The command line encrypts a value, and only the primary worker that runs a plugin decrypts it. The log, the
-archive and backups have only the ciphertext, and never the key: that stays in `cluster.secret`, which every
-machine of a cluster has anyway.
+archive and backups contain only the ciphertext. The key stays in `cluster.secret`, which every machine of the
+cluster already has.
 """
 
 from __future__ import annotations
@@ -28,19 +27,19 @@ NONCE_BYTES: Final = 12
 
 
 def key_file(config: ClusterConfig) -> Path:
-    """The path of the cluster secret. On a single machine it does not exist until a plugin secret is set."""
+    """Return the path of the cluster secret. On a single machine, the first `secret set` creates the file."""
     return config.cluster_secret_file or find_secret_file(config.file)
 
 
 def encrypt(file: Path, name: str, value: str) -> bytes:
-    """Encrypt a secret, bound to its name. ConfigError if the key file cannot be used."""
-    # The oldest line: during a rotation, other machines may not have the new one yet.
+    """Encrypt a secret, bound to its name. Raises `ConfigError` if the key file is unusable."""
+    # Use the oldest key, because during a rotation other machines may not have the new one yet.
     cipher, nonce = AESGCM(storage_key(read_secrets(file)[-1])), os.urandom(NONCE_BYTES)
     return nonce + cipher.encrypt(nonce, value.encode(), name.encode())
 
 
 def decrypt(file: Path, name: str, ciphertext: bytes) -> str:
-    """The value of a secret. SecretUnavailable says what to do if the key file does not have its key."""
+    """Decrypt a secret with any current or retired key. Raises `SecretUnavailable` if none fits."""
     try:
         keys = [*map(storage_key, read_secrets(file)), *retired_keys(file)]
     except ConfigError as error:

@@ -21,7 +21,7 @@ _source: SecretSource | None = None
 
 
 class SecretUnavailable(ConnServerError):
-    """A secret is not set or cannot be decrypted. It is no `ClientError`, because operators must see it."""
+    """A secret is not set or cannot be decrypted. Unlike a `ClientError`, it is reported to operators."""
 
 
 def secret(name: str) -> str:

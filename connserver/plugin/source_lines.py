@@ -1,4 +1,4 @@
-"""Where a plugin declares something, and what every callback function must be like."""
+"""Finds the source line of a plugin's declaration, so that errors can point to it."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ class SourceLine:
     line: int
 
     def refuse(self, reason: str) -> NoReturn:
-        """Raise PluginLoadError with this line and the reason."""
+        """Raise `PluginLoadError` with this location and the reason."""
         raise PluginLoadError(f"{self.file}:{self.line}: {reason}")
 
 
@@ -38,7 +38,7 @@ def caller() -> SourceLine:
 
 
 def source_of(function: Callable[..., Any]) -> SourceLine:
-    """The first line of a function, or of the function that it wraps."""
+    """Return the first line of a function, or of the function that it wraps."""
     code = getattr(inspect.unwrap(function), "__code__", None)
     if code is None:
         return caller()
@@ -46,7 +46,7 @@ def source_of(function: Callable[..., Any]) -> SourceLine:
 
 
 def source_of_attribute(cls: type, name: str) -> SourceLine | None:
-    """The line of a class body that sets this attribute; None if the source is not there."""
+    """Return the line of a class body that assigns this attribute, or None if it cannot be found."""
     try:
         lines, first = inspect.getsourcelines(cls)
         file = inspect.getsourcefile(cls)

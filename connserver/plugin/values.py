@@ -22,13 +22,13 @@ NAME_RULE = (
 _LIMITS = Limits()
 
 MAX_PATH_CHARS = 200
-"""Length of the path to a value in an error message. It is built for each value, so it must stay short."""
+"""Limits the path of a value in error messages, because a path is built for every value that is copied."""
 
 
 def outgoing(value: Any) -> Value:
-    """A copy of the value in the canonical model: objects become ids of 16 hex digits, and tuples lists.
+    """Return a copy of a value in the canonical model: objects become IDs of 16 hex digits, and tuples lists.
 
-    ValueError if a message cannot contain it; the text says which part.
+    Raises `ValueError`, with the path of the offending part, if a message cannot contain the value.
     """
     if type(value) is str and len(value) <= OUTGOING_BYTES and value.isprintable():
         return value
@@ -36,7 +36,7 @@ def outgoing(value: Any) -> Value:
 
 
 def outgoing_fields(fields: Mapping[str, Any], what: str) -> Message:
-    """Like `outgoing`, for the fields of an event or a reply. `what` names it in error messages."""
+    """Copy the fields of an event or a reply with `outgoing`. `what` names the message in errors."""
     copier = _Copier()
     result: Message = {}
     for name, value in fields.items():
@@ -47,7 +47,7 @@ def outgoing_fields(fields: Mapping[str, Any], what: str) -> Message:
 
 
 def unreserved(fields: Message, what: str) -> Message:
-    """The same fields; ValueError if one has a name that the client protocol uses."""
+    """Return the fields unchanged. Raises `ValueError` if the client protocol reserves one of their names."""
     reserved = RESERVED.intersection(fields)
     if reserved:
         raise ValueError(f"{what}: the field name {min(reserved)!r} is reserved by the client protocol")
@@ -55,7 +55,7 @@ def unreserved(fields: Message, what: str) -> Message:
 
 
 class _Copier:
-    """Copies one message, and limits its size."""
+    """Copies the values of one message, and enforces the limits on its total size."""
 
     __slots__ = ("bytes_left", "values_left")
 
