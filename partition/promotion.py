@@ -49,7 +49,7 @@ from partition.objects.memory import MemoryLimit
 from partition.serving.backup import Backup
 from partition.serving.inbound_streams import InboundStreams, Send
 from partition.serving.intake import Intake
-from partition.serving.parcel_delivery import ParcelDelivery, Route
+from partition.serving.outbox_delivery import ParcelDelivery, Route
 from partition.serving.primary import Log, Primary
 from partition.serving.retained_outputs import Receipts
 from partition.serving.snapshot_service import SnapshotService

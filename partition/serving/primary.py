@@ -32,15 +32,15 @@ from connserver.protocol.ids import Groups
 from connserver.runtime.timers import ROUNDING_S
 from partition.group.group import Group
 from partition.group.turn import TURN_BYTES, Turn
+from partition.serving.batch_queue import PortionQueue, Portions
 from partition.serving.commit_queue import CommitQueue, Released
-from partition.serving.committed_parcels import CommittedParcels, ParcelsByGroup
-from partition.serving.dividing import Dividing
+from partition.serving.committed_outbox import CommittedParcels, ParcelsByGroup
 from partition.serving.end_of_turn import EndOfTurn
 from partition.serving.entry_encoding import EntryEncoder, causes_of
 from partition.serving.gateway_outputs import GatewayOutputs
 from partition.serving.inbound_streams import WORK, InboundStream, InboundStreams, source_of
 from partition.serving.intake import Intake
-from partition.serving.portion_queue import PortionQueue, Portions
+from partition.serving.pending_split import Dividing
 from partition.serving.retained_outputs import Receipts, RetainedOutputs
 
 TICK_S = 0.02

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.simulation.whole import dividing
+from tests.simulation.whole import splitting as dividing
 
 pytestmark = pytest.mark.slow
 

@@ -24,8 +24,8 @@ from partition.serving.backup import Backup
 from partition.serving.commit_queue import CommitQueue
 from partition.serving.inbound_streams import InboundStreams
 from partition.serving.intake import Intake
-from partition.serving.parcel_delivery import ParcelDelivery
-from partition.serving.parcel_streams import ParcelStream
+from partition.serving.outbox_delivery import ParcelDelivery
+from partition.serving.outbox_streams import ParcelStream
 from partition.serving.primary import Primary
 from partition.serving.retained_outputs import RetainedOutputs
 from tests.simulation.whole.archiver import SimulatedArchiver

@@ -20,7 +20,7 @@ from partition.group.scheduling.timers import Timers
 from partition.group.sessions.kept_replies import EVENT
 from partition.group.sessions.replies import ReplySender
 from partition.group.sessions.session_registry import SessionRegistry
-from partition.serving.parcel_streams import ParcelStream
+from partition.serving.outbox_streams import ParcelStream
 from partition.serving.retained_outputs import RetainedOutputs
 
 Probe = Callable[..., None]

@@ -8,7 +8,7 @@ import pytest
 
 from connserver.cluster.messages import OpenStream, Parcels, StreamAck, StreamOpened, StreamProbe
 from connserver.protocol.ids import Groups, even_groups
-from partition.serving.dividing import PATIENCE_S
+from partition.serving.pending_split import PATIENCE_S
 from tests.unit.partition.primary import GRANT, PrimaryHarness, name_in
 
 HALVES = Groups((0, 32_768))

@@ -12,7 +12,7 @@ from collections.abc import Callable
 
 from connserver.cluster.messages import RouteEntry
 from connserver.transport import sockets
-from partition.serving.parcel_streams import Confirmed, CursorReceived, ParcelStream, Present, Unconfirmed
+from partition.serving.outbox_streams import Confirmed, CursorReceived, ParcelStream, Present, Unconfirmed
 
 TICK_S = 0.1
 """Interval of acknowledgements that no parcel carries, and of looking for lost messages."""
@@ -31,7 +31,7 @@ Route = Callable[[int], RouteEntry | None]
 
 
 class ParcelDelivery:
-    """The streams of one worker; for the callbacks see `partition.serving.parcel_streams`."""
+    """The streams of one worker; for the callbacks see `partition.serving.outbox_streams`."""
 
     def __init__(
         self,

@@ -1,7 +1,7 @@
 """Parcels are sent only after their number has committed."""
 
 from partition.group.messaging.outbox import Outbox
-from partition.serving.committed_parcels import CommittedParcels, ParcelsByGroup
+from partition.serving.committed_outbox import CommittedParcels, ParcelsByGroup
 from tests.unit.partition.worlds import Kept
 
 
