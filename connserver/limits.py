@@ -219,14 +219,14 @@ METHOD_BURST_S = 0.25
 """Burst capacity of a method's rate limit, in seconds of its `rate_hz`. Networks deliver in bursts."""
 BUCKETS_KEPT = 65_536
 """Token buckets of one kind that a process holds before it evicts the full ones."""
-WELCOME_BYTES_PER_S = 1 << 20
+INITIAL_STATE_BYTES_PER_S = 1 << 20
 """Average rate of initial state sent to one user's clients when they join rooms and resume sessions: the full
 state of a large game every second.
 """
-WELCOME_BURST_BYTES = 8 << 20
+INITIAL_STATE_BURST_BYTES = 8 << 20
 """Burst of initial state per user, such as twice the histories of 50 rooms. Beyond this, joins are delayed.
 """
-WELCOME_MOST_BYTES = 32 << 20
+INITIAL_STATE_MAX_BYTES = 32 << 20
 """So much of it from the rooms of one group, which do not know whether the joins had to wait. Then they are
 refused."""
 SLOW_CALLBACK_MS = 20.0

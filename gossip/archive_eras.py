@@ -21,7 +21,7 @@ from msgspec.structs import asdict
 from connserver import telemetry
 from connserver.cluster.messages import GroupPosition
 from connserver.errors import StorageError
-from connserver.protocol.ids import DIVIDED_ERA, op_before
+from connserver.protocol.ids import SPLIT_ERA, op_before
 from connserver.storage.eras import ArchivedGroup, archived_group, raise_era
 from connserver.storage.ownership import ArchiveAccess, living, take_over
 from connserver.storage.world import ArchivedWorld, archived_world
@@ -60,7 +60,7 @@ class EraUpdates:
         """
         found = []
         for row in rows:
-            first = DIVIDED_ERA if 0 < op_before(row.group) <= row.base else FIRST_ERA
+            first = SPLIT_ERA if 0 < op_before(row.group) <= row.base else FIRST_ERA
             is_raised = row.era <= self._raised.get(row.group, first)
             is_checked = now < self._check_at.get(row.group, inf) or row.commit == self._commits.get(
                 row.group

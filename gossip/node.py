@@ -306,7 +306,7 @@ class GossipNode:
 
     def _prepare_group(self, arguments: Arguments, now: float) -> dict[str, Any]:
         """Let all nodes have logs and workers for a group that will come from a division."""
-        refuse_unfinished(self.peering.level, Level.DIVISION)
+        refuse_unfinished(self.peering.level, Level.SPLIT)
         groups = Groups(tuple(argument(arguments, "firsts", list[int], "a list of partitions")))
         known, move = self._parts.groups, self.admin_answers.cluster.move
         if groups.firsts[: len(known)] != known.firsts or len(groups) > len(known) + 1:

@@ -13,7 +13,7 @@ from connserver.protocol.ids import Groups, even_groups, from_bigint, to_bigint
 from connserver.storage.connection import BoundedConnection, storage_errors
 from connserver.storage.ownership import ArchiveAccess
 from connserver.storage.ranges import stored_groups
-from partition.archive.sql import WHOLE_BOUNDS, lacks_division
+from partition.archive.sql import WHOLE_BOUNDS, lacks_split
 from partition.regrouping import KINDS, regrouped
 
 READ_BEGUN: Final = "SELECT partition_groups, complete FROM cluster FOR UPDATE"
@@ -25,7 +25,7 @@ WRITE: Final = (
 
 
 def regroup(
-    connection: BoundedConnection, begun: int, after: Groups, round_: int, *, is_divided: bool = False
+    connection: BoundedConnection, begun: int, after: Groups, round_: int, *, is_split: bool = False
 ) -> None:
     """Give the world in `objects` these groups, in the present transaction; see `regrouped`.
 
@@ -33,7 +33,7 @@ def regroup(
     """
     rows = connection.execute(READ_KINDS, (list(KINDS),))
     images = (Image(from_bigint(oid), *rest) for oid, *rest in rows)
-    changes = regrouped(images, even_groups(begun), after, round_, is_divided=is_divided)
+    changes = regrouped(images, even_groups(begun), after, round_, is_split=is_split)
     gone = [to_bigint(image.oid) for image in changes if image.data is None]
     connection.execute("DELETE FROM objects WHERE oid = ANY(%s)", (gone,))
     with connection.cursor() as cursor:
@@ -43,7 +43,7 @@ def regroup(
         )
 
 
-def divide_again(access: ArchiveAccess) -> None:
+def split_again(access: ArchiveAccess) -> None:
     """Divide the objects as the tables say, if no other worker has done it meanwhile."""
     with (
         access.connect("division", WHOLE_BOUNDS) as connection,
@@ -51,5 +51,5 @@ def divide_again(access: ArchiveAccess) -> None:
         connection.transaction(),
     ):
         begun, complete = connection.execute(READ_BEGUN).fetchone() or (1, 0)
-        if lacks_division(connection):
-            regroup(connection, begun, stored_groups(connection), complete, is_divided=True)
+        if lacks_split(connection):
+            regroup(connection, begun, stored_groups(connection), complete, is_split=True)

@@ -49,7 +49,7 @@ from partition.objects.memory import MemoryLimit
 from partition.serving.backup import Backup
 from partition.serving.inbound_streams import InboundStreams, Send
 from partition.serving.intake import Intake
-from partition.serving.outbox_delivery import ParcelDelivery, Route
+from partition.serving.outbox_delivery import OutboxDelivery, Route
 from partition.serving.primary import Log, Primary
 from partition.serving.retained_outputs import Receipts
 from partition.serving.snapshot_service import SnapshotService
@@ -91,7 +91,7 @@ class ActivePrimary(Struct, frozen=True):
     gossip: int
     primary: Primary
     background: BackgroundWork
-    delivery: ParcelDelivery
+    delivery: OutboxDelivery
     snapshots: SnapshotService
     deadline: Deadline
     quarantine: Quarantine
@@ -149,7 +149,7 @@ def promote(
     primary = Primary(
         services.loop,
         group=group,
-        streams=InboundStreams(role.grant, services.send, receipts.received, lambda: group.division.known),
+        streams=InboundStreams(role.grant, services.send, receipts.received, lambda: group.splitter.known),
         view=role.view,
         applied=backup.applied,
         archive=archiver,
@@ -158,17 +158,17 @@ def promote(
         retained=backup.retained,
         receipts=receipts,
         set_reading=services.set_reading,
-        deliver=lambda parcels: _deliver(services.group, parcels, primary, delivery),
+        deliver=lambda outbox_messages: _deliver(services.group, outbox_messages, primary, delivery),
         has_lease=partial(services.note.has_lease, role.grant),
         given=lambda: backup.given,
     )
     delivery = _start_delivery(services, primary)
     purger = _start_purger(services, primary, intake)
     group.erasures.on_deleted = lambda name: log.info("user.erased", user=name)
-    primary.when_active(group.standstill.go_on)
-    own = primary.unconfirmed_parcels(services.group)
+    primary.when_active(group.downtime.go_on)
+    own = primary.unconfirmed_outbox(services.group)
     if own:
-        primary.receive_own_parcels(own)
+        primary.receive_own_outbox(own)
     snapshots = SnapshotService(services.group, backup.era, primary, archiver, services.send)
     took_ms = round((time.perf_counter() - began) * 1000, 1)
     log.info("worker.promoted", objects=len(backup.store), op=backup.applied, milliseconds=took_ms)
@@ -196,15 +196,15 @@ def _start_purger(services: WorkerServices, primary: Primary, intake: Intake) ->
     return purger
 
 
-def _start_delivery(services: WorkerServices, primary: Primary) -> ParcelDelivery:
-    delivery = ParcelDelivery(
+def _start_delivery(services: WorkerServices, primary: Primary) -> OutboxDelivery:
+    delivery = OutboxDelivery(
         services.loop,
         services.context,
         services.group,
         services.boot,
         services.route,
-        primary.unconfirmed_parcels,
-        primary.parcels_done,
+        primary.unconfirmed_outbox,
+        primary.outbox_acked,
         primary.cursor_received,
         lambda: (primary.group.rounds.present, len(primary.group.router.groups)),
     )
@@ -214,11 +214,11 @@ def _start_delivery(services: WorkerServices, primary: Primary) -> ParcelDeliver
 
 
 def _deliver(
-    own: int, parcels: dict[int, list[tuple[int, bytes]]], primary: Primary, delivery: ParcelDelivery
+    own: int, outbox_messages: dict[int, list[tuple[int, bytes]]], primary: Primary, delivery: OutboxDelivery
 ) -> None:
-    for target, items in parcels.items():
+    for target, items in outbox_messages.items():
         if target == own:
-            primary.receive_own_parcels(items)
+            primary.receive_own_outbox(items)
         else:
             delivery.send(target, items)
 

@@ -14,7 +14,7 @@ from connserver.cluster.messages import Image
 from connserver.errors import ClusterError
 from connserver.protocol.ids import Groups, object_id
 from connserver.protocol.records import replace
-from connserver.storage.kept_calls import CURSOR, OUTBOX, PARCEL
+from connserver.storage.kept_calls import CURSOR, OUTBOX, OUTBOX_MESSAGE
 from partition.group.administration.plugin_secrets import SECRETS_LOCAL, StoredSecrets
 from partition.group.faults.suspects import SUSPECT, inherited
 from partition.group.messaging import operations as op
@@ -30,19 +30,19 @@ from partition.objects.store import COUNTER, Store
 from partition.objects.stored_form import readable
 from partition.versions.choice import CHOICE, CODE, Choice, read_choice, read_code, write_choice
 
-CALLS: Final = (PARCEL, OUTBOX, CURSOR, ROUND, MISSED, StoredTime.KIND, GROUPS, NEXT)
+CALLS: Final = (OUTBOX_MESSAGE, OUTBOX, CURSOR, ROUND, MISSED, StoredTime.KIND, GROUPS, NEXT)
 PLUGINS: Final = (CHOICE, CODE)
 KINDS: Final = (*CALLS, *PLUGINS, StoredSecrets.KIND, SUSPECT, COUNTER)
 """The objects that `regrouped` needs."""
 
 
 def regrouped(
-    stored: Iterable[Image], begun: Groups, after: Groups, round_: int, *, is_divided: bool = False
+    stored: Iterable[Image], begun: Groups, after: Groups, round_: int, *, is_split: bool = False
 ) -> list[Image]:
     """What changes if the groups of a world are `after`; deleted objects have no data.
 
     `stored`: all its objects of KINDS. `begun`: the groups with which its cluster began. `round_`: the one in
-    which the new groups begin. `is_divided`: their cluster began with fewer. ClusterError if the groups
+    which the new groups begin. `is_split`: their cluster began with fewer. ClusterError if the groups
     cannot change. If they are the same, they keep their plugins. Quarantined callbacks stay quarantined.
     """
     store = Store()
@@ -65,7 +65,7 @@ def regrouped(
         objects = SystemObjects(new, TurnBuilder())
         if len(after) > 1:
             objects.write(object_id(first, ROUND_LOCAL), ROUND, {"round": round_})
-        if is_divided:
+        if is_split:
             objects.write(object_id(first, GROUPS_LOCAL), GROUPS, {"firsts": [*after.firsts]})
         former = _overlapping(before, *after.partitions(group))
         suspects = (image for image in store.images(SUSPECT) if before.of(image.oid) in former)
@@ -112,11 +112,11 @@ def calls_on_their_way(store: Store, groups: Groups) -> Iterator[tuple[int, byte
         (kept["source"], groups.of(image.oid)): kept["number"]
         for image, kept in readable(store.images(CURSOR))
     }
-    parcels: list[tuple[int, int, int, bytes]] = [
+    outbox_messages: list[tuple[int, int, int, bytes]] = [
         (groups.of(image.oid), kept["target"], kept["number"], kept["body"])
-        for image, kept in readable(store.images(PARCEL))
+        for image, kept in readable(store.images(OUTBOX_MESSAGE))
     ]
-    for source, group, number, body in sorted(parcels):
+    for source, group, number, body in sorted(outbox_messages):
         if number > received.get((source, group), 0):
             target = receiver_of(op.read_operation(body))
             if target is not None:

@@ -59,7 +59,7 @@ class StateLoader:
 
     `route()`: the route to the primary. `required()`: the oldest possible (era, op), because the log begins
     there. `on_waiting(why)`: called after each failed attempt. `on_prepared(store)`: called with the objects
-    of a group before the division that it comes from. `divide_again(access)`: divides groups in the archive
+    of a group before the division that it comes from. `split_again(access)`: divides groups in the archive
     that `recover` has taken back to a moment before that.
     """
 
@@ -74,7 +74,7 @@ class StateLoader:
         required: Callable[[], tuple[int, int]],
         on_waiting: Callable[[str], None],
         on_prepared: Callable[[Store], object],
-        divide_again: Callable[[ArchiveAccess], object],
+        split_again: Callable[[ArchiveAccess], object],
     ) -> None:
         self._loop = loop
         self._context = context
@@ -91,7 +91,7 @@ class StateLoader:
         self._on_prepared = on_prepared
         self._prepared = Store(), 0
         """What was read before the division that the group comes from, and the round of that moment."""
-        self._divide_again = divide_again
+        self._split_again = split_again
 
     async def load(self) -> LoadedState:
         """Load a state that is new enough for the log."""
@@ -149,7 +149,7 @@ class StateLoader:
 
     def _read_archive(self) -> LoadedState:
         with open_snapshot(self._access, self._group) as snapshot:
-            if not snapshot.lacks_division:
+            if not snapshot.lacks_split:
                 store = self._read_objects(snapshot)
                 if snapshot.comes_from is not None:
                     self._prepare(store, snapshot)
@@ -157,7 +157,7 @@ class StateLoader:
                 op = snapshot.archived_op
                 return LoadedState(store, op, snapshot.era, op, snapshot.view)
         log.warning("worker.divides_again")
-        self._divide_again(self._access)
+        self._split_again(self._access)
         return self._read_archive()
 
     def _read_objects(self, snapshot: Snapshot) -> Store:

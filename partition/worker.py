@@ -77,10 +77,10 @@ group meanwhile, but none can replace them if they fail."""
 STOP_S = STOP_COMMIT_S + STOP_ARCHIVE_S + 2.5
 """The same for an ordinary stop; shorter than what a supervisor waits before it kills the process."""
 
-STOP_LOOK_S = 0.01
+STOP_POLL_INTERVAL_S = 0.01
 """Between two looks at that."""
 
-DIVIDE = "worker.divide"
+SPLIT = "worker.divide"
 """Divides the group. `firsts`: the first partition of each group of the cluster afterwards."""
 
 LISTEN_AGAIN_S = 0.1
@@ -378,8 +378,8 @@ class Worker:
         self._listener.open_early_streams(active)
         self._gossip.report_now()
 
-    def _end_grant(self, *, is_divided: bool = False) -> None:
-        """Become a backup again. `is_divided`: the next grant follows at once, for a part of the group.
+    def _end_grant(self, *, is_split: bool = False) -> None:
+        """Become a backup again. `is_split`: the next grant follows at once, for a part of the group.
 
         If something was executed that has not committed, the process is replaced instead: plugins may have
         changed data in memory, which cannot be rolled back.
@@ -394,7 +394,7 @@ class Worker:
         log.info("worker.deposed", op=queue.commit)
         self._lost_grant = active.grant
         self._stop_primary(active)
-        self._state.demoted(queue.commit, is_divided=is_divided)
+        self._state.demoted(queue.commit, is_split=is_split)
         self._attach_when_possible()
         self._gossip.report_now()
 
@@ -425,7 +425,7 @@ class Worker:
             assert self._services is not None
             if not backup.deliver(message, self._services.note.step):
                 self._attach_again()
-            if self._state.follow_division():
+            if self._state.follow_split():
                 self._gossip.report_now()
             if self._plugins.choice_changed(backup.store):
                 self._plugin_commands.follow(backup.store)
@@ -462,8 +462,8 @@ class Worker:
     def _on_admin(self, request: AdminRequest) -> None:
         if request.command in PLUGIN_COMMANDS:
             self._plugin_commands.execute(request)
-        elif self._active is not None and request.command == DIVIDE:
-            self._divide(self._active.primary, request)
+        elif self._active is not None and request.command == SPLIT:
+            self._split(self._active.primary, request)
         elif self._active is not None:
             if request.command == POSITION and self._state.archiver is not None:
                 self._state.archiver.stop_deferring()  # the command waits until PostgreSQL has this position
@@ -473,9 +473,9 @@ class Worker:
             why = f"this worker of group {self._group} {state}, not the primary; {TRY_AGAIN}"
             self._reply(AdminReply.failure(request.number, Retryable(why)))
 
-    def _divide(self, primary: Primary, request: AdminRequest) -> None:
+    def _split(self, primary: Primary, request: AdminRequest) -> None:
         """Divide the group. Then this worker is a backup, and serves the rest under its next grant."""
-        if self._role.level < Level.DIVISION:
+        if self._role.level < Level.SPLIT:
             why = "groups can be divided when the upgrade is finished: run `cs-cluster upgrade --finish`"
             self._reply(AdminReply(request.number, None, why))
             return
@@ -484,7 +484,7 @@ class Worker:
         except ValueError as error:
             self._reply(AdminReply(request.number, None, str(error)))
             return
-        primary.divide(groups, request.number, lambda: self._end_grant(is_divided=True))
+        primary.split(groups, request.number, lambda: self._end_grant(is_split=True))
 
     def _reply(self, reply: AdminReply) -> None:
         self._gossip.send(reply)
@@ -536,7 +536,7 @@ class Worker:
         primary.drain()
         until = self._loop.time() + STOP_COMMIT_S
         while not primary.is_drained and self._loop.time() < until:
-            await asyncio.sleep(STOP_LOOK_S)
+            await asyncio.sleep(STOP_POLL_INTERVAL_S)
         self._is_committing = False
 
     def close(self) -> None:

@@ -20,7 +20,7 @@ from connserver.storage.ownership import ArchiveAccess
 from connserver.transport import sockets
 from partition.archive import outcomes as outcomes
 from partition.archive.archiver import Archiver
-from partition.archived_groups import divide_again
+from partition.archived_groups import split_again
 from partition.objects.groups import GROUPS, groups_in, known_groups
 from partition.objects.rounds import stored_round
 from partition.objects.store import Store
@@ -86,7 +86,7 @@ class WorkerState:
             lambda: self._required,
             self._waiting,
             self._prepare,
-            divide_again,
+            split_again,
         )
 
     @property
@@ -130,7 +130,7 @@ class WorkerState:
         first = known_groups(loaded.store, self._config.groups).firsts[self._group]
         self.archiver = self._new_archiver(loaded, first)
         self.backup = Backup(loaded.store, first, loaded.era, loaded.op, self.archiver)
-        self.follow_division()
+        self.follow_split()
         log.info("worker.loaded", objects=len(loaded.store), op=loaded.op, archived=loaded.archived)
         self._on_loaded()
 
@@ -177,26 +177,26 @@ class WorkerState:
         self._wake_archivers = wake_archivers
         self.archiver.promote(max(view, self._view))
 
-    def demoted(self, commit: int, *, is_divided: bool) -> None:
+    def demoted(self, commit: int, *, is_split: bool) -> None:
         """This worker is a backup from now on. Its state is that after op `commit`.
 
-        `is_divided`: a new group waits until the archive has that, so the archiver goes on. If another worker
+        `is_split`: a new group waits until the archive has that, so the archiver goes on. If another worker
         becomes primary, the archive refuses this one.
         """
         assert self.archiver is not None and self.backup is not None
         self._take_snapshot, self._enter_round = None, lambda number: None
         self._wake_archivers = lambda: None
-        if not is_divided:
+        if not is_split:
             self.archiver.demote()
         self.backup.resume(commit)
-        self.follow_division()
+        self.follow_split()
 
     @property
     def known_groups(self) -> list[int]:
         """The first partition of each group, if one was divided."""
         return [] if self._groups is None else [*groups_in(self._groups).firsts]
 
-    def follow_division(self) -> bool:
+    def follow_split(self) -> bool:
         """Forget the objects that do not belong to the group any more, if it was divided. Returns whether it
         knows other groups now."""
         assert self.backup is not None

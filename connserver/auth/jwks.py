@@ -44,7 +44,7 @@ or has a wrong signature, is a reason to fetch keys only if they are older than 
 ABSENT_KEYS: Final = 256
 """So many of them are remembered."""
 PERIOD_S: Final = 600.0
-MOST_FETCHES: Final = 20
+MAX_FETCHES: Final = 20
 """So often the gateways of a host ask the provider in PERIOD_S, whatever tokens they get."""
 CONNECT_S: Final = 3.0
 ANSWER_S: Final = 3.0
@@ -188,7 +188,7 @@ def newer(
         tried = tuple(at for at in shared.tried or known.tried if abs(wall - at) < PERIOD_S)
         if shared.problem and tried and 0 <= wall - tried[-1] < RETRY_S.first:
             return replace(known, tried=tried, problem=shared.problem)  # another gateway has just asked
-        if len(tried) >= MOST_FETCHES:
+        if len(tried) >= MAX_FETCHES:
             problem = f"this host has asked {len(tried)} times in {PERIOD_S / 60:.0f} minutes, and waits now"
             return replace(known, tried=tried, problem=problem)
         try:

@@ -23,10 +23,10 @@ from connserver.util.text_file import decode_text, secret_forms, versions
 SECRET_BYTES: Final = 32
 """Shortest HMAC secret: RFC 7518 requires as many bytes as the hash has."""
 
-MOST_KEYS: Final = 100
+MAX_KEYS: Final = 100
 """Keys of a JWKS; providers have two to four."""
 
-MOST_TRIED: Final = 20
+MAX_TRIED: Final = 20
 """Keys that are tried with one token: each takes up to half a millisecond."""
 
 EXPOSED: Final = "other users can read the secret for logins, which the next release refuses"
@@ -80,7 +80,7 @@ def fitting(keys: Iterable[Key], algorithm: str, kid: str | None) -> list[Key]:
             continue
         if kid is None or key.kid in (None, kid):
             found.append(key)
-    return sorted(found, key=lambda key: key.kid != kid)[:MOST_TRIED]
+    return sorted(found, key=lambda key: key.kid != kid)[:MAX_TRIED]
 
 
 class FileKeys:
@@ -158,9 +158,9 @@ def read_set(content: bytes) -> tuple[Key, ...]:
         raise ValueError("it is not a JWKS but " + ("other JSON" if document is not None else "no JSON"))
     entries = document.get("keys")
     if isinstance(entries, list):
-        keys = [_imported(JWKRegistry.import_key, entry) for entry in entries[:MOST_KEYS]]
+        keys = [_imported(JWKRegistry.import_key, entry) for entry in entries[:MAX_KEYS]]
     elif str(next(iter(document.values()), "")).startswith("-----BEGIN CERTIFICATE-----"):
-        pairs = list(document.items())[:MOST_KEYS]
+        pairs = list(document.items())[:MAX_KEYS]
         keys = [_imported(RSAKey.import_key, pem, {"kid": kid}) for kid, pem in pairs]
     elif isinstance(address := document.get("jwks_uri"), str):
         raise ValueError(f"it describes the provider; write the address in its jwks_uri: {address[:200]!a}")

@@ -67,7 +67,7 @@ def split_command(context: click.Context, group: int, yes: bool, as_json: bool) 
     say: Callable[[str], None] = (lambda text: None) if as_json else echo
     config = load(context)
     with admin(context) as cluster:
-        refuse_unfinished(cluster.ask("status", verbose=True).get("level", Level.FIRST), Level.DIVISION)
+        refuse_unfinished(cluster.ask("status", verbose=True).get("level", Level.FIRST), Level.SPLIT)
         former = cluster.groups
         groups = divided(former, group)
         first, last = groups.partitions(group)

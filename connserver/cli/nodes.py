@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from connserver.cli.node_edits import NodeEdit
     from connserver.config import NodeConfig
 
-LOOK_S: Final = 0.5
+POLL_INTERVAL_S: Final = 0.5
 ADDRESS: Final = "HOST[:PORT]"
 CONTINUES: Final = "This continues by itself if you end the command"
 
@@ -208,7 +208,7 @@ class NodeChange:
             if missing != shown:
                 echo(missing)
                 shown = missing
-            time.sleep(LOOK_S)
+            time.sleep(POLL_INTERVAL_S)
         if self._removed:
             self._finish_removal()
             echo(f"{self._removed} was removed. If it runs, it stops now.")

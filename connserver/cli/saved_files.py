@@ -17,7 +17,7 @@ from typing import Final
 
 from connserver.plugin.package import is_packed
 
-LOOK_S: Final = 0.2
+POLL_INTERVAL_S: Final = 0.2
 PAUSE: Final = 50
 """The shortest pause between two looks, as a multiple of the processor time that a look takes. What it only
 waits, for a slow drive or for other programs, counts once."""
@@ -62,7 +62,7 @@ class SavedFiles:
             found = written(self._folders)
             if found == self._known:
                 took, used = time.perf_counter() - begun, time.thread_time() - used
-                await asyncio.sleep(max(LOOK_S, took, PAUSE * used))
+                await asyncio.sleep(max(POLL_INTERVAL_S, took, PAUSE * used))
                 continue
             before: Written = {}
             while found != before:

@@ -37,7 +37,7 @@ class Level(IntEnum):
     """Gateways send workers HTTP requests, and answers to them are stored."""
     ROSTERS = 3
     """The nodes that hold a partition group can change."""
-    DIVISION = 4
+    SPLIT = 4
     """A partition group can be divided."""
     PRIVACY = 5
     """Plugin secrets, erasure and export of users, salted password hashes, and the calls between parts that

@@ -25,7 +25,7 @@ to more nodes."""
 SECRET_BYTES: Final = 32
 """Minimum length of a shared secret: the output size of HMAC-SHA-256 (RFC 2104, section 3)."""
 SECRET_FILE_BYTES: Final = 65_536
-LEAST_WORKER_MB: Final = 256
+MIN_WORKER_MB: Final = 256
 """Memory that a worker without objects needs."""
 
 _PASSWORD = re.compile(r"(\A|[\s?&])password\s*=|\A\w+://[^/@\s]*:[^/@\s]*@", re.IGNORECASE)
@@ -289,10 +289,10 @@ def _connection_limit(config: ClusterConfig) -> Iterator[Problem]:
 
 
 def _memory_limit(config: ClusterConfig) -> Iterator[Problem]:
-    if 0 < config.limits.worker_memory_mb < LEAST_WORKER_MB:
+    if 0 < config.limits.worker_memory_mb < MIN_WORKER_MB:
         yield Problem(
             ("limits", "worker_memory_mb"),
-            f"worker_memory_mb must be at least {LEAST_WORKER_MB}, which a worker without objects needs, "
+            f"worker_memory_mb must be at least {MIN_WORKER_MB}, which a worker without objects needs, "
             "or 0 for no limit",
         )
 

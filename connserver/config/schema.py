@@ -18,7 +18,7 @@ from urllib.parse import urlsplit
 from connserver.config.changes import FOLLOWED, PLUGINS, ROLLING, STOPPED, Change, change_of, rolling, stopped
 from connserver.config.file_headers import is_header_rule
 from connserver.limits import KEPT_REPLIES, Limits
-from connserver.protocol.ids import MOST_GROUPS, Groups, even_groups
+from connserver.protocol.ids import MAX_GROUPS, Groups, even_groups
 from connserver.util.addresses import is_host, is_loopback, is_network, is_origin
 
 MEBIBYTE: Final = 1 << 20
@@ -137,7 +137,7 @@ class ClusterSection:
     """`[cluster]`: the name, and the number of groups that the 65,536 partitions are divided into."""
 
     name: Annotated[str, NAME] = stopped("demo")
-    partition_groups: Annotated[int, Range(1, MOST_GROUPS)] = stopped(4)
+    partition_groups: Annotated[int, Range(1, MAX_GROUPS)] = stopped(4)
     insecure_network: bool = stopped(False)
 
 

@@ -21,7 +21,7 @@ PartitionId = NewType("PartitionId", int)
 GroupId = NewType("GroupId", int)
 
 PARTITIONS = 65_536
-MOST_GROUPS = 1_024
+MAX_GROUPS = 1_024
 """Partition groups of a cluster, with those that came from divisions."""
 LOCAL_BITS = 48
 LOCALS = 1 << LOCAL_BITS
@@ -92,7 +92,7 @@ def from_bigint(number: int) -> ObjectId:
     return ObjectId(number + (1 << 64) if number < 0 else number)
 
 
-DIVIDED_ERA = 2
+SPLIT_ERA = 2
 """The first era of a group that came from a division."""
 
 
@@ -117,8 +117,8 @@ class Groups:
 
     def __post_init__(self) -> None:
         ordered = sorted(self.firsts)
-        if len(ordered) > MOST_GROUPS:
-            raise ValueError(f"{len(ordered)} partition groups; the limit is {MOST_GROUPS}")
+        if len(ordered) > MAX_GROUPS:
+            raise ValueError(f"{len(ordered)} partition groups; the limit is {MAX_GROUPS}")
         if not ordered or ordered[0] or ordered[-1] >= PARTITIONS or len({*ordered}) < len(ordered):
             raise ValueError(f"groups cannot begin at the partitions {self.firsts}")
 

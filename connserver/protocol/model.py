@@ -124,7 +124,7 @@ def measure(container: Any, levels: int, fields: int, is_message: bool = False) 
             if not value.isprintable() and _outside_xml(value):
                 raise ClientError("bad_message", f"{_place(container, value)} {bad_text(value)}")
         elif kind is int:
-            if not _LEAST_INTEGER <= value <= LARGEST_INTEGER:
+            if not _MIN_INTEGER <= value <= LARGEST_INTEGER:
                 raise ClientError(
                     "bad_message", f"{_place(container, value)} is an integer outside ±(2^53-1)"
                 )
@@ -132,7 +132,7 @@ def measure(container: Any, levels: int, fields: int, is_message: bool = False) 
             if value or levels == 1:  # thousands of empty ones are checked without a call for each
                 members += measure(value, levels - 1, fields)
         elif kind is float:
-            if not _LEAST_INTEGER <= value <= LARGEST_INTEGER:
+            if not _MIN_INTEGER <= value <= LARGEST_INTEGER:
                 if not isfinite(value):
                     raise ClientError("bad_message", f"{_place(container, value)} is not a finite number")
                 members += LARGE_FLOAT
@@ -143,7 +143,7 @@ def measure(container: Any, levels: int, fields: int, is_message: bool = False) 
     return members
 
 
-_LEAST_INTEGER: Final = -LARGEST_INTEGER
+_MIN_INTEGER: Final = -LARGEST_INTEGER
 _known_names: set[Any] = set()
 """Names found to be names lately, so that most are looked up instead of matched."""
 _MAX_KNOWN_NAMES: Final = 4096

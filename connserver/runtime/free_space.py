@@ -8,7 +8,7 @@ from typing import Final
 
 from connserver.system import CGROUP
 
-LEAST_BYTES: Final = 16 << 20
+MIN_BYTES: Final = 16 << 20
 """A disk with less free space is full: replicated logs and PostgreSQL write files of this size."""
 DISK_FULL: Final = "no room on the disk of"
 """How a node begins to say that it cannot write its replicated log."""
@@ -43,7 +43,7 @@ def full_disk(folder: Path) -> str:
         disk = os.statvfs(folder)
     except OSError:
         return ""
-    if disk.f_blocks == 0 or disk.f_bavail * disk.f_frsize >= LEAST_BYTES:  # 0: the file system does not tell
+    if disk.f_blocks == 0 or disk.f_bavail * disk.f_frsize >= MIN_BYTES:  # 0: the file system does not tell
         return ""
     return f"the disk of {folder} is full: make room there"
 

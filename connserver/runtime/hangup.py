@@ -16,7 +16,7 @@ from typing import Final
 
 DETACHED_S: Final = 0.1
 """From SIGHUP until the kernel has certainly detached this process from a terminal that was closed."""
-LOOK_S: Final = 2.0
+POLL_INTERVAL_S: Final = 2.0
 """Interval for looking whether the terminal is still open. If it was found closed longer than this before a
 SIGHUP, that signal is not about the terminal."""
 
@@ -85,12 +85,12 @@ class Hangup:
 
     def _look(self) -> None:
         if has_terminal():
-            self._timer = self._loop.call_later(LOOK_S, self._look)
+            self._timer = self._loop.call_later(POLL_INTERVAL_S, self._look)
         else:
             self._found_closed_at = self._loop.time()
 
     def _received(self) -> None:
-        was_open = self._loop.time() - self._found_closed_at < LOOK_S
+        was_open = self._loop.time() - self._found_closed_at < POLL_INTERVAL_S
         if self._on_closed is not None and was_open and not has_terminal():
             self._on_closed()
         else:

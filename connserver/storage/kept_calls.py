@@ -10,7 +10,7 @@ from msgspec import Struct
 
 from connserver.protocol.ids import Groups
 
-PARCEL: Final = "cs.parcel"
+OUTBOX_MESSAGE: Final = "cs.parcel"
 OUTBOX: Final = "cs.outbox"
 CURSOR: Final = "cs.cursor"
 """Kinds of the objects that `partition.group.messaging.outbox` keeps: calls that were not confirmed, and for
@@ -37,7 +37,7 @@ def cut_calls(objects: Iterable[tuple[str, int, dict[str, Any]]], groups: Groups
         group = groups.of(oid)
         if kind == OUTBOX:
             last[group, fields["target"]] = fields["last"]
-        elif kind == PARCEL:
+        elif kind == OUTBOX_MESSAGE:
             unconfirmed[group, fields["target"]] += 1
         elif kind == CURSOR:
             received[fields["source"], group] = fields["number"]

@@ -26,7 +26,7 @@ from connserver.storage.world import go_back
 WATCH_S: Final = 8.0
 """How long a takeover waits for sessions of the owner. An archiver that has lost its connection notices it
 and connects again within this time."""
-LOOK_S: Final = 0.25
+POLL_INTERVAL_S: Final = 0.25
 TAKE_BOUNDS: Final = Bounds(statement_ms=120_000, lock_ms=10_000, transaction_ms=600_000)
 """Long, because a statement deletes the objects of a group."""
 
@@ -38,7 +38,7 @@ READ_OWNER: Final = (
     "SELECT id, (SELECT to_char(max(updated_at) AT TIME ZONE 'UTC', 'YYYY-MM-DD HH24:MI:SS \"UTC\"') "
     "FROM partition_groups WHERE archived_op > 0) FROM cluster"
 )
-IS_DIVIDED: Final = "SELECT (SELECT count(*) FROM partition_groups) > (SELECT partition_groups FROM cluster)"
+IS_SPLIT: Final = "SELECT (SELECT count(*) FROM partition_groups) > (SELECT partition_groups FROM cluster)"
 OTHER_ARCHIVERS: Final = (
     "SELECT DISTINCT coalesce(host(client_addr), 'a local socket') FROM pg_stat_activity "
     "WHERE datname = current_database() AND application_name LIKE 'connserver %%archive of group %%' "
@@ -128,7 +128,7 @@ def take_over(
             ).rowcount
             if not taken:
                 raise StorageError("the archive has changed hands meanwhile; run the command again")
-            if empty and connection.execute(IS_DIVIDED).fetchone() == (True,):
+            if empty and connection.execute(IS_SPLIT).fetchone() == (True,):
                 raise StorageError(
                     "a group was divided since the world began, so no group can continue from a log that "
                     "replaces what PostgreSQL has: use --archive"
@@ -182,7 +182,7 @@ def _living(connection: BoundedConnection, own: str, owner: str, watch_s: float)
             return addresses
         if time.monotonic() >= until:
             return None
-        time.sleep(LOOK_S)
+        time.sleep(POLL_INTERVAL_S)
 
 
 def living(owner: str, addresses: Iterable[str]) -> str:

@@ -15,7 +15,7 @@ from msgspec import Struct
 from connserver.errors import StorageError
 from connserver.protocol.ids import from_bigint
 from connserver.storage.connection import BoundedConnection, Bounds, connect, storage_errors, whereabouts
-from connserver.storage.kept_calls import CURSOR, OUTBOX, PARCEL, CutCalls, cut_calls
+from connserver.storage.kept_calls import CURSOR, OUTBOX, OUTBOX_MESSAGE, CutCalls, cut_calls
 from connserver.storage.ranges import stored_groups
 
 BOUNDS: Final = Bounds(statement_ms=300_000, transaction_ms=300_000)
@@ -69,7 +69,7 @@ def read_world(connection: BoundedConnection, dsn: str) -> ArchivedWorld:
         raise StorageError(f"PostgreSQL ({whereabouts(dsn)}): the table cluster is empty; restore a backup")
     is_complete, moment, behind_s = row
     groups = stored_groups(connection)
-    kept = connection.execute(NEWEST, {"kinds": [PARCEL, OUTBOX, CURSOR]}) if len(groups) > 1 else ()
+    kept = connection.execute(NEWEST, {"kinds": [OUTBOX_MESSAGE, OUTBOX, CURSOR]}) if len(groups) > 1 else ()
     cut = cut_calls(((kind, from_bigint(oid), msgpack.unpackb(data)) for kind, oid, data in kept), groups)
     if not is_complete:
         return ArchivedWorld(cut, "", 0.0, len(groups))

@@ -22,12 +22,10 @@ def refuse_older(cluster: ClusterState, level: int) -> None:
 def refuse_unfinished(level: int, needed: Level = Level.ROSTERS) -> None:
     """ClusterError if the nodes of groups cannot change yet, because an earlier version may still run.
 
-    `needed`: with `Level.DIVISION`, the same for the division of groups.
+    `needed`: with `Level.SPLIT`, the same for the division of groups.
     """
     if level < needed:
-        what = (
-            "groups can be divided" if needed == Level.DIVISION else "the nodes that have groups can change"
-        )
+        what = "groups can be divided" if needed == Level.SPLIT else "the nodes that have groups can change"
         raise ClusterError(
             f"{what} when the upgrade is finished: run `cs-cluster upgrade` of the new version on each "
             "machine, then `cs-cluster upgrade --finish`"

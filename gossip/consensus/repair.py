@@ -266,9 +266,9 @@ class Repair(WorkerSide):
             tail = min(tail, (self.log.head - self.log.base) // 4)
         droppable = min(self.archived_op, self.commit, self.durable_head)
         op = droppable - tail
-        most_bytes = self.host.timing.tail_bytes
-        if self.log.payload_bytes > most_bytes * 5 // 4:
-            op = max(op, min(droppable, self.log.last_beyond(most_bytes)))
+        max_bytes = self.host.timing.tail_bytes
+        if self.log.payload_bytes > max_bytes * 5 // 4:
+            op = max(op, min(droppable, self.log.last_beyond(max_bytes)))
         elif op - self.log.base < tail // 4:
             return
         if op <= self.log.base:

@@ -71,20 +71,20 @@ class ReplicaLog:
         assert self.base < op <= self.head, (self.base, op, self.head)
         return self._entries[op - self.base - 1]
 
-    def after(self, op: int, up_to: int, most_bytes: int) -> tuple[Entry, ...]:
-        """Entries op + 1 … up_to, or as many as fit into most_bytes of payload, but at least one."""
+    def after(self, op: int, up_to: int, max_bytes: int) -> tuple[Entry, ...]:
+        """Entries op + 1 … up_to, or as many as fit into max_bytes of payload, but at least one."""
         first = op - self.base
         last = min(up_to, self.head) - self.base
         size = 0
         for position in range(first, last):
             size += len(self._entries[position].payload)
-            if size > most_bytes and position > first:
+            if size > max_bytes and position > first:
                 return tuple(self._entries[first:position])
         return tuple(self._entries[first:last])
 
-    def last_beyond(self, most_bytes: int) -> int:
-        """The op after which the log fits into most_bytes of payload; the base if all of it does."""
-        excess = self.payload_bytes - most_bytes
+    def last_beyond(self, max_bytes: int) -> int:
+        """The op after which the log fits into max_bytes of payload; the base if all of it does."""
+        excess = self.payload_bytes - max_bytes
         op = self.base
         while excess > 0:
             excess -= len(self._entries[op - self.base].payload)

@@ -19,7 +19,7 @@ from connserver.limits import (
     GOSSIP_RECORD_MS,
     INCARNATION_LIMIT,
 )
-from connserver.protocol.ids import MOST_GROUPS, Groups
+from connserver.protocol.ids import MAX_GROUPS, Groups
 from connserver.protocol.records import replace
 from gossip.consensus.protocol import Outside, Status
 
@@ -142,8 +142,8 @@ def record_fault(record: NodeRecord, peers: frozenset[str]) -> str:
         return f"incarnation {record.incarnation} or version {record.version} is out of range"
     workers = [row.group for row in record.workers]
     replicas = [row.group for row in record.positions]
-    if any(group >= MOST_GROUPS for group in (*workers, *replicas, *(row.group for row in record.crashes))):
-        return f"a partition group outside 0..{MOST_GROUPS - 1}"
+    if any(group >= MAX_GROUPS for group in (*workers, *replicas, *(row.group for row in record.crashes))):
+        return f"a partition group outside 0..{MAX_GROUPS - 1}"
     try:
         [Groups(tuple(known)) for known in (record.planned, *(row.groups for row in record.workers)) if known]
     except ValueError as error:

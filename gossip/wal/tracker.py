@@ -78,19 +78,19 @@ class Tracker:
         """Whether entries are still to be copied."""
         return self._copying > 0
 
-    def next_copies(self, most_bytes: int) -> list[Record]:
+    def next_copies(self, max_bytes: int) -> list[Record]:
         """The next entries to copy, with about this size. The caller writes them at once."""
         records: list[Record] = []
         held = self._highest.get(self._copying, {})
         for group, last in list(held.items()):
             state = self._replay.node.groups[group]
             for op in range(max(state.base + 1, self._next_copy.get(group, 0)), min(last, state.head) + 1):
-                if most_bytes <= 0:
+                if max_bytes <= 0:
                     self._next_copy[group] = op
                     return records
                 entry = state.entries[op]
                 records.append(Copied(group, entry))
-                most_bytes -= len(entry.payload)
+                max_bytes -= len(entry.payload)
             del held[group]
         self._copying = 0
         return records

@@ -36,7 +36,7 @@ from connserver.cluster.messages import (
     WorkerReport,
 )
 from connserver.limits import REPORTER_SILENT_MS, ROLE_MS
-from connserver.protocol.ids import DIVIDED_ERA, GroupId, op_before
+from connserver.protocol.ids import SPLIT_ERA, GroupId, op_before
 from gossip.consensus import protocol
 from gossip.consensus.protocol import FIRST_ROSTER, ReplicaNodes, Since
 from gossip.consensus.records import DurableNode
@@ -163,7 +163,7 @@ class Replication:
         """Say where the groups should be. Their primaries see to it, also after crashes."""
         for group, replica in list(self.set.replicas.items()):
             if self._is_unused(replica) and replica.era == FIRST_ERA:
-                self.set.begin_era(group, now, op_before(group), (DIVIDED_ERA - 1, replica.view))
+                self.set.begin_era(group, now, op_before(group), (SPLIT_ERA - 1, replica.view))
             if group in self._wanted:
                 self.set.want_roster(group, self._wanted[group], now)
 

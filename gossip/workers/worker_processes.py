@@ -14,7 +14,7 @@ from msgspec import Struct
 
 from connserver.cluster.messages import NO_STATE, Attach, ProcessRecord, WorkerRecord, WorkerReport
 from connserver.limits import WORKER_RECORD_BYTES
-from connserver.protocol.ids import MOST_GROUPS, Groups
+from connserver.protocol.ids import MAX_GROUPS, Groups
 from connserver.protocol.records import pack_record, replace
 
 DOWN = frozenset({"stopped", "failed", "backoff"})
@@ -125,7 +125,7 @@ class WorkerProcesses:
     def _check(self, identity: bytes, message: Attach) -> None:
         if identity != b"worker:%d:%d" % (message.group, message.pid):
             raise ValueError("its group and pid are not those of its identity")
-        if not 0 <= message.group < MOST_GROUPS or message.pid <= 1:
+        if not 0 <= message.group < MAX_GROUPS or message.pid <= 1:
             raise ValueError(f"group {message.group}, pid {message.pid}")
         if len(message.endpoint) > ENDPOINT_CHARS or not message.endpoint.startswith(ENDPOINT_FORMS):
             raise ValueError("its endpoint is none")

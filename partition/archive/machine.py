@@ -138,7 +138,7 @@ class ArchiveMachine:
             raise ValueError(
                 f"operation {op} was added after {self.head}: every operation must be added, in order"
             )
-        began, can_wait, is_division = 0, bool(images), False
+        began, can_wait, is_split = 0, bool(images), False
         for image in images:
             check_image(image)
             if image.kind not in DEFERRED_KINDS:
@@ -146,7 +146,7 @@ class ArchiveMachine:
                 if image.kind == ROUND:
                     began = round_in(image)
                 elif image.kind == GROUPS:
-                    is_division = True
+                    is_split = True
         if began > self.round:
             if self.head > self.archived:
                 self._ended.append((self.round, self.head))
@@ -164,7 +164,7 @@ class ArchiveMachine:
         elif op - 1 == (self.archived if self._write is None else self._write.op):
             self._deferred_until = now + DEFER_S
         self._dirty.put(op, images, self.round)
-        if is_division:
+        if is_split:
             self._write_at = self._deferred_until = now  # a new group may wait for it
         if self._history and (causes or any(not image.kind.startswith(SYSTEM) for image in images)):
             self._dirty.put_causes(op, causes)

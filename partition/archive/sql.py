@@ -17,7 +17,7 @@ from connserver.cluster.messages import Image
 from connserver.errors import StorageError
 from connserver.limits import ARCHIVE_STATEMENT_BYTES, ARCHIVE_STATEMENT_ROWS
 from connserver.protocol.ids import (
-    DIVIDED_ERA,
+    SPLIT_ERA,
     Groups,
     from_bigint,
     local_of,
@@ -135,7 +135,7 @@ def read_group(connection: BoundedConnection, group: int) -> GroupRow | None:
     return None if row is None else GroupRow(row[0], row[1], row[2])
 
 
-def lacks_division(connection: BoundedConnection) -> bool:
+def lacks_split(connection: BoundedConnection) -> bool:
     """Whether the objects are of a moment before one of the groups came from a division."""
     rows = connection.execute(READ_NEW_GROUPS).fetchall()
     oids = [to_bigint(object_id(first, GROUPS_LOCAL)) for (first,) in rows]
@@ -197,7 +197,7 @@ def _enter_new_groups(connection: BoundedConnection, group: int, last: int, imag
     for new in groups:
         if now_last < groups.firsts[new] <= last:
             begin = op_before(new)
-            connection.execute(ENTER_GROUP, (new, DIVIDED_ERA, begin, *groups.partitions(new), group))
+            connection.execute(ENTER_GROUP, (new, SPLIT_ERA, begin, *groups.partitions(new), group))
             connection.execute(ENTER_HISTORY, (new, begin, group))
     connection.execute(GIVE_AWAY, (now_last, group))
 
@@ -321,7 +321,7 @@ class Snapshot:
         self.archived_op: int = row[2]
         self.first_partition: int = row[3]
         self.last_partition: int = row[4]
-        self.lacks_division = lacks_division(connection)
+        self.lacks_split = lacks_split(connection)
 
     def fixed(self) -> list[Image]:
         """What the division will copy to this group, as it is now."""

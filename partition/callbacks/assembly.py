@@ -302,7 +302,7 @@ def _kind_label(kind: type[Object] | str) -> str:
 
 
 def _add_every(declared: PeriodicDeclaration, plugin: Plugin, table: PluginTable) -> None:
-    if declared.name in table.everies:
+    if declared.name in table.periodic_tasks:
         declared.source.refuse(f"{declared.name}: two @plugin.every callbacks have this name")
     each = len(inspect.signature(declared.function).parameters) > 1
     signature = read_signature(declared.function, declared.name, declared.source, me=each, internal=False)
@@ -326,7 +326,7 @@ def _add_every(declared: PeriodicDeclaration, plugin: Plugin, table: PluginTable
         source=declared.source,
         signature=signature,
     )
-    table.everies[declared.name] = Every(
+    table.periodic_tasks[declared.name] = Every(
         method=method, period_s=declared.period_s, kinds=kinds, where=declared.where, each=each
     )
 

@@ -88,11 +88,11 @@ class Causes:
         self._last = max(self._last + 1, new_action(now, self._random))
         return self._last.to_bytes(16, "big")
 
-    def take(self, most_bytes: int) -> list[Cause]:
+    def take(self, max_bytes: int) -> list[Cause]:
         """The causes for the entry of this turn; none if they are larger, so that the history has a gap."""
         found, size = self._found, self.size
         self._found, self.size = [], 0
-        return found if size <= most_bytes else []
+        return found if size <= max_bytes else []
 
     def _differences(self, formers: dict[int, Image | None]) -> tuple[list[Image], list[Patch]]:
         whole, patches = [], []

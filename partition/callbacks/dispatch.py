@@ -130,11 +130,11 @@ class Dispatcher:
         self._environment = CallbackEnvironment(plugins, self.random, self._on_log, self._people, self._level)
         for problem in self.store.bind(plugins.kinds):
             self.report(problem)
-        self._schedules = {name: self._schedules.get(name, _Schedule()) for name in plugins.everies}
+        self._schedules = {name: self._schedules.get(name, _Schedule()) for name in plugins.periodic_tasks}
         self._timeouts: dict[tuple[str, int, int | None], tuple[int, float]] = {}
         """For `Every` callbacks that were interrupted: how often in a row, and when they run again."""
         self._room_ticks: dict[str, list[_Schedule]] = {}
-        for name, every in plugins.everies.items():
+        for name, every in plugins.periodic_tasks.items():
             self._room_ticks.setdefault(every.method.room, []).append(self._schedules[name])
 
     def serve(self, people: People) -> None:
@@ -383,7 +383,7 @@ class Dispatcher:
         rooms have members.
         """
         found = []
-        for name, every in self.plugins.everies.items():
+        for name, every in self.plugins.periodic_tasks.items():
             schedule = self._schedules[name]
             if name in busy or schedule.last_run <= now < schedule.due:
                 continue
@@ -420,7 +420,7 @@ class Dispatcher:
 
         One that was interrupted by the time limit has a pause there, so that others can run.
         """
-        every: Every = self.plugins.everies[name]
+        every: Every = self.plugins.periodic_tasks[name]
         key = (name, partition, me)
         timeouts, until = self._timeouts.get(key, (0, now))
         if timeouts and now < until:

@@ -227,7 +227,7 @@ class PluginTable(Struct, kw_only=True, eq=False):
     internals: dict[str, Method] = field(default_factory=dict)
     by_function: dict[Any, Method] = field(default_factory=dict)
     """Internal methods by their function; those of rooms also by (class, function)."""
-    everies: dict[str, Every] = field(default_factory=dict)
+    periodic_tasks: dict[str, Every] = field(default_factory=dict)
     hooks: dict[Presence, list[Method]] = field(default_factory=dict)
     rooms: dict[str, RoomKind] = field(default_factory=dict)
     backgrounds: dict[str, BackgroundFunction] = field(default_factory=dict)

@@ -65,9 +65,11 @@ def add_room(declared: RoomDeclaration, plugin: Plugin, table: PluginTable) -> N
         source = source_of(function)
         run = made.method(name, function, source, member=False)
         _refuse_parameters(run, source, "(self, ctx)")
-        if name in table.everies:
+        if name in table.periodic_tasks:
             source.refuse(f"{name}: two callbacks that run regularly have this name; rename one")
-        table.everies[name] = Every(method=run, period_s=tick.period_s, kinds=(kind,), where={}, each=True)
+        table.periodic_tasks[name] = Every(
+            method=run, period_s=tick.period_s, kinds=(kind,), where={}, each=True
+        )
 
     _add_own_methods(declared, made, table)
 

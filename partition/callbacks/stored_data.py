@@ -56,19 +56,19 @@ def stored_data(
     store: Store,
     plugins: PluginTable,
     most: int | None = None,
-    most_bytes: int = 0,
+    max_bytes: int = 0,
     *,
     remembered: FixedOptions,
     now: float,
 ) -> StoredData:
     """The stored data of a group, and what the plugins that run declare.
 
-    `most`: so many samples of each kind and schema are enough, of `most_bytes` together; None: all objects.
+    `most`: so many samples of each kind and schema are enough, of `max_bytes` together; None: all objects.
     `remembered`: the fixed options of the plugins that ran earlier.
     """
     images, size = [], 0
     for image in store.samples(most):
-        if most is None or size < most_bytes:
+        if most is None or size < max_bytes:
             size += len(image.data or b"")
             images.append(image)
     declared = [
@@ -77,7 +77,7 @@ def stored_data(
         if kind.plugin
     ]
     fixed = remember_options(remembered, plugins)
-    live = live_samples(store, most, most_bytes)
+    live = live_samples(store, most, max_bytes)
     return StoredData(images, store.counts(), declared, fixed, now, key_scopes_in_use(store, plugins), live)
 
 

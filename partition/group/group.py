@@ -27,7 +27,7 @@ from partition.callbacks.effects import SYSTEM_CALLER, Background, Caller, Kick,
 from partition.callbacks.plugin_table import PluginTable
 from partition.group.administration.erasures import Erasures
 from partition.group.administration.plugin_secrets import PluginSecrets
-from partition.group.administration.split import Division
+from partition.group.administration.split import Splitter
 from partition.group.administration.undos import Undos
 from partition.group.http.answers import HttpAnswers
 from partition.group.http.requests import HttpRequests
@@ -38,7 +38,7 @@ from partition.group.messaging.calls import Calls
 from partition.group.messaging.operations import KickUser, TellUser, Wake
 from partition.group.messaging.outbox import Outbox
 from partition.group.outcomes import Outcomes
-from partition.group.rooms.downtime import Standstill
+from partition.group.rooms.downtime import Downtime
 from partition.group.rooms.joins import Joins
 from partition.group.rooms.members import Members
 from partition.group.rooms.resumes import Resumes
@@ -46,7 +46,7 @@ from partition.group.rooms.room_registry import RoomRegistry
 from partition.group.rooms.room_requests import RoomRequests
 from partition.group.rooms.search import RoomSearch
 from partition.group.rounds import Rounds
-from partition.group.scheduling.periodic_tasks import Everies
+from partition.group.scheduling.periodic_tasks import PeriodicTasks
 from partition.group.scheduling.sweeps import Sweeps
 from partition.group.scheduling.ticks import Ticks
 from partition.group.scheduling.timers import TimerRuns, Timers
@@ -56,7 +56,7 @@ from partition.group.sessions.builtins import BUILTINS, ROOM_METHOD, describe_bu
 from partition.group.sessions.connections import Connections
 from partition.group.sessions.endings import Endings
 from partition.group.sessions.held_calls import HeldCalls
-from partition.group.sessions.initial_state_rates import WelcomeRates
+from partition.group.sessions.initial_state_rates import InitialStateRates
 from partition.group.sessions.logins import Logins, address_in, new_user_limit
 from partition.group.sessions.memberships import Memberships
 from partition.group.sessions.memory_admission import memory_refusal
@@ -151,7 +151,7 @@ class Group:
         self.views = Views(sessions, rooms, outcomes, router)
         self.room_states = RoomStates(rooms, dispatcher, turn)
         self.user_states = UserStates(sessions, dispatcher, turn)
-        rates = self.welcome_rates = WelcomeRates(router, turn)
+        rates = self.initial_state_rates = InitialStateRates(router, turn)
         self.shared = SharedState(outcomes, self.room_states, self.user_states, rates, turn)
         self.joins = Joins(rooms, members, outcomes, router, self.shared)
         self.resumes = Resumes(rooms, members, self.shared, router, turn)
@@ -180,22 +180,20 @@ class Group:
         self.held = HeldCalls(turn, self.request)
         self.inputs = InputRequests(rooms, inputs, self.held, dispatcher, turn, limits)
         self.timers = Timers(objects)
-        self.standstill = Standstill(objects, self.first_partition, rooms, outcomes, self.timers)
+        self.downtime = Downtime(objects, self.first_partition, rooms, outcomes, self.timers)
         self.sweeps = Sweeps(group, objects, self.calls, outcomes, router, turn)
-        self.division = Division(
-            group, objects, router, self.outbox, self.rounds, self.sweeps, self.standstill
-        )
+        self.splitter = Splitter(group, objects, router, self.outbox, self.rounds, self.sweeps, self.downtime)
         self.undos = Undos(objects, router, outcomes, self.timers)
         self.publishing = Publishing(self.room_values, self.room_states, self.shared, dispatcher, turn)
         tick_updates = TickUpdates(self.room_states, turn)
-        self.everies = Everies(rooms, inputs, tick_updates, outcomes, router, turn)
+        self.periodic_tasks = PeriodicTasks(rooms, inputs, tick_updates, outcomes, router, turn)
         self.delayed_writes = DelayedWrites(sessions, rooms, self.transients)
         expiry = Expiry(members, self.endings, router, turn)
         self.ticks = Ticks(
             [
-                self.standstill,
+                self.downtime,
                 TimerRuns(self.timers, outcomes, router, turn),
-                self.everies,
+                self.periodic_tasks,
                 tick_updates,
                 members,
                 presence,
@@ -208,11 +206,11 @@ class Group:
                 answers,
                 self.delayed_writes,
             ],
-            slow=(self.standstill, expiry, answers),
+            slow=(self.downtime, expiry, answers),
         )
         self._parts = (
             self.missed_outputs, sessions, self.roles, rooms, self.search, self.rounds, self.outbox,
-            self.transients, self.division,
+            self.transients, self.splitter,
         )  # fmt: skip
         self._http_answers = answers
         router.handle(TellUser, self._on_tell)
@@ -235,7 +233,7 @@ class Group:
         """
         self.system_objects.on_progress = on_progress
         after = (
-            self.timers, self.standstill, self.calls, self.sweeps, self.room_states, self.members,
+            self.timers, self.downtime, self.calls, self.sweeps, self.room_states, self.members,
             self.presence, self.token_roles, self.erasures, self._http_answers, self.secrets,
         )  # fmt: skip
         for part in (*self._parts, *after):
@@ -263,7 +261,7 @@ class Group:
         """End the turn; returns what has to be committed and sent."""
         self.inputs.send_receipts()
         if self.turn.has_changes:
-            self.standstill.note()
+            self.downtime.note()
         self.router.new_turn()
         return self.turn.finish()
 
@@ -288,7 +286,7 @@ class Group:
         self.inputs.refresh()
         self.shared.plugins_changed(former)
         self.timers.release()
-        self.everies.plugins_changed()
+        self.periodic_tasks.plugins_changed()
         self.members.load()
         self._end_orphans()
 
@@ -335,7 +333,7 @@ class Group:
             self.connections.gone(gateway, connection)
         self.router.deliver_local()
 
-    def parcel(
+    def outbox_message(
         self, source: int, number: int, body: bytes, now: float, quarantined: ClientError | None = None
     ) -> None:
         """Carry out a call of another group. `quarantined`: the error to return instead of running it."""
@@ -345,7 +343,7 @@ class Group:
     def gateway_connected(self, gateway: int) -> None:
         """A gateway has a connection to this worker."""
         self.room_states.gateway_connected(gateway)
-        self.standstill.gateway_connected(gateway)
+        self.downtime.gateway_connected(gateway)
         self.inputs.gateway_connected(gateway)
 
     def gateway_lost(self, gateway: int, now: float) -> None:
@@ -384,7 +382,7 @@ class Group:
         self.members.close(name)
         self.router.deliver_local()
 
-    def parcels_done(self, target: int, upto: int, round_: int = 0) -> None:
+    def outbox_acked(self, target: int, upto: int, round_: int = 0) -> None:
         """Another group, which is in this round, has committed the parcels from here up to this number."""
         self.rounds.enter(round_)
         self.outbox.confirmed(target, upto)
@@ -427,7 +425,7 @@ class Group:
             )
             self.turn.output(gateway, [connection], _REPLY, request.pack_error(error), sequence)
             return
-        if msg == "room.join" and self.welcome_rates.must_wait(session.user):
+        if msg == "room.join" and self.initial_state_rates.must_wait(session.user):
             self.held.hold((gateway, connection), sequence, body)
             return
         if self.dispatcher.memory is not None and (refusal := memory_refusal(self, session, msg, len(body))):

@@ -35,7 +35,7 @@ _STATE = int(OutputKind.STATE)
 class Turn(Struct):
     """A finished turn. `entry` is None if nothing has to be committed.
 
-    `parcels`: (target group, number, body), with number 0 for volatile ones.
+    `outbox_messages`: (target group, number, body), with number 0 for volatile ones.
     `confirmations`: (source group, number); its parcels up to there are part of this or an earlier entry.
     `opened`: serials of streams from other groups that begin with such a confirmation.
     `replies`: replies to administrators.
@@ -44,7 +44,7 @@ class Turn(Struct):
 
     entry: Entry | None = None
     outputs: list[OutputBatch] = field(default_factory=list)
-    parcels: list[tuple[int, int, bytes]] = field(default_factory=list)
+    outbox_messages: list[tuple[int, int, bytes]] = field(default_factory=list)
     confirmations: list[tuple[int, int]] = field(default_factory=list)
     opened: list[int] = field(default_factory=list)
     replies: list[AdminReply] = field(default_factory=list)
@@ -53,7 +53,9 @@ class Turn(Struct):
     @property
     def empty(self) -> bool:
         """Whether there is nothing to commit and nothing to send."""
-        return self.entry is None and not (self.outputs or self.parcels or self.confirmations or self.replies)
+        return self.entry is None and not (
+            self.outputs or self.outbox_messages or self.confirmations or self.replies
+        )
 
     @property
     def needs_barrier(self) -> bool:
@@ -94,7 +96,7 @@ class TurnBuilder(Struct):
     writes: int = 0
     _images: dict[int, Image] = field(default_factory=dict)
     _outputs: dict[int, OutputBatch] = field(default_factory=dict)
-    _parcels: list[tuple[int, int, bytes]] = field(default_factory=list)
+    _outbox_messages: list[tuple[int, int, bytes]] = field(default_factory=list)
     _confirmations: dict[int, int] = field(default_factory=dict)
     _reads: bool = False
     _postponed: Callable[[], None] | None = None
@@ -174,11 +176,11 @@ class TurnBuilder(Struct):
         """Pack a message and send it to one connection."""
         self.output(gateway, [connection], kind, pack(message), answer)
 
-    def parcel(self, target: int, number: int, body: bytes) -> None:
+    def outbox_message(self, target: int, number: int, body: bytes) -> None:
         """Send a call to another group; number 0 if it may be lost."""
-        self._parcels.append((target, number, body))
+        self._outbox_messages.append((target, number, body))
 
-    def confirm_parcels(self, source: int, upto: int) -> None:
+    def confirm_outbox(self, source: int, upto: int) -> None:
         """Confirm the parcels of another group up to this number."""
         self._confirmations[source] = upto
 
@@ -196,7 +198,9 @@ class TurnBuilder(Struct):
             causes = self.causes.take(ENTRY_BYTES // 2 - self.size) if self.causes is not None else None
             if causes:
                 entry = RecordedEntry(entry.images, entry.outputs, causes=causes)
-        turn = Turn(entry, outputs, self._parcels, list(self._confirmations.items()), reads=self._reads)
-        self._images, self._outputs, self._parcels, self._confirmations = {}, {}, [], {}
+        turn = Turn(
+            entry, outputs, self._outbox_messages, list(self._confirmations.items()), reads=self._reads
+        )
+        self._images, self._outputs, self._outbox_messages, self._confirmations = {}, {}, [], {}
         self._reads, self.size = False, 0
         return turn

@@ -19,7 +19,7 @@ from partition.native.collisions import File
 from partition.native.elf import Elf, read_elf
 
 MAPS: Final = Path("/proc/self/maps")
-MOST_OWN: Final = 256
+MAX_OWN: Final = 256
 """Most dependencies that one plugin can bring along."""
 
 
@@ -52,8 +52,8 @@ def _add_needed(elf: Elf, folder: Path, found: dict[str, File | None]) -> None:
         found[soname] = None
         if own is None:
             continue
-        if len(found) > MOST_OWN:
-            raise ValueError(f"the library brings more than {MOST_OWN} dependencies along")
+        if len(found) > MAX_OWN:
+            raise ValueError(f"the library brings more than {MAX_OWN} dependencies along")
         inner, file = read_file(own)
         _add_needed(inner, own.parent, found)
         del found[soname]

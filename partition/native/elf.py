@@ -29,8 +29,8 @@ _DF_1_GLOBAL, _DF_1_PIE = 0x2, 0x08000000
 _GLOBAL, _WEAK, _UNIQUE = 1, 2, 10
 _BINDINGS: Final = frozenset({_GLOBAL, _WEAK, _UNIQUE})
 _VISIBLE: Final = frozenset({0, 3})
-_MOST_DYNAMIC: Final = 4096
-_MOST_TEXT: Final = 65_536
+_MAX_DYNAMIC: Final = 4096
+_MAX_TEXT: Final = 65_536
 
 
 class Elf(Struct, frozen=True):
@@ -115,7 +115,7 @@ class _Reader:
         if dynamic is None:
             raise ValueError("the file has no dynamic section; link it with -shared")
         found = []
-        for number in range(min(dynamic[1] // _DYNAMIC.size, _MOST_DYNAMIC)):
+        for number in range(min(dynamic[1] // _DYNAMIC.size, _MAX_DYNAMIC)):
             tag, value = _DYNAMIC.unpack_from(self._data, dynamic[0] + number * _DYNAMIC.size)
             if tag == 0:
                 break
@@ -132,7 +132,7 @@ class _Reader:
         if not 0 <= at < self._text_size:
             raise ValueError("the file is damaged: a name is outside of the table of names")
         begin = self._text_at + at
-        end = self._data.find(b"\0", begin, min(self._text_at + self._text_size, begin + _MOST_TEXT))
+        end = self._data.find(b"\0", begin, min(self._text_at + self._text_size, begin + _MAX_TEXT))
         if end < 0:
             raise ValueError("the file is damaged: a name has no end")
         return self._data[begin:end].decode("utf-8", "backslashreplace")

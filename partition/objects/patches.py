@@ -15,7 +15,7 @@ ANCHOR_BYTES = 16
 """So many equal bytes show that both forms agree again after a change."""
 SLACK_BYTES = 64
 """Agreeing parts are looked for so much further away than they would be if nothing was inserted."""
-MOST_CHANGES = 64
+MAX_CHANGES = 64
 """With more replaced parts the whole object is as good, and finding them takes longer than writing it."""
 
 
@@ -36,7 +36,7 @@ def make_patch(old: Image, new: Image) -> Patch | None:
         patch.drop.append(dropped)
         patch.insert.append(after[there : there + inserted])
         at, there, size = at + dropped, there + inserted, size + inserted
-        if len(patch.keep) > MOST_CHANGES or 2 * size > len(after):
+        if len(patch.keep) > MAX_CHANGES or 2 * size > len(after):
             return None
 
 

@@ -9,7 +9,7 @@ Portions = Callable[[], bool]
 """Executes the next portion of some input; returns whether it was the last one."""
 
 
-class PortionQueue:
+class BatchQueue:
     """While input is left, nothing more is read from the sockets, so that new messages wait at their senders.
 
     `set_reading(reading)`: stops and resumes reading. `on_portion()`: called after each later portion.

@@ -11,11 +11,11 @@ from collections.abc import Iterable
 
 from partition.group.messaging.outbox import Outbox
 
-ParcelsByGroup = dict[int, list[tuple[int, bytes]]]
+OutboxByGroup = dict[int, list[tuple[int, bytes]]]
 """Committed parcels, (number, body) by target group."""
 
 
-class CommittedParcels:
+class CommittedOutbox:
     """The committed parcels during one grant. At its beginning all parcels in the outbox have committed."""
 
     def __init__(self, outbox: Outbox) -> None:
@@ -29,15 +29,17 @@ class CommittedParcels:
 
     def cursor_received(self, target: int, cursor: int, head: int, *, taken_back: bool = False) -> None:
         """A group has reported the last parcel that had its effect there. `head`: the last executed op here.
-        `taken_back`: see `Division.learn`."""
+        `taken_back`: see `Splitter.learn`."""
         if taken_back or self._outbox.synchronize(target, cursor):
             # the old numbers must not be sent any more, and the new ones not before they have committed
             self._renumbered_at[target] = head + 1
             self._upto[target] = cursor
 
-    def release(self, parcels: Iterable[tuple[int, int, bytes]], op: int, released: ParcelsByGroup) -> None:
+    def release(
+        self, outbox_messages: Iterable[tuple[int, int, bytes]], op: int, released: OutboxByGroup
+    ) -> None:
         """The entry `op` has committed: add its parcels (target, number, body) to those to be sent."""
-        for target, number, body in parcels:
+        for target, number, body in outbox_messages:
             if number and op < self._renumbered_at.get(target, 0):
                 continue
             self._upto[target] = max(number, self._upto.get(target, 0))
@@ -46,8 +48,10 @@ class CommittedParcels:
     def unconfirmed(self, target: int) -> list[tuple[int, bytes]]:
         """The committed parcels to a group that it has not confirmed: (number, body)."""
         upto = self._upto.get(target, 0)
-        parcels = self._outbox.unconfirmed()
-        return [(number, body) for group, number, body in parcels if group == target and number <= upto]
+        outbox_messages = self._outbox.unconfirmed()
+        return [
+            (number, body) for group, number, body in outbox_messages if group == target and number <= upto
+        ]
 
     def check_invariants(self) -> None:
         """Renumbered parcels have a last committed number."""

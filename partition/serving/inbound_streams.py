@@ -20,10 +20,10 @@ from msgspec import Struct, field
 from connserver.cluster.codec import encode
 from connserver.cluster.messages import (
     OpenStream,
+    OutboxAck,
+    OutboxBatch,
     OutputBatch,
     Outputs,
-    Parcels,
-    ParcelsDone,
     Requests,
     StreamAck,
     StreamOpened,
@@ -46,7 +46,7 @@ BLOCKED_S = 1.0
 ACK_INTERVAL_S = 0.08
 """Shortest time between acknowledgements that no other message carries. Each one wakes its receiver."""
 
-WORK = (Requests, Parcels)
+WORK = (Requests, OutboxBatch)
 """Messages with something to execute."""
 
 Send = Callable[[bytes, bytes], object]
@@ -64,7 +64,7 @@ class InboundStream(Struct):
     duplex: Duplex
     serial: int
     attempt: int
-    has_parcels: bool = False
+    has_outbox_messages: bool = False
     """Whether a parcel has been received on this stream."""
     confirming: bool = False
     """Whether parcels are confirmed on this stream. It begins when the cursor has committed that was valid
@@ -107,7 +107,7 @@ class InboundStreams:
 
     def receive(
         self, identity: bytes, message: Any, now: float
-    ) -> tuple[InboundStream, Requests | Parcels] | None:
+    ) -> tuple[InboundStream, Requests | OutboxBatch] | None:
         """Handle a message of an open stream; returns the stream and the message if it must be executed
         now."""
         stream = self._by_identity.get(identity)
@@ -135,7 +135,7 @@ class InboundStreams:
         if op:
             self._received(stream.boot, op)
 
-    def acknowledged_by(self, identity: bytes, message: Requests | Parcels, now: float) -> None:
+    def acknowledged_by(self, identity: bytes, message: Requests | OutboxBatch, now: float) -> None:
         """A message with work is not accepted now; what it acknowledges counts."""
         stream = self._by_identity.get(identity)
         if stream is not None and message.grant == self.grant:
@@ -187,14 +187,14 @@ class InboundStreams:
         if not stream.duplex.send(make, now):
             self.close(stream)
 
-    def parcels_done(self, source: int, target: int, upto: int, now: float, round_: int = 0) -> None:
+    def outbox_acked(self, source: int, target: int, upto: int, now: float, round_: int = 0) -> None:
         """Confirm to another group that the effects of its parcels up to this number have committed.
 
         `round_`: the one that this group is in.
         """
 
-        def make(number: int, acked: int) -> ParcelsDone:
-            return ParcelsDone(self.grant, number, acked, target, upto, round_)
+        def make(number: int, acked: int) -> OutboxAck:
+            return OutboxAck(self.grant, number, acked, target, upto, round_)
 
         for stream in [stream for stream in self._by_group.get(source, ()) if stream.confirming]:
             if not stream.duplex.send(make, now):

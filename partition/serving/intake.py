@@ -14,7 +14,7 @@ from functools import partial
 from typing import TypeVar
 
 from connserver.cluster.activity_page import RunningNote
-from connserver.cluster.messages import OutputBatch, OutputKind, Parcels, RequestKind, Requests
+from connserver.cluster.messages import OutboxBatch, OutputBatch, OutputKind, RequestKind, Requests
 from connserver.errors import ClientError
 from connserver.protocol.model import unpack
 from partition.callbacks.deadline import Deadline
@@ -132,12 +132,14 @@ class Intake:
                 refusals.bodies.append(answer)
         return refusals, rest
 
-    def parcels(self, items: Parcels, turn_full: Callable[[], None]) -> Portions:
+    def outbox_messages(self, items: OutboxBatch, turn_full: Callable[[], None]) -> Portions:
         """The parcels of another group, to be executed in order."""
         rows = zip(items.numbers, items.bodies, strict=False)
-        return partial(self._parcels, items.source, rows, turn_full)
+        return partial(self._outbox_messages, items.source, rows, turn_full)
 
-    def _parcels(self, source: int, rows: Iterator[tuple[int, bytes]], turn_full: Callable[[], None]) -> bool:
+    def _outbox_messages(
+        self, source: int, rows: Iterator[tuple[int, bytes]], turn_full: Callable[[], None]
+    ) -> bool:
         now = self.clock()
         until = time.monotonic() + PORTION_S
         with self._note, self._deadline:
@@ -145,7 +147,7 @@ class Intake:
                 quarantined = self._quarantined(source, number, body) if self._quarantine.any else None
                 self._note.enter(0, source + 1, number)
                 self._note.step()
-                self._group.parcel(source, number, body, now, quarantined)
+                self._group.outbox_message(source, number, body, now, quarantined)
                 self._check_descriptors()
                 if self._group.turn_size > TURN_BYTES:
                     turn_full()
@@ -184,7 +186,7 @@ class Intake:
         self._note.step()
 
     def _quarantined(self, source: int, number: int, body: bytes) -> ClientError | None:
-        return self._quarantine.parcel(source, number, lambda: read_operation(body).called)
+        return self._quarantine.outbox_message(source, number, lambda: read_operation(body).called)
 
 
 def _refusal(kind: int, body: bytes) -> bytes | None:

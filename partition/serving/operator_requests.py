@@ -264,7 +264,7 @@ def _undos(group: Group, arguments: Arguments, now: float) -> Any:
 
 def _reserve(group: Group, arguments: Arguments, now: float) -> Any:
     group.set_time(now)
-    group.division.reserve(groups_argument(arguments))
+    group.splitter.reserve(groups_argument(arguments))
     return {}
 
 

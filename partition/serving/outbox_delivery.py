@@ -12,7 +12,7 @@ from collections.abc import Callable
 
 from connserver.cluster.messages import RouteEntry
 from connserver.transport import sockets
-from partition.serving.outbox_streams import Confirmed, CursorReceived, ParcelStream, Present, Unconfirmed
+from partition.serving.outbox_streams import Confirmed, CursorReceived, OutboxStream, Present, Unconfirmed
 
 TICK_S = 0.1
 """Interval of acknowledgements that no parcel carries, and of looking for lost messages."""
@@ -30,7 +30,7 @@ Route = Callable[[int], RouteEntry | None]
 """The route to a group's primary; None: it is not known yet, and `routed` will be called."""
 
 
-class ParcelDelivery:
+class OutboxDelivery:
     """The streams of one worker; for the callbacks see `partition.serving.outbox_streams`."""
 
     def __init__(
@@ -54,21 +54,21 @@ class ParcelDelivery:
         self._on_confirmed = on_confirmed
         self._on_cursor = on_cursor
         self._present = present
-        self._streams: dict[int, ParcelStream] = {}
+        self._streams: dict[int, OutboxStream] = {}
         self._is_idle = False
         self._used_at: dict[int, float] = {}
         self._targets: set[int] = set()
         """Groups that need a stream, also those whose route is not known yet."""
         self._timer: asyncio.Handle | None = None
 
-    def send(self, target: int, parcels: list[tuple[int, bytes]]) -> None:
+    def send(self, target: int, outbox_messages: list[tuple[int, bytes]]) -> None:
         """Send parcels that have just been committed."""
         self._used_at[target] = self._loop.time()
         if target not in self._streams:
             self.open(target)
         stream = self._streams.get(target)
         if stream is not None:
-            stream.send(parcels)
+            stream.send(outbox_messages)
             if self._is_idle:
                 self._tick_in(TICK_S)
 
@@ -100,7 +100,7 @@ class ParcelDelivery:
         if former is not None:
             former.close()
         self._used_at[entry.group] = self._loop.time()
-        self._streams[entry.group] = ParcelStream(
+        self._streams[entry.group] = OutboxStream(
             self._loop,
             self._context,
             self._group,

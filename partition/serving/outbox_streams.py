@@ -1,4 +1,4 @@
-"""`ParcelStream`: sends parcels to the present primary of another group.
+"""`OutboxStream`: sends parcels to the present primary of another group.
 
 A stream begins when the target has reported its cursor, the number of the last parcel that had its effect
 there. Then all unconfirmed parcels are sent in order, and new ones follow. The target ignores those up to its
@@ -14,8 +14,8 @@ from collections.abc import Callable
 from connserver.cluster.codec import decode, encode
 from connserver.cluster.messages import (
     OpenStream,
-    Parcels,
-    ParcelsDone,
+    OutboxAck,
+    OutboxBatch,
     RouteEntry,
     StreamAck,
     StreamOpened,
@@ -33,10 +33,10 @@ REOPEN_S = 0.2
 CONNECTING_S = 1.0
 """A connection to a running worker takes less than this time."""
 HEARTBEAT_S = 1.0
-PARCELS_PER_MESSAGE = 512
+MAX_OUTBOX_BATCH = 512
 """Bounds the size of messages after an outage."""
 
-VOLATILE_PARCELS = 1_024
+VOLATILE_MESSAGES = 1_024
 """Most volatile parcels that wait until a stream begins; older ones are dropped."""
 
 Unconfirmed = Callable[[int], list[tuple[int, bytes]]]
@@ -50,7 +50,7 @@ Present = Callable[[], tuple[int, int]]
 """The round that this group is in, and how many groups it knows."""
 
 
-class ParcelStream:
+class OutboxStream:
     """The stream to the primary of one group, at `route`."""
 
     def __init__(
@@ -76,7 +76,7 @@ class ParcelStream:
         self._duplex: Duplex | None = None
         self._has_cursor = False
         self._groups: list[int] = []
-        self._volatile: deque[tuple[int, bytes]] = deque(maxlen=VOLATILE_PARCELS)
+        self._volatile: deque[tuple[int, bytes]] = deque(maxlen=VOLATILE_MESSAGES)
         """Parcels without a number that are sent when the stream begins. Others are kept in the outbox."""
         self._opening_at = float("-inf")
         self._created_at = loop.time()
@@ -85,16 +85,18 @@ class ParcelStream:
         self._channel = channels.connect(loop, context, identity, route.endpoint, self._received, self.tick)
         self.tick()
 
-    def send(self, parcels: list[tuple[int, bytes]]) -> None:
+    def send(self, outbox_messages: list[tuple[int, bytes]]) -> None:
         """Send committed parcels, now or when the stream has begun."""
         if self._duplex is None or not self._has_cursor:
-            self._volatile.extend(parcel for parcel in parcels if not parcel[0])
+            self._volatile.extend(
+                outbox_message for outbox_message in outbox_messages if not outbox_message[0]
+            )
             return
-        for start in range(0, len(parcels), PARCELS_PER_MESSAGE):
-            part = parcels[start : start + PARCELS_PER_MESSAGE]
+        for start in range(0, len(outbox_messages), MAX_OUTBOX_BATCH):
+            part = outbox_messages[start : start + MAX_OUTBOX_BATCH]
             numbers, bodies = [number for number, _ in part], [body for _, body in part]
             within = self._duplex.send(
-                lambda number, acked, numbers=numbers, bodies=bodies: Parcels(  # type: ignore[misc]
+                lambda number, acked, numbers=numbers, bodies=bodies: OutboxBatch(  # type: ignore[misc]
                     self.route.grant, number, acked, self._group, numbers, bodies, *self._present()
                 ),
                 self._loop.time(),
@@ -150,18 +152,18 @@ class ParcelStream:
                 self._has_cursor, self._groups = False, message.groups
         elif self._duplex is None:
             return
-        elif isinstance(message, ParcelsDone):
+        elif isinstance(message, OutboxAck):
             if self._duplex.accept(message.number, message.acked, now):
                 self._confirmed(message)
         elif isinstance(message, StreamAck | StreamProbe | StreamResend):
             self._duplex.handle_control(message, now)
 
-    def _confirmed(self, message: ParcelsDone) -> None:
+    def _confirmed(self, message: OutboxAck) -> None:
         if self._has_cursor:
             self._on_confirmed(message.target, message.upto, message.round)
             return
         self._on_cursor(message.target, message.upto, message.round, self._groups)
         # begin with all unconfirmed parcels; later ones follow through `send`
         self._has_cursor = True
-        volatile, self._volatile = list(self._volatile), deque(maxlen=VOLATILE_PARCELS)
+        volatile, self._volatile = list(self._volatile), deque(maxlen=VOLATILE_MESSAGES)
         self.send([*self._unconfirmed(self.route.group), *volatile])

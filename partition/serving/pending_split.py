@@ -9,13 +9,13 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final
 
-LOOK_S: Final = 0.004
+POLL_INTERVAL_S: Final = 0.004
 PATIENCE_S: Final = 0.2
 """After this time the group goes on as before: clients must not wait longer."""
 
 
-class Dividing:
-    """`is_ready()`: whether the moment has come. `ask()`: asks for what is missing. One of `divide()` and
+class PendingSplit:
+    """`is_ready()`: whether the moment has come. `ask()`: asks for what is missing. One of `split()` and
     `give_up()` is called in the end."""
 
     def __init__(
@@ -23,25 +23,25 @@ class Dividing:
         loop: Any,
         is_ready: Callable[[], bool],
         ask: Callable[[], object],
-        divide: Callable[[], object],
+        split: Callable[[], object],
         give_up: Callable[[], object],
     ) -> None:
         self._loop = loop
         self._is_ready = is_ready
         self._ask = ask
-        self._divide = divide
+        self._split = split
         self._give_up = give_up
         self._until = loop.time() + PATIENCE_S
         self._timer = loop.call_soon(self._look)
 
     def _look(self) -> None:
         if self._is_ready():
-            self._divide()
+            self._split()
         elif self._loop.time() >= self._until:
             self._give_up()
         else:
             self._ask()
-            self._timer = self._loop.call_later(LOOK_S, self._look)
+            self._timer = self._loop.call_later(POLL_INTERVAL_S, self._look)
 
     def call_off(self) -> None:
         """Something else comes first."""

@@ -23,7 +23,7 @@ from connserver.cluster.messages import (
     Cause,
     Image,
     OpenStream,
-    Parcels,
+    OutboxBatch,
     Refused,
 )
 from connserver.errors import TRY_AGAIN, ClusterError, Retryable
@@ -32,15 +32,15 @@ from connserver.protocol.ids import Groups
 from connserver.runtime.timers import ROUNDING_S
 from partition.group.group import Group
 from partition.group.turn import TURN_BYTES, Turn
-from partition.serving.batch_queue import PortionQueue, Portions
+from partition.serving.batch_queue import BatchQueue, Portions
 from partition.serving.commit_queue import CommitQueue, Released
-from partition.serving.committed_outbox import CommittedParcels, ParcelsByGroup
+from partition.serving.committed_outbox import CommittedOutbox, OutboxByGroup
 from partition.serving.end_of_turn import EndOfTurn
 from partition.serving.entry_encoding import EntryEncoder, causes_of
 from partition.serving.gateway_outputs import GatewayOutputs
 from partition.serving.inbound_streams import WORK, InboundStream, InboundStreams, source_of
 from partition.serving.intake import Intake
-from partition.serving.pending_split import Dividing
+from partition.serving.pending_split import PendingSplit
 from partition.serving.retained_outputs import Receipts, RetainedOutputs
 
 TICK_S = 0.02
@@ -71,7 +71,7 @@ ARCHIVED_S = 0.2
 
 log = telemetry.get_logger(__name__)
 
-Deliver = Callable[[ParcelsByGroup], None]
+Deliver = Callable[[OutboxByGroup], None]
 """Sends committed parcels to other groups."""
 
 OnSnapshot = Callable[[int, list[Image]], None]
@@ -147,16 +147,16 @@ class Primary:
         self._postponed: list[Callable[[], None]] = []
         """Actions of `when_active` during a handoff; they run if it is cancelled."""
         self._snapshots: list[tuple[int, list[Image], OnSnapshot]] = []
-        self._committed_parcels = CommittedParcels(group.outbox)
+        self._committed_outbox = CommittedOutbox(group.outbox)
         self._drained = self._stopped = False
         self._on_drained: Callable[[], object] = log.drained
-        self._is_divided = False
+        self._is_split = False
         """Whether this worker must not execute any more, until the state of its group is divided, too."""
-        self._dividing: Dividing | None = None
+        self._pending_split: PendingSplit | None = None
         self._archived = 0
         self._archived_at = loop.time()
         self._flush = EndOfTurn(loop.call_soon, self._end_loop_turn)
-        self._portions = PortionQueue(
+        self._portions = BatchQueue(
             loop.call_soon, self._set_reading, self._flush.mark, self._drain_if_requested
         )
         self._gateways = GatewayOutputs(
@@ -178,7 +178,7 @@ class Primary:
         self._looks: deque[float] = deque([-inf] * MAX_LOOKS, MAX_LOOKS)
         """The loop's times of the latest looks."""
         group.turn.end_if_large = self._end_large_turn
-        group.welcome_rates.begin(lambda: self.queue.bytes, self._intake.clock())
+        group.initial_state_rates.begin(lambda: self.queue.bytes, self._intake.clock())
         self._ticker = loop.call_soon(self._tick)
 
     # --- input ---
@@ -196,7 +196,7 @@ class Primary:
         if self.draining and isinstance(message, (OpenStream, *WORK)):
             return
         now = self._loop.time()
-        if self._dividing is not None and isinstance(message, WORK):
+        if self._pending_split is not None and isinstance(message, WORK):
             self._streams.acknowledged_by(identity, message, now)
             return
         if isinstance(message, OpenStream):
@@ -208,8 +208,8 @@ class Primary:
         if work is None:
             return
         stream, items = work
-        if isinstance(items, Parcels):
-            self._parcels(stream, items)
+        if isinstance(items, OutboxBatch):
+            self._outbox_messages(stream, items)
         else:
             if self.queue.overloaded:
                 refusals, items = self._intake.refuse(stream.boot, items)
@@ -225,18 +225,18 @@ class Primary:
         self._streams.set_reading(reading, self._loop.time())
         self._set_socket_reading(reading)
 
-    def _parcels(self, stream: InboundStream, items: Parcels) -> None:
-        if self.queue.overloaded or self.group.division.refuses(items.groups):
+    def _outbox_messages(self, stream: InboundStream, items: OutboxBatch) -> None:
+        if self.queue.overloaded or self.group.splitter.refuses(items.groups):
             self._streams.close(stream)
             return
         self.group.rounds.enter(items.round)
         first = next((number for number in items.numbers if number), 0)
-        if first and not stream.has_parcels:
-            stream.has_parcels = True
+        if first and not stream.has_outbox_messages:
+            stream.has_outbox_messages = True
             forgotten = self.group.outbox.skip_forgotten(items.source, first)
             if forgotten:
                 log.warning("parcels.forgotten", source=items.source, count=forgotten)
-        self._execute(self._intake.parcels(items, self._end_turn))
+        self._execute(self._intake.outbox_messages(items, self._end_turn))
 
     def _opened(self, stream: InboundStream, message: OpenStream, now: float) -> None:
         source = source_of(message.sender)
@@ -272,12 +272,12 @@ class Primary:
         """The archiver of this group was idle, and those of the others can still be."""
         self.when_active(self.group.wake_archivers)
 
-    def parcels_done(self, target: int, upto: int, round_: int = 0) -> None:
+    def outbox_acked(self, target: int, upto: int, round_: int = 0) -> None:
         """Another group has committed the effects of this group's parcels up to this number.
 
         `round_`: the one that it is in.
         """
-        self.when_active(lambda: self.group.parcels_done(target, upto, round_))
+        self.when_active(lambda: self.group.outbox_acked(target, upto, round_))
 
     def cursor_received(self, target: int, cursor: int, round_: int = 0, groups: Sequence[int] = ()) -> None:
         """A stream to another group begins; `cursor` is the last parcel that had its effect there.
@@ -289,15 +289,15 @@ class Primary:
     def _cursor_received(self, target: int, cursor: int, round_: int, groups: Sequence[int]) -> None:
         self._end_turn()
         self.group.rounds.enter(round_)
-        taken_back = self.group.division.learn(target, cursor, groups)
-        self._committed_parcels.cursor_received(target, cursor, self.queue.head, taken_back=taken_back)
+        taken_back = self.group.splitter.learn(target, cursor, groups)
+        self._committed_outbox.cursor_received(target, cursor, self.queue.head, taken_back=taken_back)
 
-    def receive_own_parcels(self, items: list[tuple[int, bytes]]) -> None:
+    def receive_own_outbox(self, items: list[tuple[int, bytes]]) -> None:
         """Execute committed parcels that this group has sent to itself."""
         own = self.group.group
         numbers, bodies = [number for number, _ in items], [body for _, body in items]
-        parcels = Parcels(0, 0, 0, own, numbers, bodies)
-        self.when_active(lambda: self._execute(self._intake.parcels(parcels, self._end_turn)))
+        outbox_messages = OutboxBatch(0, 0, 0, own, numbers, bodies)
+        self.when_active(lambda: self._execute(self._intake.outbox_messages(outbox_messages, self._end_turn)))
 
     def run_command(self, number: int, operate: Callable[[], object]) -> None:
         """Run an operator's command; its result or ClusterError is sent when it has committed."""
@@ -332,7 +332,7 @@ class Primary:
             return
         self._intake.step()
         self._ticked_at = now = self._loop.time()
-        may_tick = not (self.draining or self._dividing or self.queue.overloaded)
+        may_tick = not (self.draining or self._pending_split or self.queue.overloaded)
         if may_tick:
             self._intake.tick()
         if self._busy_since == inf:  # once in a batch of ticks is enough
@@ -439,33 +439,33 @@ class Primary:
         if not released:
             return
         now = self._loop.time()
-        parcels: ParcelsByGroup = {}
+        outbox_messages: OutboxByGroup = {}
         for op, turn in released:
-            self._release(turn, op, parcels, now)
+            self._release(turn, op, outbox_messages, now)
             self._pass_snapshots(op)
-        if parcels:
-            self._deliver(parcels)
+        if outbox_messages:
+            self._deliver(outbox_messages)
 
-    def _release(self, turn: Turn, op: int, parcels: ParcelsByGroup, now: float) -> None:
+    def _release(self, turn: Turn, op: int, outbox_messages: OutboxByGroup, now: float) -> None:
         for batch in turn.outputs:  # first, because clients are waiting for them
             self._streams.outputs(batch, self._view, op, now)
         if turn.entry is not None:
             self._archive.add(op, turn.entry.images, causes_of(turn.entry))
             for boot in self._gateways.committed(op, turn.entry):
                 self.when_active(partial(self._gateways.drop, boot, op))
-        self._committed_parcels.release(turn.parcels, op, parcels)
+        self._committed_outbox.release(turn.outbox_messages, op, outbox_messages)
         for serial in turn.opened:
             self._streams.start_confirming(serial)
         for source, upto in turn.confirmations:
             if source == self.group.group:
-                self.parcels_done(source, upto)
-            self._streams.parcels_done(source, self.group.group, upto, now, self.group.rounds.present)
+                self.outbox_acked(source, upto)
+            self._streams.outbox_acked(source, self.group.group, upto, now, self.group.rounds.present)
         for reply in turn.replies:
             self._log.reply(reply)
 
-    def unconfirmed_parcels(self, target: int) -> list[tuple[int, bytes]]:
+    def unconfirmed_outbox(self, target: int) -> list[tuple[int, bytes]]:
         """The committed parcels to a group that it has not confirmed."""
-        return self._committed_parcels.unconfirmed(target)
+        return self._committed_outbox.unconfirmed(target)
 
     # --- snapshots ---
 
@@ -485,29 +485,29 @@ class Primary:
 
     # --- dividing the group ---
 
-    def divide(self, groups: Groups, number: int, on_divided: Callable[[], object]) -> None:
-        """Divide the group (see `Division`), as soon as nothing from here is on its way.
+    def split(self, groups: Groups, number: int, on_split: Callable[[], object]) -> None:
+        """Divide the group (see `Splitter`), as soon as nothing from here is on its way.
 
-        `number`: that of an operator's request, which is answered. When the entry has committed, `on_divided`
+        `number`: that of an operator's request, which is answered. When the entry has committed, `on_split`
         is called, and must end the grant.
         """
-        if self.draining or self._drain_requested or self._dividing is not None:
+        if self.draining or self._drain_requested or self._pending_split is not None:
             why = f"group {self.group.group} is moving; {TRY_AGAIN}"
             self._log.reply(AdminReply.failure(number, Retryable(why)))
             return
-        if self.group.division.is_done(groups):  # the request was repeated
+        if self.group.splitter.is_done(groups):  # the request was repeated
             self._log.reply(AdminReply(number, {"group": len(groups) - 1}, ""))
             return
 
-        def divide() -> None:
-            self._dividing = None
+        def split() -> None:
+            self._pending_split = None
             self._end_turn()
             self.group.delayed_writes.write_all()
             error = ""
             try:
-                self.group.division.divide(groups)
-                self.draining = self._is_divided = True
-                self._on_drained = on_divided
+                self.group.splitter.split(groups)
+                self.draining = self._is_split = True
+                self._on_drained = on_split
             except ValueError as refusal:
                 error = str(refusal)
             turn = self._finish_turn()
@@ -516,13 +516,15 @@ class Primary:
             self._flush.mark()
 
         def give_up() -> None:
-            self._dividing = None
+            self._pending_split = None
             missing = "another group" if not self.group.outbox.all_confirmed else "a gateway"
             why = f"{missing} has not confirmed in time what group {self.group.group} has sent; {TRY_AGAIN}"
             self._log.reply(AdminReply.failure(number, Retryable(why)))
 
         self._intake.run_inputs()
-        self._dividing = Dividing(self._loop, self._is_quiet, self._ask_for_confirmations, divide, give_up)
+        self._pending_split = PendingSplit(
+            self._loop, self._is_quiet, self._ask_for_confirmations, split, give_up
+        )
 
     def _is_quiet(self) -> bool:
         """Whether nothing is being executed, committed or sent."""
@@ -553,8 +555,8 @@ class Primary:
 
     def _drain(self) -> None:
         self._drain_requested = False
-        if self._dividing is not None:
-            self._dividing.call_off()
+        if self._pending_split is not None:
+            self._pending_split.call_off()
         self._intake.run_inputs()
         self.group.delayed_writes.write_all()
         self.draining, self._drained = True, False
@@ -563,7 +565,7 @@ class Primary:
     def resume(self) -> None:
         """Accept input again: the handoff was cancelled."""
         self._drain_requested = False
-        if self.draining and not self._is_divided:
+        if self.draining and not self._is_split:
             self.draining = False
             postponed, self._postponed = self._postponed, []
             for action in postponed:
@@ -577,8 +579,8 @@ class Primary:
     def stop(self) -> None:
         """Execute and send nothing more: the grant has ended."""
         self._stopped = True
-        if self._dividing is not None:
-            self._dividing.stop()
+        if self._pending_split is not None:
+            self._pending_split.stop()
         self._portions.stop()
         self._ticker.cancel()
         self._snapshots.clear()

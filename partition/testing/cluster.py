@@ -37,7 +37,7 @@ from partition.testing.client import Client
 from partition.testing.http import HttpClients
 from partition.testing.steps import Causes, RecordingDispatcher, Step, secrets_from
 
-MOST_TURNS = 10_000
+MAX_TURNS = 10_000
 """Most turns after one event; more mean that plugins call each other endlessly."""
 
 LOGIN = 0
@@ -149,8 +149,8 @@ class Cluster:
         )
         group.set_time(self.now)
         group.load()
-        group.standstill.gateway_connected(self._gateway)
-        group.standstill.go_on()
+        group.downtime.gateway_connected(self._gateway)
+        group.downtime.go_on()
         return group
 
     def _secret(self) -> str:
@@ -275,7 +275,7 @@ class Cluster:
         """Commit turns, and deliver outputs, parcels and results of background functions, until none is
         left."""
         active: set[int] = set()
-        for _ in range(MOST_TURNS):
+        for _ in range(MAX_TURNS):
             changed = False
             for number in range(len(self.groups)):
                 turn = self.groups[number].end_turn()
@@ -306,10 +306,10 @@ class Cluster:
                     self._crash_gateway()
                 return
         self._deliver(turn.outputs)
-        for target, parcel, body in turn.parcels:
-            self._parcel(number, target, parcel, body)
+        for target, outbox_message, body in turn.outbox_messages:
+            self._outbox_message(number, target, outbox_message, body)
         for source, upto in turn.confirmations:
-            self.groups[source].parcels_done(number, upto)
+            self.groups[source].outbox_acked(number, upto)
 
     def _deliver(self, outputs: list[OutputBatch]) -> None:
         for batch in outputs:
@@ -324,14 +324,14 @@ class Cluster:
                     elif client is None:
                         self.http.receive(connection, unpack(body))
 
-    def _parcel(self, source: int, target: int, parcel: int, body: bytes) -> None:
+    def _outbox_message(self, source: int, target: int, outbox_message: int, body: bytes) -> None:
         sender, receiver = self.groups[source], self.groups[target]
-        if receiver.division.refuses(len(sender.router.groups)):
+        if receiver.splitter.refuses(len(sender.router.groups)):
             # it learns the groups, and sends all calls again that have not had their effect
-            sender.division.learn(target, receiver.outbox.cursor(source), receiver.division.known)
+            sender.splitter.learn(target, receiver.outbox.cursor(source), receiver.splitter.known)
             return
         self._causes[target].others.append(str(msgpack.unpackb(body, strict_map_key=False)["op"]))
-        self.groups[target].parcel(source, parcel, body, self.now)
+        self.groups[target].outbox_message(source, outbox_message, body, self.now)
 
     def _run_background(self, number: int, work: Background, caller: Caller) -> None:
         value: Value = None
@@ -358,8 +358,8 @@ class Cluster:
                 self._rebind(client)
         self.http.worker_crashed(number)
         for source, group in enumerate(self.groups):
-            for target, parcel, body in list(group.outbox.unconfirmed()):
-                self._parcel(source, target, parcel, body)
+            for target, outbox_message, body in list(group.outbox.unconfirmed()):
+                self._outbox_message(source, target, outbox_message, body)
 
     def restart(self, seconds: float) -> None:
         """Stop everything, and continue after so much time. Clients resume."""
@@ -403,7 +403,7 @@ class Cluster:
         for number, group in enumerate(self.groups):
             self._causes[number].others.append("gateway lost")
             group.gateway_lost(former, self.now)
-            group.standstill.gateway_connected(self._gateway)
+            group.downtime.gateway_connected(self._gateway)
         self._resume_all()
 
     def _resume_all(self) -> None:
@@ -437,12 +437,12 @@ class Cluster:
 
     # --- dividing a group ---
 
-    def divide(self, number: int) -> None:
+    def split(self, number: int) -> None:
         """Make two groups of one, as it happens in a running cluster."""
         self.settle()
         first, last = self._ranges.partitions(number)
         self._ranges = Groups((*self._ranges.firsts, (first + last + 1) // 2))
-        self.groups[number].division.divide(self._ranges)
+        self.groups[number].splitter.split(self._ranges)
         self._commit(number, self.groups[number].end_turn())
         images = list(self.groups[number].store.images())
         self._causes.append(Causes.none())

@@ -241,7 +241,7 @@ class TestWorld:
     def advance(self, seconds: float) -> None:
         """Advance the clock, running whatever falls due: timers, ticks, state sync and session expiry."""
         cluster = self._cluster
-        shortest = min((every.period_s for every in cluster.plugins.everies.values()), default=TICK_S)
+        shortest = min((every.period_s for every in cluster.plugins.periodic_tasks.values()), default=TICK_S)
         step, until = min(TICK_S, shortest), cluster.now + seconds
         while cluster.now < until - 1e-9:
             due = min(group.ticks.next_due() for group in cluster.groups)

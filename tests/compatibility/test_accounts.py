@@ -50,7 +50,7 @@ def test_accounts_survive_an_upgrade_a_rollback_and_the_finished_upgrade(
     ) == ["ok", ANN, "ok"]
     assert play(
         None,
-        ("", "", "level", {"level": Level.DIVISION}),
+        ("", "", "level", {"level": Level.SPLIT}),
         ("phone", "", "enter", {"name": "ann", "password": "password"}),
         ("bob", "", "register", {"name": "bob", "password": PASSWORD}),
         ("bob", "", "change", {"old": PASSWORD, "new": NEW}),
@@ -96,7 +96,7 @@ def test_players_sign_in_while_groups_run_different_releases(
     parts.Accounts(plugin, "account", providers=[parts.IdentityProvider("issuer", "web", provider.address)])
     world = TestWorld([plugin], partitions=16)
     cluster, old = world._cluster, TestWorld([released_plugin(release, provider)])._cluster.plugins
-    cluster.set_level(Level.DIVISION)
+    cluster.set_level(Level.SPLIT)
     names = {"user": ANN, "account-name": "ann", "account-identity": "issuer ann"}
     for kind in old_kinds.split():
         cluster.groups[cluster.group_of(named_id(kind, names[kind]))].use(old)

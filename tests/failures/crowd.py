@@ -20,7 +20,7 @@ from tests.failures.workloads import AUDITOR, home
 
 OPEN: Final = 4_800
 """Open requests of all clients: more than can be answered while the process is being killed."""
-LEAST_WINDOW: Final = 16
+MIN_WINDOW: Final = 16
 IN_FLIGHT: Final = 8
 MEMBERS_PER_ROOM: Final = 50
 TALKERS_PER_ROOM: Final = 2
@@ -57,13 +57,13 @@ def run(world: World, clients: int, *, tag: str, seed: int = 1) -> trial.Result:
         world.gateways,
         parts(clients, tag, world.groups),
         seed=seed,
-        window=max(LEAST_WINDOW, OPEN // clients),
+        window=max(MIN_WINDOW, OPEN // clients),
         period_s=PERIOD_S,
         stall_s=STALL_S,
         first_gateway=fault.gateway,
     )
     result = trial.carry_out(
-        world, f"crowd {clients}", fault, load, seed, Demand(least_acked=clients * IN_FLIGHT), full=True
+        world, f"crowd {clients}", fault, load, seed, Demand(min_acked=clients * IN_FLIGHT), full=True
     )
     struck = next(at for at, text in notes(result.transcript) if text.startswith("strike"))
     histories = [one for one in read(result.transcript) if one.part.role != AUDITOR]

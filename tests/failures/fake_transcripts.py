@@ -8,7 +8,7 @@ from tests.failures.judge import Demand, Verdict, judge
 from tests.failures.transcript import RECEIVED, SENT, Part, Transcript
 from tests.failures.wire import Fields, frame
 
-LENIENT = Demand(least_acked=1, in_flight=1, unknown_share=0.5)
+LENIENT = Demand(min_acked=1, in_flight=1, unknown_share=0.5)
 
 
 class Fake:

@@ -99,7 +99,7 @@ class DumpAndRestore(Fault):
                 accuse("lost", f"calls are pending {PENDING_S:g} s after the dump was restored: {calls}")
             audit(other, theirs)
         self._file.unlink()
-        demand = Demand(least_acked=0, unknown_share=1.0, in_flight=0, kept_until=self._archived_at)
+        demand = Demand(min_acked=0, unknown_share=1.0, in_flight=0, kept_until=self._archived_at)
         verdict = judge(theirs, demand)
         for kind, count in verdict.found.items():
             reasons = [reason for reason in verdict.reasons if reason.startswith(kind)]

@@ -23,7 +23,7 @@ from tests.integration.bad_disk import fill
 LIMITED: Final = "[limits]\nworker_memory_mb = 256"
 PORTIONS: Final = 20, 10, 5, 2, 1
 """Objects of 100 KB in a request: the last ones fill what is left."""
-LEAST_ADDED: Final = 500
+MIN_ADDED: Final = 500
 FEW_BYTES: Final = 64 << 10
 
 
@@ -97,7 +97,7 @@ class MemoryLimit(Fault):
             accuse("lost", f"unanswered: {what}")
 
     def why_ineffective(self, world: World) -> str:
-        return "" if self._added > LEAST_ADDED else f"only {self._added} objects of 100 KB were stored"
+        return "" if self._added > MIN_ADDED else f"only {self._added} objects of 100 KB were stored"
 
 
 class FullDisk(Fault):

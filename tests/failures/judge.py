@@ -25,13 +25,13 @@ SHOWN = 12
 class Demand:
     """The limits of a trial.
 
-    `least_acked`: fewest acknowledged operations; with fewer the trial proves nothing. `unknown_share`: the
+    `min_acked`: fewest acknowledged operations; with fewer the trial proves nothing. `unknown_share`: the
     largest share of operations without an answer. `in_flight`: fewest requests that each client had open at
     some time. `sessions_lost`: most sessions that can have expired. `kept_until`: what was acknowledged later
     can be lost, because PostgreSQL did not have it; then only coins are judged.
     """
 
-    least_acked: int = 500
+    min_acked: int = 500
     unknown_share: float = 0.01
     in_flight: int = 8
     sessions_lost: int = 0
@@ -124,8 +124,8 @@ def _answers(history: History, verdict: Verdict) -> None:
 
 def _strength(clients: list[History], demand: Demand, verdict: Verdict) -> None:
     """A trial with too few requests or replies proves nothing."""
-    if verdict.acked < demand.least_acked:
-        verdict.accuse("weak", f"{verdict.acked} operations acknowledged, {demand.least_acked} required")
+    if verdict.acked < demand.min_acked:
+        verdict.accuse("weak", f"{verdict.acked} operations acknowledged, {demand.min_acked} required")
     if verdict.unknown > demand.unknown_share * max(1, verdict.asked):
         verdict.accuse("weak", f"{verdict.unknown} of {verdict.asked} operations without an answer")
     if verdict.sessions_lost > demand.sessions_lost:

@@ -42,7 +42,7 @@ HERE: Final = Path(__file__).resolve().parent
 NODES: Final = ("n1", "n2", "n3")
 GATEWAY_PORT: Final = 9_000
 DEATH_WINDOW_S: Final = 60.0
-MOST_DIVISIONS: Final = 4
+MAX_SPLITS: Final = 4
 _DEATH: Final = re.compile(r"^time=(\S+) .*event=process\.died name=(\S+)", re.MULTILINE)
 _BUG: Final = re.compile(r"^time=(?!.*(?:plugin\.incident|MemoryError)).* traceback=.*", re.MULTILINE)
 """A line of a log. A method may run out of time on a busy machine, and a worker out of memory."""
@@ -319,7 +319,7 @@ class World:
 
     def renew(self) -> None:
         """Begin with an empty world if many groups were divided: all of their workers share this machine."""
-        if len(self.views()) - self.groups < MOST_DIVISIONS:
+        if len(self.views()) - self.groups < MAX_SPLITS:
             return
         self.kill_all([mark for node in self.nodes.values() for mark in node.processes()])
         self.database.empty()

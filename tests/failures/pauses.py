@@ -118,7 +118,7 @@ def _round(
     finally:
         transcript = load.close()
     audit(world, transcript)
-    verdict = judge(transcript, Demand(least_acked=100 * len(targets), in_flight=min(window, WINDOW)))
+    verdict = judge(transcript, Demand(min_acked=100 * len(targets), in_flight=min(window, WINDOW)))
     found = []
     for history in read(transcript):
         for one in strikes:

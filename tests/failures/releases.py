@@ -18,7 +18,7 @@ from tests.failures.nodes import ROOT, Node
 
 PACKAGES = ("connserver", "gateway", "gossip", "partition")
 FURTHER = {
-    "connserver/cluster/messages/streams.py": ("Requests", "Outputs", "Parcels"),
+    "connserver/cluster/messages/streams.py": ("Requests", "Outputs", "OutboxBatch"),
     "connserver/cluster/messages/nodes.py": ("Heartbeat", "NodeRecord"),
     "connserver/cluster/messages/log.py": ("Image",),
     "connserver/cluster/messages/workers.py": ("Submit",),

@@ -165,7 +165,7 @@ def test_a_plugin_error_is_an_error() -> None:
 
 
 def test_a_trial_with_few_requests_is_weak() -> None:
-    assert counter().verdict(replace(LENIENT, least_acked=7)).found == {"weak": 1}
+    assert counter().verdict(replace(LENIENT, min_acked=7)).found == {"weak": 1}
     assert counter().verdict(replace(LENIENT, in_flight=2)).found == {"weak": 2}
     fake = counter()
     fake.sent(4, 0, 4, "count.add")

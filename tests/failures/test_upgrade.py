@@ -91,7 +91,7 @@ def formats(node: Node) -> Any:
 def test_an_upgrade_under_load_loses_nothing_and_can_be_undone(world: World, tmp_path: Path) -> None:
     new = make_next(tmp_path)
     fault = Upgrade(new)
-    demand = Demand(least_acked=150, in_flight=4)
+    demand = Demand(min_acked=150, in_flight=4)
     result = trial.run(world, "mixed", fault, tag="up", demand=demand, period_s=0.5)
     assert result.good, "\n".join([result.row(), *result.verdict.reasons])
     wait_for("the new format", lambda: {formats(node) for node in world.nodes.values()} == {NEXT_FORMAT})

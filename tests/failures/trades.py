@@ -92,7 +92,7 @@ def _round(world: World, kills: int, first: int, kinds: Sequence[str], tag: str,
     if calls := still_pending(world, {}):
         verdict.accuse("lost", f"calls are pending {PENDING_S:g} s after the last trade: {calls}")
     audit(world, transcript)
-    judged = judge(transcript, Demand(least_acked=30 * kills))
+    judged = judge(transcript, Demand(min_acked=30 * kills))
     judged.add(verdict)
     return Round(kills, judged, transcript)
 

@@ -11,7 +11,7 @@ import pytest
 from connserver.cluster.messages import Image
 from connserver.protocol.ids import even_groups, object_id, op_before
 from connserver.protocol.records import replace
-from connserver.storage.kept_calls import CURSOR, OUTBOX, PARCEL, cut_calls
+from connserver.storage.kept_calls import CURSOR, OUTBOX, OUTBOX_MESSAGE, cut_calls
 from connserver.storage.ownership import ArchiveAccess, take_over
 from connserver.storage.schema import ensure_schema
 from connserver.storage.world import archived_world
@@ -172,8 +172,8 @@ def test_calls_that_are_half_done_are_found() -> None:
     oid = [object_id(even_groups(GROUPS).partitions(group)[0], 7) for group in range(GROUPS)]
     kept = [
         (OUTBOX, oid[0], {"target": 1, "last": 5}),
-        (PARCEL, oid[0], {"target": 1, "number": 5}),
-        (PARCEL, oid[0], {"target": 1, "number": 4}),
+        (OUTBOX_MESSAGE, oid[0], {"target": 1, "number": 5}),
+        (OUTBOX_MESSAGE, oid[0], {"target": 1, "number": 4}),
         (OUTBOX, oid[2], {"target": 2, "last": 3}),
     ]
 

@@ -12,7 +12,7 @@ from connserver.cli.host.backup import READ_MOMENT
 from connserver.cli.host.loading import _become
 from connserver.cluster.messages import Image
 from connserver.errors import PREPARED, StorageError
-from connserver.protocol.ids import DIVIDED_ERA, Groups, even_groups, object_id, op_before
+from connserver.protocol.ids import SPLIT_ERA, Groups, even_groups, object_id, op_before
 from connserver.storage.kept_calls import CURSOR
 from connserver.storage.ownership import ArchiveAccess, take_over
 from connserver.storage.schema import ensure_schema
@@ -20,7 +20,7 @@ from connserver.transport import sockets
 from partition.archive import rounds, sql
 from partition.archive.outcomes import Write
 from partition.archive.sql import open_snapshot
-from partition.archived_groups import divide_again
+from partition.archived_groups import split_again
 from partition.group.messaging.outbox import CURSOR_LOCAL
 from partition.objects.groups import GROUPS
 from partition.state_loading import LoadedState, StateLoader
@@ -55,7 +55,7 @@ class ArchivedBank(Bank):
         is_new = group >= len(self.mesh.begun)
         op = self.ops[group] + (op_before(group) if is_new else 0)
         order = Write(op, 1, 0, [*changed, *gone], False, round_)
-        written = sql.write(self.connection, group, DIVIDED_ERA if is_new else 1, order)
+        written = sql.write(self.connection, group, SPLIT_ERA if is_new else 1, order)
         assert isinstance(written, sql.Written)
         self.stored = {oid: image for oid, image in self.stored.items() if oid not in before} | {
             image.oid: image for image in images
@@ -65,9 +65,9 @@ class ArchivedBank(Bank):
         """All groups continue from the last moment that they have in common, as workers load them."""
         take_over(self.access, None, [], back=True)
         with open_snapshot(self.access, 0) as snapshot:
-            assert snapshot.lacks_division
-        divide_again(self.access)
-        divide_again(self.access)  # another worker has found it, too
+            assert snapshot.lacks_split
+        split_again(self.access)
+        split_again(self.access)  # another worker has found it, too
         self.load(self.mesh.ranges)
 
     def load(self, groups: Groups) -> None:
@@ -75,7 +75,7 @@ class ArchivedBank(Bank):
         images: list[Image] = []
         for group in groups:
             with open_snapshot(self.access, group) as snapshot:
-                assert not snapshot.lacks_division
+                assert not snapshot.lacks_split
                 images += (image for batch in snapshot.batches() for image in batch)
         self.mesh.continue_from(images, groups)
 
@@ -102,7 +102,7 @@ def divided_bank(dsn: str, seed: int) -> ArchivedBank:
             bank.archive(group, round_)
         bank.connection.execute("UPDATE cluster SET round_at = round_at - interval '2 seconds'")
         rounds.advance(bank.connection)
-    bank.mesh.divide(1)
+    bank.mesh.split(1)
     whole = [image for image in bank.mesh.images() if image.oid >= object_id(32_768, 0)]
     bank.write(1, 3, whole)
     assert any(image.kind == GROUPS for image in whole)
@@ -163,7 +163,7 @@ def test_a_new_group_is_loaded_before_the_division(postgres: str, is_late: bool)
     bank = ArchivedBank(postgres, 1, 1)
     loader = Loader(bank.access, 1)
     assert "no partition group 1" in str(loader.read())
-    bank.mesh.members[0].division.reserve(even_groups(2))
+    bank.mesh.members[0].splitter.reserve(even_groups(2))
     bank.archive(0, 2)
     for round_ in range(2, 6):
         if round_ < 4 or not is_late:
@@ -176,7 +176,7 @@ def test_a_new_group_is_loaded_before_the_division(postgres: str, is_late: bool)
     if not is_late:
         loader.read()
     kept, _ = loader._prepared
-    bank.mesh.divide(0)
+    bank.mesh.split(0)
     bank.write(0, 6, bank.mesh.images())
     loaded = loader.read()
     assert isinstance(loaded, LoadedState) and loaded.op == op_before(1) and loader.prepared
@@ -199,7 +199,7 @@ def test_a_backup_of_a_divided_world_waits_for_a_common_moment(postgres: str) ->
 
     bank.archive(0, 0)
     assert has_moment_after("now")
-    bank.mesh.divide(0)
+    bank.mesh.split(0)
     bank.write(0, 2, bank.mesh.images())
     (now,) = bank.connection.execute("SELECT now()").fetchone() or (None,)
     assert not has_moment_after(now)
@@ -214,7 +214,7 @@ def test_a_backup_of_a_divided_world_waits_for_a_common_moment(postgres: str) ->
 def test_the_only_group_of_a_cluster_has_such_a_moment(postgres: str) -> None:
     bank = ArchivedBank(postgres, 1, 1)
     bank.archive(0, 0)
-    bank.mesh.divide(0)
+    bank.mesh.split(0)
     bank.write(0, 2, bank.mesh.images())
     bank.go_back()
     bank.check()

@@ -219,7 +219,7 @@ def test_a_trade_that_is_on_its_way_is_not_half_undone(postgres: str) -> None:
         world.put(bob, bag=["sword"])
         bob.call("trade.offer", thing="sword", price=30)
         since = moment(world)
-        with patch.object(world._cluster, "_parcel"), pytest.raises(Exception, match="no reply"):
+        with patch.object(world._cluster, "_outbox_message"), pytest.raises(Exception, match="no reply"):
             ann.call("trade.buy", seller=bob.oid, thing="sword", price=30)
         assert has(world, ann) == (GOLD - 30, [])
         plan, _ = undos.plan("ann", since, None)

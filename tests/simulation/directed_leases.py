@@ -16,7 +16,7 @@ from tests.simulation.workers import Reply, Request
 from tests.simulation.world import World
 
 LEASED = ReplicaTiming(heartbeat_ms=60, suspicion_ms=180, read_leases=True, tail_entries=4, tick_ms=2)
-MOST_MS = 1_000
+MAX_MS = 1_000
 
 
 def leased() -> Stage:
@@ -44,7 +44,7 @@ def has_lease(stage: Stage, name: str) -> bool:
 
 def wait_for_a_successor(stage: Stage) -> str:
     """Run until the worker of n2 or n3 has executed something and may answer; n1 must have no lease then."""
-    for _ in range(MOST_MS // LEASED.tick_ms):
+    for _ in range(MAX_MS // LEASED.tick_ms):
         stage.run(LEASED.tick_ms)
         for name in ("n2", "n3"):
             if name not in stage.sets or not stage.grant(name):

@@ -14,7 +14,7 @@ from tests.simulation.stage import GROUP, Stage
 
 FIVE = ("n1", "n2", "n3", "n4", "n5")
 HELD = ("n1", "n2", "n3")
-MOST_STEPS = 60
+MAX_STEPS = 60
 
 
 def serving(
@@ -45,7 +45,7 @@ def attach_all(stage: Stage) -> None:
 def draining(stage: Stage, *wanted: str) -> str:
     """Up to the moment when the primary waits only for its worker to drain; returns the primary."""
     stage.want(*wanted)
-    for _ in range(MOST_STEPS):
+    for _ in range(MAX_STEPS):
         name = stage.primary
         if name and stage.replica(name).handoff is not None:
             stage.run(30)  # so that the others answer meanwhile
@@ -168,7 +168,7 @@ def a_closing_waits_for_earlier_leases() -> None:
         stage._perform(name)
     stage.deliver()
     free_at = stage.replica("n2").free_at
-    for _ in range(MOST_STEPS):
+    for _ in range(MAX_STEPS):
         stage.run(10)
         replica = stage.replica("n2")
         if replica.leads and replica.handoff is not None and stage.grant("n2"):

@@ -16,7 +16,7 @@ TRACES: dict[str, str] = {
     "clock_before_executing": "a_stopped_worker_looks_at_the_clock_when_it_has_executed",
     "clock_that_sleeps": "a_lease_ends_while_the_machine_sleeps",
     "commit_before_own_write": "one_node_waits_for_its_disk",
-    "cursor_ignored": "a_parcel_takes_effect_once",
+    "cursor_ignored": "an_outbox_message_takes_effect_once",
     "cut_before_transfer": "divergent_tails_are_replaced",
     "damage_is_torn": "damage_is_not_taken_for_absence",
     "era_before_write": "an_era_is_not_announced_before_it_is_on_disk",

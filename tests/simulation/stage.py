@@ -51,7 +51,7 @@ from tests.simulation.machines import read_by, receive
 GROUP = GroupId(0)
 NAMES = ("n1", "n2", "n3")
 QUIET = ("Prepare", "PrepareOk")
-MOST_BUNDLES = 10_000
+MAX_BUNDLES = 10_000
 """Delivered in one moment: far more than any exchange takes."""
 
 
@@ -186,7 +186,7 @@ class Stage:
 
     def deliver(self) -> None:
         """Deliver all messages in flight, and those that they cause."""
-        for _ in range(MOST_BUNDLES):
+        for _ in range(MAX_BUNDLES):
             if not self.in_flight:
                 return
             target, bundle = self.in_flight.pop(0)

@@ -47,7 +47,7 @@ WIRE_SHARE = 16
 """One bundle in this many is encoded and decoded."""
 LEASED = 0.8
 """The share of worlds with read leases."""
-MOST_DRIFT = 0.024
+MAX_DRIFT = 0.024
 """With leases, clocks differ in speed by less than a twentieth; without them, by much more."""
 ALONE = 0.05
 """The share of worlds with one node."""
@@ -190,7 +190,7 @@ class World:
         """A machine of this world."""
         rate = self.random.uniform(0.7, 1.4)
         if self.timing.read_leases:
-            rate = 1 + (rate - 1.05) / 0.35 * MOST_DRIFT
+            rate = 1 + (rate - 1.05) / 0.35 * MAX_DRIFT
         return Node(name, rate, self.random.uniform(0, 1000))
 
     def boot(self, node: Node) -> None:

@@ -71,21 +71,21 @@ def in_flight(
     Afterwards the list has the request's outcome, if the client is still there to receive it.
     """
     cluster, held, outcomes = world._cluster, list[tuple[int, int, int, bytes]](), list[str]()
-    deliver = cluster._parcel
+    deliver = cluster._outbox_message
 
-    def hold(source: int, target: int, parcel: int, body: bytes) -> None:
+    def hold(source: int, target: int, outbox_message: int, body: bytes) -> None:
         if held[0][:2] == (source, target) if held else until in body:
-            held.append((source, target, parcel, body))
+            held.append((source, target, outbox_message, body))
         else:
-            deliver(source, target, parcel, body)
+            deliver(source, target, outbox_message, body)
 
-    with patch.object(cluster, "_parcel", hold):
+    with patch.object(cluster, "_outbox_message", hold):
         with pytest.raises(TimeoutError):
             ask(world, client, method, **fields)
         number = client._last_id
         yield outcomes
-    for parcel in held:
-        deliver(*parcel)
+    for outbox_message in held:
+        deliver(*outbox_message)
     cluster.settle()
     if number in client.replies:
         outcomes.append(outcome(client.replies.pop(number)))

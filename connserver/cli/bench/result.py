@@ -92,11 +92,11 @@ def notes(result: Result, job: Job, limits: Mapping[str, Any], request_bytes: in
         each /= max(job.members, 1)
     each = max(each, result.rate / max(result.clients, 1))
     if job.load != "logins":
-        most, most_bytes = limits.get("messages_per_s", 0), limits.get("bytes_per_s", 0)
+        most, max_bytes = limits.get("messages_per_s", 0), limits.get("bytes_per_s", 0)
         if most and each >= NEARLY * most:
             found.append(f"each client may send {most} messages a second: raise messages_per_s in [limits]")
-        if most_bytes and each * request_bytes >= NEARLY * most_bytes:
-            found.append(f"each client may send {most_bytes} bytes a second: raise bytes_per_s in [limits]")
+        if max_bytes and each * request_bytes >= NEARLY * max_bytes:
+            found.append(f"each client may send {max_bytes} bytes a second: raise bytes_per_s in [limits]")
     if any("too many connections" in error for error in result.errors):
         found.append(
             "a gateway refused clients: raise connections_per_address (or connections) in [limits], "

@@ -44,12 +44,12 @@ if TYPE_CHECKING:
 BOUNDS: Final = Bounds(statement_ms=60_000, idle_in_transaction_ms=600_000, transaction_ms=600_000)
 ARCHIVE_S: Final = 10.0
 """How long a command waits for changes that were made before it."""
-LOOK_S: Final = 0.05
+POLL_INTERVAL_S: Final = 0.05
 LATEST: Final = (1 << 63) - 1
 """A round after all others."""
 EARLIEST: Final = datetime(1970, 1, 1, tzinfo=UTC)
 PAGE: Final = 500
-MOST_OTHERS: Final = 20
+MAX_OTHERS: Final = 20
 """Changes by others that are shown for each object."""
 COLUMNS: Final = "oid, op, number, action, depth, at, user_name, called, kind, schema, former, patch"
 READ_IMAGE: Final = """
@@ -254,7 +254,7 @@ class HistoryReader:
             first[oid] = min(place, first.get(oid, place))
         found = []
         for oid, oldest in first.items():
-            left = 0 if others is None else MOST_OTHERS
+            left = 0 if others is None else MAX_OTHERS
             for change in self.changes(oid):
                 if change.position < oldest:
                     break
@@ -373,7 +373,7 @@ def _wait_until_archived(connection: BoundedConnection, positions: list[int]) ->
                 f"PostgreSQL lacks the last changes of groups {', '.join(map(str, missing))}; "
                 "`cs-cluster status` says why"
             )
-        time.sleep(LOOK_S)
+        time.sleep(POLL_INTERVAL_S)
 
 
 def _wait_for_common_moment(connection: BoundedConnection) -> None:
@@ -388,4 +388,4 @@ def _wait_for_common_moment(connection: BoundedConnection) -> None:
             raise ClusterError(
                 "PostgreSQL has no common moment of all groups yet; `cs-cluster status` says why"
             )
-        time.sleep(LOOK_S)
+        time.sleep(POLL_INTERVAL_S)

@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 DAY_S: Final = 86_400
 RESULT_S: Final = 60.0
 """How long the result is waited for. The undo goes on if it takes longer."""
-LOOK_S: Final = 0.05
+POLL_INTERVAL_S: Final = 0.05
 SHOWN_OTHERS: Final = 20
 REQUEST_BYTES: Final = 1 << 20
 """Largest undo, because it is one message between processes."""
@@ -147,7 +147,7 @@ class Undos:
         from connserver.cli.history.plan import Options, plan_undo
         from connserver.cli.history.reading import open_history
         from connserver.cli.history.unfinished import unfinished_actions
-        from partition.group.administration.undos import MOST_ACTIONS
+        from partition.group.administration.undos import MAX_ACTIONS
 
         options = options or Options()
         others: list[Change] = []
@@ -168,10 +168,10 @@ class Undos:
                 begin = history.begin_of(history.groups)
                 if begin > since:
                     self._say(f"The history begins at {shown_moment(begin)} UTC. Earlier actions stay.")
-                found = history.actions_of(oid, max(begin, since), MOST_ACTIONS + 1)
-                if len(found) > MOST_ACTIONS:
+                found = history.actions_of(oid, max(begin, since), MAX_ACTIONS + 1)
+                if len(found) > MAX_ACTIONS:
                     raise ClusterError(
-                        f"{user} has taken part in more than {MOST_ACTIONS} actions since then: undo a "
+                        f"{user} has taken part in more than {MAX_ACTIONS} actions since then: undo a "
                         "shorter time first"
                     )
                 if not found and not self._world.exists(user):
@@ -199,12 +199,12 @@ class Undos:
         from connserver.cli.history.reversals import reversal_of
         from connserver.protocol.records import asdict
         from partition.callbacks.causes import new_action
-        from partition.group.administration.undos import MOST_OBJECTS
+        from partition.group.administration.undos import MAX_OBJECTS
 
         reversals = sorted(
             (asdict(reversal_of(one)) for one in plan.objects), key=lambda one: int(one["oid"])
         )
-        if len(reversals) > MOST_OBJECTS or len(packb(reversals)) > REQUEST_BYTES:
+        if len(reversals) > MAX_OBJECTS or len(packb(reversals)) > REQUEST_BYTES:
             raise ClusterError(
                 f"{len(reversals)} objects are too many for one undo: undo a shorter time first"
             )
@@ -260,7 +260,7 @@ class Undos:
                     f"the undo {UUID(bytes=action)} is not finished yet, and continues when all groups are "
                     "served: see `cs-cluster status`"
                 )
-            time.sleep(LOOK_S)
+            time.sleep(POLL_INTERVAL_S)
 
 
 def _check_request(history: HistoryReader, options: Options) -> None:

@@ -9,14 +9,14 @@ from uuid import UUID
 from connserver.cli.history.reading import HistoryReader
 from connserver.protocol.ids import LOCALS, object_id
 from connserver.protocol.records import record_reader
-from connserver.storage.kept_calls import CURSOR, PARCEL
+from connserver.storage.kept_calls import CURSOR, OUTBOX_MESSAGE
 from partition.callbacks.effects import Caller
 from partition.group.messaging.calls import Continuation
 from partition.group.messaging.operations import Return, read_operation
 from partition.objects.store import Store
 from partition.regrouping import calls_on_their_way
 
-KINDS: Final = (PARCEL, CURSOR)
+KINDS: Final = (OUTBOX_MESSAGE, CURSOR)
 
 _read_continuation = record_reader(Continuation)
 

@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from connserver.storage.account import Account
     from connserver.storage.backup_file import BackupFile
 
-LOOK_S: Final = 0.2
+POLL_INTERVAL_S: Final = 0.2
 """Interval for showing how much is written."""
 REPORT_S: Final = 1.0
 """All nodes know within this time how far the groups have come."""
@@ -219,7 +219,7 @@ def wait_until_archived(config: ClusterConfig, locations: Locations, dsn: str) -
             is_later, moment = connection.execute(READ_MOMENT, begun).fetchone() or (True, "")
             if is_later or time.monotonic() > end:
                 return moment or ""
-            time.sleep(LOOK_S)
+            time.sleep(POLL_INTERVAL_S)
 
 
 def open_backup(file: Path, folder: Path, cluster: str) -> BackupFile:
@@ -299,7 +299,7 @@ def dump_database(
         errors = None
         while errors is None:
             try:
-                _, errors = process.communicate(timeout=LOOK_S)
+                _, errors = process.communicate(timeout=POLL_INTERVAL_S)
             except subprocess.TimeoutExpired:
                 on_progress(os.fstat(stream.fileno()).st_size)
     if process.returncode:

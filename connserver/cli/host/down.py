@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 STOP_S: Final = 45.0
 """Processes stop in four steps of at most ten seconds; and some reserve."""
-LOOK_S: Final = 0.05
+POLL_INTERVAL_S: Final = 0.05
 
 
 @click.command("down")
@@ -82,7 +82,7 @@ def stop(supervisor: psutil.Process) -> None:
     while time.monotonic() < until:
         if has_ended(supervisor):
             return
-        time.sleep(LOOK_S)
+        time.sleep(POLL_INTERVAL_S)
     raise ClusterError(
         f"the supervisor (pid {supervisor.pid}) has not stopped within {STOP_S:g} s; "
         f"`kill -9 {supervisor.pid}` kills it and all of its processes"

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
 NOTE: Final = "from-backup"
 """The file with the note: the cluster's id, and the path of the backup."""
-LOOK_S: Final = 0.2
+POLL_INTERVAL_S: Final = 0.2
 """Interval for looking at the groups until all have begun."""
 ANSWER_S: Final = 2.0
 """A stop waits for this answer."""
@@ -129,7 +129,7 @@ async def begin_groups(config: ClusterConfig) -> None:
 
     locations = Locations(config)
     while not await asyncio.to_thread(_begin, config, locations):
-        await asyncio.sleep(LOOK_S)
+        await asyncio.sleep(POLL_INTERVAL_S)
     (locations.cluster_dir / NOTE).unlink()
 
 

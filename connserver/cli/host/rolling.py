@@ -21,7 +21,7 @@ BACK_S: Final = 300.0
 """Longest time until a node is complete again: it may have to load gigabytes."""
 READY_S: Final = 60.0
 """How long a node waits for the others to be complete before it is restarted."""
-LOOK_S: Final = 0.2
+POLL_INTERVAL_S: Final = 0.2
 ANSWER_S: Final = 2.0
 SHOWN_S: Final = 3.0
 """What a node waits for is shown if it has not changed for so long."""
@@ -136,7 +136,7 @@ def _last(look: Callable[[], str], timeout_s: float, show: Callable[[str], None]
         show(missing)
         return not missing
 
-    until(is_complete, timeout_s, LOOK_S)
+    until(is_complete, timeout_s, POLL_INTERVAL_S)
     return missing
 
 

@@ -15,8 +15,8 @@ from connserver.admin.client import Admin
 from connserver.cli.host.rolling import (
     ANSWER_S,
     BACK_S,
-    LOOK_S,
     NO_ANSWER,
+    POLL_INTERVAL_S,
     SHOWN_S,
     lacks,
     processes_of,
@@ -159,7 +159,7 @@ class RunningSettings:
             elif now - since >= SHOWN_S and what and not is_shown:
                 self._say(what)
                 is_shown = True
-            time.sleep(LOOK_S)
+            time.sleep(POLL_INTERVAL_S)
 
     def _look(self) -> Status | None:
         """The status; None while no process answers."""

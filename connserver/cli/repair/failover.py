@@ -19,7 +19,7 @@ from connserver.errors import ClusterError
 if TYPE_CHECKING:
     from connserver.admin.client import Admin
 
-LOOK_S: Final = 0.5
+POLL_INTERVAL_S: Final = 0.5
 HANDOFF_S: Final = 8.0
 """A replica cancels a handoff after two seconds; the rest is for a worker that is still loading."""
 
@@ -112,7 +112,7 @@ def _spread(cluster: Admin, say: Callable[[str], None]) -> list[dict[str, Any]]:
         if move != shown:
             say(move)
             shown = move
-        time.sleep(LOOK_S)
+        time.sleep(POLL_INTERVAL_S)
     rows = zip(before["groups"], after["groups"], strict=True)
     return [
         {"group": new["id"], "from": old["replicas"], "to": new["replicas"]}

@@ -209,7 +209,7 @@ class Outputs(Row, tag=14):
     bodies: list[bytes]
 
 
-class Parcels(Row, tag=15):
+class OutboxBatch(Row, tag=15):
     """Exactly-once calls from one group to another. `numbers` have no gaps per pair of source and target.
 
     `round`: the one that the source is in; see `partition.objects.rounds`. `groups`: how many it knows.
@@ -225,7 +225,7 @@ class Parcels(Row, tag=15):
     groups: int = 0
 
 
-class ParcelsDone(Row, tag=16):
+class OutboxAck(Row, tag=16):
     """The target group, which is in this `round`, has committed all parcels of this source up to `upto`."""
 
     grant: int

@@ -24,14 +24,14 @@ from partition.group.faults.suspects import SUSPECT, inherited
 from partition.group.messaging.call_routing import CallRouter
 from partition.group.messaging.outbox import Outbox
 from partition.group.messaging.receivers import distributed
-from partition.group.rooms.downtime import Standstill
+from partition.group.rooms.downtime import Downtime
 from partition.group.rounds import Rounds
 from partition.group.scheduling.sweeps import Sweeps
 from partition.group.system_objects import SystemObjects
 from partition.objects.groups import GROUPS, GROUPS_LOCAL, NEXT, NEXT_LOCAL
 
 
-class Division:
+class Splitter:
     """The groups that this one knows; see the module."""
 
     def __init__(
@@ -42,7 +42,7 @@ class Division:
         outbox: Outbox,
         rounds: Rounds,
         sweeps: Sweeps,
-        standstill: Standstill,
+        downtime: Downtime,
     ) -> None:
         self._group = group
         self._objects = objects
@@ -50,7 +50,7 @@ class Division:
         self._outbox = outbox
         self._rounds = rounds
         self._sweeps = sweeps
-        self._standstill = standstill
+        self._downtime = downtime
         self._first = router.groups.firsts[group]
         self._oid = object_id(self._first, GROUPS_LOCAL)
         self.known: list[int] = []
@@ -72,7 +72,7 @@ class Division:
         """Whether the groups are already these, or were divided further since then."""
         return tuple(self.known[: len(groups)]) == groups.firsts
 
-    def divide(self, groups: Groups) -> None:
+    def split(self, groups: Groups) -> None:
         """Give some partitions to a new group, in this turn; ValueError if that is impossible now.
 
         `groups`: those that the cluster has then; the last one is the new one. Afterwards this group must not
@@ -88,7 +88,7 @@ class Division:
             raise ValueError(f"calls from group {self._group} are on their way")
         self._rounds.enter(2)  # a cluster with one group was in none; see `partition.archive.sql`
         self._use(groups)
-        self._standstill.note()
+        self._downtime.note()
         fixed = self._objects.fixed(first)
         for image in fixed:
             if image.kind not in (OUTBOX, CURSOR, NEXT, SUSPECT):
@@ -125,20 +125,20 @@ class Division:
 
         Returns whether the later ones were taken back, so that their numbers are used again.
         """
-        is_divided = False
+        is_split = False
         while len(self._router.groups) < len(firsts):
             following = Groups(tuple(firsts[: len(self._router.groups) + 1]))
             divided = self._router.groups.of(object_id(following.firsts[-1], 0))
             if divided == target:
-                is_divided = True
+                is_split = True
             elif not self._outbox.is_confirmed(divided):
                 break  # a stream to that one must begin first
             self._use(following)
-        if is_divided:
+        if is_split:
             for body in self._outbox.take_back(target, cursor):
                 for group, part in distributed(body, self._router.groups, target):
                     self._outbox.send(group, part)
-        return is_divided
+        return is_split
 
     def check_invariants(self) -> None:
         """The groups are stored, and this one begins where it did."""

@@ -25,8 +25,8 @@ from partition.objects.undo_steps import Expectation, Step
 
 TAKE, GIVE, RETURN = range(3)
 """The phases of an `Undo`."""
-MOST_ACTIONS: Final = 10_000
-MOST_OBJECTS: Final = 1_000
+MAX_ACTIONS: Final = 10_000
+MAX_OBJECTS: Final = 1_000
 """One undo takes back so many actions at most, on so many objects, because it is one message."""
 PAGE: Final = 8
 """Undos in one answer."""
@@ -53,8 +53,8 @@ class UndoRequest(msgspec.Struct):
 
     action: Annotated[bytes, Meta(min_length=16, max_length=16)]
     until: float
-    actions: Annotated[list[bytes], Meta(max_length=MOST_ACTIONS)]
-    reversals: Annotated[list[Reversal], Meta(min_length=1, max_length=MOST_OBJECTS)]
+    actions: Annotated[list[bytes], Meta(max_length=MAX_ACTIONS)]
+    reversals: Annotated[list[Reversal], Meta(min_length=1, max_length=MAX_OBJECTS)]
     operator: Annotated[str, Meta(max_length=USER_NAME_CHARS)] = ""
 
 

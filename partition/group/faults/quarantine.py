@@ -106,7 +106,7 @@ class Quarantine(HangGuard):
             self._group.output(boot, connection, OutputKind.REPLY, fields, sequence)
         return True
 
-    def parcel(self, source: int, number: int, called: Callable[[], str]) -> ClientError | None:
+    def outbox_message(self, source: int, number: int, called: Callable[[], str]) -> ClientError | None:
         """The error for a quarantined parcel; None if it may run. `called` returns the name of its method."""
         suspect = self._suspects.get(0, source + 1, number)
         if suspect is None or not suspect.quarantined:

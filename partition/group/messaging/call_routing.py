@@ -75,7 +75,7 @@ class CallRouter:
         if target == self._group:
             self._handlers[type(operation)](operation)
         else:
-            self._turn.parcel(target, 0, pack_record(operation))
+            self._turn.outbox_message(target, 0, pack_record(operation))
 
     def receive(self, source: int, number: int, body: bytes, quarantined: ClientError | None = None) -> None:
         """Carry out a parcel; a repeated or too early one is ignored.

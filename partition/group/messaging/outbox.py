@@ -17,7 +17,7 @@ from collections import deque
 from msgspec import Struct, field
 
 from connserver.protocol.ids import ObjectId, object_id
-from connserver.storage.kept_calls import CURSOR, OUTBOX, PARCEL
+from connserver.storage.kept_calls import CURSOR, OUTBOX, OUTBOX_MESSAGE
 from partition.group.system_objects import Fields, SystemObjects
 
 OUTBOX_LOCAL = 0x1_0000
@@ -51,8 +51,8 @@ class Outbox:
             self._targets[kept["target"]] = _Target(kept["last"], kept["last"])
         for _, kept in self._objects.of_kind(CURSOR):
             self._cursors[kept["source"]] = kept["number"]
-        parcels = sorted(self._objects.of_kind(PARCEL), key=lambda item: item[1]["number"])
-        for oid, kept in parcels:
+        outbox_messages = sorted(self._objects.of_kind(OUTBOX_MESSAGE), key=lambda item: item[1]["number"])
+        for oid, kept in outbox_messages:
             target = self._targets.setdefault(kept["target"], _Target())
             target.unconfirmed.append((kept["number"], oid, kept["body"]))
             target.last = target.loaded = max(target.last, kept["number"])  # its counter may be damaged
@@ -66,11 +66,11 @@ class Outbox:
         oid = self._objects.allocate(self._partition)
         self._write(target, group.last, oid, body)
         group.unconfirmed.append((group.last, oid, body))
-        self._objects.turn.parcel(target, group.last, body)
+        self._objects.turn.outbox_message(target, group.last, body)
 
     def _write(self, target: int, number: int, oid: int, body: bytes) -> None:
         fields: Fields = {"target": target, "number": number, "body": body}
-        self._objects.write(ObjectId(oid), PARCEL, fields)
+        self._objects.write(ObjectId(oid), OUTBOX_MESSAGE, fields)
         self._write_last(target, number)
 
     def _write_last(self, target: int, number: int) -> None:
@@ -90,12 +90,14 @@ class Outbox:
             self.confirmed(target, cursor)
         else:
             self.confirmed(target, group.loaded)
-            parcels = [(oid, body) for _, oid, body in group.unconfirmed]
-            group.unconfirmed = deque((n, oid, body) for n, (oid, body) in enumerate(parcels, cursor + 1))
+            outbox_messages = [(oid, body) for _, oid, body in group.unconfirmed]
+            group.unconfirmed = deque(
+                (n, oid, body) for n, (oid, body) in enumerate(outbox_messages, cursor + 1)
+            )
             for number, oid, body in group.unconfirmed:
                 self._write(target, number, oid, body)
-                self._objects.turn.parcel(target, number, body)
-            group.last = cursor + len(parcels)
+                self._objects.turn.outbox_message(target, number, body)
+            group.last = cursor + len(outbox_messages)
         group.synchronized = True
         return renumber
 
@@ -135,7 +137,7 @@ class Outbox:
         group = self._targets.get(target)
         while group is not None and group.unconfirmed and group.unconfirmed[0][0] <= upto:
             _, oid, _ = group.unconfirmed.popleft()
-            self._objects.delete(oid, PARCEL)
+            self._objects.delete(oid, OUTBOX_MESSAGE)
 
     # --- receiving ---
 
@@ -157,12 +159,12 @@ class Outbox:
         """Whether this parcel is the source's next; then the cursor moves to it, in this turn's entry."""
         cursor = self._cursors.get(source, 0)
         if number <= cursor:
-            self._objects.turn.confirm_parcels(source, cursor)
+            self._objects.turn.confirm_outbox(source, cursor)
             return False
         if number != cursor + 1:
             return False
         self._move_cursor(source, number)
-        self._objects.turn.confirm_parcels(source, number)
+        self._objects.turn.confirm_outbox(source, number)
         return True
 
     def _move_cursor(self, source: int, number: int) -> None:

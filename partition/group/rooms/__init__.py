@@ -8,7 +8,7 @@ same way; a plain room is the built-in kind without an object (`PLAIN` in `parti
 * `members` has what follows: who is lost, back and out, the start of a room and its end; `attendance` tells
   plugins who is there.
 * `room_requests` carries out what members ask; `resumes` moves viewers to other connections.
-* `standstill` lets deadlines wait while the group is not executed.
+* `downtime` lets deadlines wait while the group is not executed.
 * `room_states` sends the fields that a room shares, `room_values` the latest volatile values.
 
 `partition.group.sessions.memberships` is the other side of a membership, at the session.

@@ -30,7 +30,7 @@ NOTE_S: Final = 1.0
 RETURN_S: Final = 10.0
 """How long rooms wait for their members once clients can connect again. Client libraries try again after 5 s
 at the latest."""
-LOOK_S: Final = 0.25
+POLL_INTERVAL_S: Final = 0.25
 RESTART_S: Final = 2.0
 """After a longer standstill, members that were lost before it are awaited, too: when a cluster stops in
 order, its gateways are the first."""
@@ -44,7 +44,7 @@ class StoredTime(StoredRecord):
     at: float
 
 
-class Standstill:
+class Downtime:
     """The deadlines of the rooms of a group."""
 
     def __init__(
@@ -103,7 +103,7 @@ class Standstill:
     def next_due(self) -> float:
         """When `run` is needed."""
         if self._waiting:
-            return self._looked + LOOK_S
+            return self._looked + POLL_INTERVAL_S
         return self._noted + NOTE_S if self._is_used() else inf
 
     def run(self, guard: CrashGuard, has_time: Callable[[], bool]) -> None:
@@ -111,7 +111,7 @@ class Standstill:
         now = self._turn.now
         if not self._gateways:
             self._until = now + RETURN_S
-        if self._waiting and now - self._looked >= LOOK_S:
+        if self._waiting and now - self._looked >= POLL_INTERVAL_S:
             since, self._looked = self._looked, now
             self._waiting = {oid for oid in self._waiting if now < self._until and self._lacks_members(oid)}
             self._delay(self._waiting, since)

@@ -8,7 +8,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from connserver.errors import NOT_NOW, ClientError
-from connserver.limits import WELCOME_MOST_BYTES
+from connserver.limits import INITIAL_STATE_MAX_BYTES
 from connserver.protocol.model import Message, Value
 from partition.callbacks.context_objects import room_object_id
 from partition.callbacks.effects import Outcome, SetView
@@ -53,7 +53,7 @@ class Joins:
         secret = self._members.secret_of(room, kind)
         outcome = Outcome(error=self._router.quarantined)
         if outcome.error is None and join.question is not None:
-            outcome.error = self._shared.rates.refusal(join.user, WELCOME_MOST_BYTES)
+            outcome.error = self._shared.rates.refusal(join.user, INITIAL_STATE_MAX_BYTES)
         is_member = room is not None and _is_member(room, join)
         watches = not is_member and kind.is_watched(join.fields)
         if outcome.error is None and watches:

@@ -20,7 +20,7 @@ from partition.group.turn import TurnBuilder
 SINCE_JOIN = -1
 """In place of a seq: the client has not said what it has seen of the room."""
 
-SESSIONS_PER_PARCEL = 256
+SESSIONS_PER_MESSAGE = 256
 """Most sessions that one parcel tells that they have missed outputs."""
 
 
@@ -108,8 +108,8 @@ class Resumes:
             if not self._router.is_local(session):
                 by_group.setdefault(self._router.groups.of(session), []).append(session)
         for sessions in by_group.values():
-            for start in range(0, len(sessions), SESSIONS_PER_PARCEL):
-                some = sessions[start : start + SESSIONS_PER_PARCEL]
+            for start in range(0, len(sessions), SESSIONS_PER_MESSAGE):
+                some = sessions[start : start + SESSIONS_PER_MESSAGE]
                 self._router.send(some[0], Lacks(gateway, some))
                 for session in some:
                     for room in rooms[session]:

@@ -42,7 +42,7 @@ class _Target(Struct, gc=False):
     ran_at: float = 0.0
 
 
-class Everies:
+class PeriodicTasks:
     """The regular callbacks of a group."""
 
     def __init__(
@@ -71,7 +71,7 @@ class Everies:
     def run(self, guard: CrashGuard, has_time: Callable[[], bool]) -> None:
         """Run what is due, as long as there is time."""
         for name, partitions, dt in self._dispatcher.due(self._turn.now, self._queue):
-            every = self._dispatcher.plugins.everies[name]
+            every = self._dispatcher.plugins.periodic_tasks[name]
             part = min(1.0, every.period_s / dt)
             self._rates[name] = part if name not in self._rates else 0.9 * self._rates[name] + 0.1 * part
             # Former targets are dropped: the time in which a room is empty must not count for `ctx.dt`.
@@ -79,7 +79,7 @@ class Everies:
             if targets:
                 self._queue[name] = deque(targets.values()), dt
         for name, (remaining, dt) in list(self._queue.items()):
-            current = self._dispatcher.plugins.everies.get(name)
+            current = self._dispatcher.plugins.periodic_tasks.get(name)
             while remaining and current is not None:
                 if not has_time():
                     return
@@ -147,7 +147,7 @@ class Everies:
         """The callbacks that may have to run: those of rooms only while there are rooms with members."""
         return {
             name: every
-            for name, every in self._outcomes.plugins.everies.items()
+            for name, every in self._outcomes.plugins.periodic_tasks.items()
             if not every.method.room or self._rooms.occupied(every.method.room)
         }
 

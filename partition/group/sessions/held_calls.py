@@ -1,4 +1,4 @@
-"""Joins that wait (`WelcomeRates.must_wait`), and the calls behind them.
+"""Joins that wait (`InitialStateRates.must_wait`), and the calls behind them.
 
 Nothing of this is stored: if the worker crashes, the gateway sends the calls to the next one.
 """

@@ -15,7 +15,7 @@ from collections.abc import Callable
 from math import inf
 
 from connserver.errors import ClientError
-from connserver.limits import WELCOME_BURST_BYTES, WELCOME_BYTES_PER_S, WELCOME_MOST_BYTES
+from connserver.limits import INITIAL_STATE_BURST_BYTES, INITIAL_STATE_BYTES_PER_S, INITIAL_STATE_MAX_BYTES
 from connserver.runtime.rate_limits import Buckets
 from partition.group.messaging.call_routing import CallRouter
 from partition.group.messaging.operations import Welcomed
@@ -27,11 +27,11 @@ FREE_BYTES = 4_096
 BEHIND_BYTES = 2 << 20
 """The log is behind if so much is on its way there."""
 
-_BURST_S = WELCOME_BURST_BYTES / WELCOME_BYTES_PER_S
-_MOST_S = 2 * WELCOME_MOST_BYTES / WELCOME_BYTES_PER_S
+_BURST_S = INITIAL_STATE_BURST_BYTES / INITIAL_STATE_BYTES_PER_S
+_MAX_S = 2 * INITIAL_STATE_MAX_BYTES / INITIAL_STATE_BYTES_PER_S
 
 
-class WelcomeRates:
+class InitialStateRates:
     """The bytes that users got by joins and resumes lately.
 
     `uncommitted`: the size of the entries on their way to the log.
@@ -55,16 +55,16 @@ class WelcomeRates:
         """Whether a join of this user must wait."""
         return self._turn.size + self.uncommitted() > BEHIND_BYTES or self.wait_s(user) > 0
 
-    def wait_s(self, user: int, burst: int = WELCOME_BURST_BYTES) -> float:
+    def wait_s(self, user: int, burst: int = INITIAL_STATE_BURST_BYTES) -> float:
         """How long the next join or resume of a user must wait because of earlier ones."""
-        return max(0.0, self._level(user) - burst / WELCOME_BYTES_PER_S)
+        return max(0.0, self._level(user) - burst / INITIAL_STATE_BYTES_PER_S)
 
     def _level(self, user: int) -> float:
         now = self._turn.now
         used = _BURST_S - max(0.0, now - self._begun_at)
-        return max(self._buckets.level(user, _MOST_S, now), used)
+        return max(self._buckets.level(user, _MAX_S, now), used)
 
-    def refusal(self, user: int, burst: int = WELCOME_BURST_BYTES) -> ClientError | None:
+    def refusal(self, user: int, burst: int = INITIAL_STATE_BURST_BYTES) -> ClientError | None:
         """The error for a join or resume that must wait; else None."""
         wait_s = self.wait_s(user, burst)
         if not wait_s:
@@ -81,5 +81,5 @@ class WelcomeRates:
             self._router.send_volatile(user, Welcomed(user, size))
 
     def _on_welcomed(self, one: Welcomed) -> None:
-        level = self._level(one.user) + one.size / WELCOME_BYTES_PER_S
+        level = self._level(one.user) + one.size / INITIAL_STATE_BYTES_PER_S
         self._buckets.fill(one.user, level, self._turn.now)

@@ -39,7 +39,7 @@ from partition.group.sessions.profiles import Profiles
 from partition.group.sessions.session import Searching, Session, caller_of_session
 from partition.group.sessions.session_registry import SessionRegistry
 
-MOST_BEHIND = 8
+MAX_BEHIND = 8
 """Joins that may wait behind another one of the same user."""
 
 
@@ -117,7 +117,7 @@ class Memberships:
         searches = sum(search.kind == kind.name for other in sessions for search in other.searches.values())
         if room in rooms or len(rooms) + searches < MATCHES_PER_USER:
             return
-        if any(kind.kind in every.kinds for every in self._outcomes.plugins.everies.values()):
+        if any(kind.kind in every.kinds for every in self._outcomes.plugins.periodic_tasks.values()):
             reason = f"this user is in {MATCHES_PER_USER} rooms of the kind {kind.name}: leave one first"
             raise ClientError("conflict", reason)
 
@@ -125,7 +125,7 @@ class Memberships:
         """Look for a room, unless the user is doing so already."""
         for other in self._sessions.of_user(session.user):
             for search in other.searches.values():
-                if search.search == join.search and len(search.behind) < MOST_BEHIND:
+                if search.search == join.search and len(search.behind) < MAX_BEHIND:
                     self._sessions.wait_behind(other, search, join)
                     return
         number = self._sessions.begin_search(session, join)

@@ -55,14 +55,14 @@ def _existing(keys: set[Any], value: Any) -> list[str]:
 class FastFields:
     """What the clients in one room have of its fast fields.
 
-    `of`: the object. `most_bytes`: its fast fields are no larger.
+    `of`: the object. `max_bytes`: its fast fields are no larger.
     """
 
     def __init__(self, kind: Kind, of: Object, values: Message, size: int) -> None:
         self.kind = kind
         self.of = of
         self.values = values
-        self.most_bytes = size
+        self.max_bytes = size
         self._audience = Audience(kind.fast)
         self._audiences: dict[tuple[str, ...], Audience] = {}
         """Cached audiences, keyed by the names of the fields that views currently filter."""

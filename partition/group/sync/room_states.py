@@ -231,10 +231,10 @@ class RoomStates:
             fast = room.fast = FastFields(kind, live, *self._present(room, kind, live))
             return list(fast.everything(room))
         values, size = present(kind, live, entries)
-        fast.most_bytes += size
-        if fast.of is not live or fast.most_bytes > OBJECT_BYTES:
+        fast.max_bytes += size
+        if fast.of is not live or fast.max_bytes > OBJECT_BYTES:
             fast.of = live
-            values, fast.most_bytes = self._present(room, kind, live)
+            values, fast.max_bytes = self._present(room, kind, live)
             entries = dict.fromkeys(values)
         return fast.publish(values, entries, room)
 

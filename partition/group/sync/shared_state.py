@@ -15,7 +15,7 @@ from connserver.plugin.rooms import RoomObject
 from partition.callbacks.plugin_table import PluginTable
 from partition.group.outcomes import Outcomes
 from partition.group.rooms.room import NOT_CONNECTED, Room, Viewer
-from partition.group.sessions.initial_state_rates import WelcomeRates
+from partition.group.sessions.initial_state_rates import InitialStateRates
 from partition.group.sessions.kept_replies import RequestSource
 from partition.group.sessions.user_states import UserStates
 from partition.group.sync.room_states import RoomStates
@@ -50,7 +50,7 @@ class SharedState:
         outcomes: Outcomes,
         room_states: RoomStates,
         user_states: UserStates,
-        rates: WelcomeRates,
+        rates: InitialStateRates,
         turn: TurnBuilder,
     ) -> None:
         self._dispatcher = outcomes.dispatcher

@@ -26,7 +26,7 @@ SHARE = 0.5
 """The share of worlds in which allocations fail."""
 FAILURES_S = ((1.0, 2.0), (2.8, 3.8))
 """When; so far apart that no request is hit twice, because it would be quarantined."""
-MOST_LINES = 1_500
+MAX_LINES = 1_500
 """What a worker executes for one request, from its arrival to its reply."""
 BACKUPS = 0.25
 REPEATED = ("sim.add", "sim.get")
@@ -45,7 +45,7 @@ class FailingAllocations:
 
     def _choose(self) -> None:
         dice = self._dice
-        group, lines = dice.randrange(self._world.settings.groups), dice.randint(1, MOST_LINES)
+        group, lines = dice.randrange(self._world.settings.groups), dice.randint(1, MAX_LINES)
         on_backup = dice.random() < BACKUPS
         for node in self._world.whole_nodes:
             seat = node.seats.get(group)

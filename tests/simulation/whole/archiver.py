@@ -16,8 +16,8 @@ import msgpack
 
 from connserver.cluster.messages import Cause, Image
 from connserver.errors import StorageError
-from connserver.protocol.ids import DIVIDED_ERA, even_groups, op_before
-from connserver.storage.kept_calls import CURSOR, OUTBOX, PARCEL, cut_calls
+from connserver.protocol.ids import SPLIT_ERA, even_groups, op_before
+from connserver.storage.kept_calls import CURSOR, OUTBOX, OUTBOX_MESSAGE, cut_calls
 from connserver.storage.ownership import ArchiveAccess
 from partition.archive import rounds
 from partition.archive.machine import ArchiveMachine, Phase
@@ -112,7 +112,7 @@ class Archive:
     def _enter_new_groups(self, row: Row, images: list[Image]) -> None:
         known = next((groups_in(image) for image in images if image.kind == GROUPS), self.groups)
         for new in range(len(self.groups), len(known)):
-            begun = replace(row, era=DIVIDED_ERA, view=0, archived_op=op_before(new))
+            begun = replace(row, era=SPLIT_ERA, view=0, archived_op=op_before(new))
             self.rows[new], self.history[new] = begun, []
             if not self.round:
                 self.round, self.complete = 2, 1
@@ -153,7 +153,7 @@ class Archive:
         kept = [
             (image.kind, image.oid, msgpack.unpackb(image.data or b"", strict_map_key=False))
             for image in self.objects.values()
-            if image.kind in (PARCEL, OUTBOX, CURSOR)
+            if image.kind in (OUTBOX_MESSAGE, OUTBOX, CURSOR)
         ]
         cut = cut_calls(kept, self.groups)
         if cut:
@@ -322,7 +322,7 @@ class SimulatedArchiver:
 class Snapshot:
     """`archive_sql.Snapshot`: one moment."""
 
-    lacks_division = False
+    lacks_split = False
     comes_from = None
     unknown_upto = 0
 

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 import msgpack
 
-from connserver.cluster.messages import Entry, Image, Outputs, Parcels, ParcelsDone, Role
+from connserver.cluster.messages import Entry, Image, OutboxAck, OutboxBatch, Outputs, Role
 from connserver.protocol.ids import GroupId, Groups, even_groups, named_id
 from connserver.protocol.model import unpack
 from gossip.consensus.replica_log import ReplicaLog
@@ -180,11 +180,11 @@ class WholeCheckers(Checkers):
             case Outputs():
                 if message.op > folded.op:
                     self.violation(f"{source.name}: outputs of op {message.op}, {folded.op} is committed")
-            case Parcels():
+            case OutboxBatch():
                 to = int(target.name.rpartition("-")[2])
                 if max(message.numbers) > folded.sent.get(to, 0):
                     self.violation(f"{source.name}: parcel {max(message.numbers)} to {to} left uncommitted")
-            case ParcelsDone():
+            case OutboxAck():
                 to = int(target.name.rpartition("-")[2])
                 if message.upto > folded.had.get(to, 0):
                     self.violation(f"{source.name}: parcel {message.upto} of {to} confirmed uncommitted")

@@ -226,12 +226,12 @@ def who_comes_too_late_begins_anew() -> None:
 class Twice(Shards):
     """Every parcel arrives twice."""
 
-    def _parcel(self, source: int, target: int, number: int, body: bytes) -> bool:
-        super()._parcel(source, target, number, body)
-        return super()._parcel(source, target, number, body)
+    def _outbox_message(self, source: int, target: int, number: int, body: bytes) -> bool:
+        super()._outbox_message(source, target, number, body)
+        return super()._outbox_message(source, target, number, body)
 
 
-def a_parcel_takes_effect_once() -> None:
+def an_outbox_message_takes_effect_once() -> None:
     """The cursor drops the second copy."""
     shards = Twice(PluginTable())
     room = next(f"r{n}" for n in range(100) if even_groups(2).of(named_id("room", f"r{n}")) == 1)
@@ -263,7 +263,7 @@ def a_read_waits_for_its_barrier() -> None:
 
 
 TRACES = [
-    a_parcel_takes_effect_once,
+    an_outbox_message_takes_effect_once,
     a_connection_that_lost_its_session_does_not_get_it_back,
     a_read_waits_for_its_barrier,
     what_has_committed_is_sent_by_the_next,

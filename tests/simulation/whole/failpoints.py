@@ -24,8 +24,8 @@ from partition.serving.backup import Backup
 from partition.serving.commit_queue import CommitQueue
 from partition.serving.inbound_streams import InboundStreams
 from partition.serving.intake import Intake
-from partition.serving.outbox_delivery import ParcelDelivery
-from partition.serving.outbox_streams import ParcelStream
+from partition.serving.outbox_delivery import OutboxDelivery
+from partition.serving.outbox_streams import OutboxStream
 from partition.serving.primary import Primary
 from partition.serving.retained_outputs import RetainedOutputs
 from tests.simulation.whole.archiver import SimulatedArchiver
@@ -35,10 +35,10 @@ FOLDER = Path(partition.__file__).parent
 
 CALLS = (
     ("_log", "submit"), ("_log", "request_barrier"), ("queue", "submit"), ("queue", "committed"),
-    ("queue", "barrier_passed"), ("_streams", "outputs"), ("_streams", "parcels_done"),
+    ("queue", "barrier_passed"), ("_streams", "outputs"), ("_streams", "outbox_acked"),
     ("_streams", "start_confirming"), ("_retained", "add"), ("retained", "add"), ("_archive", "add"),
     ("outbox", "confirmed"), ("outbox", "skip_forgotten"), ("_outbox", "synchronize"), ("_outbox", "accept"),
-    ("_outbox", "send"), ("_intake", "requests"), ("_intake", "parcels"), ("primary", "committed"),
+    ("_outbox", "send"), ("_intake", "requests"), ("_intake", "outbox_messages"), ("primary", "committed"),
     ("primary", "barrier_passed"), ("delivery", "send"), ("stream", "send"), ("duplex", "send"),
     ("_duplex", "send"), ("self", "_on_confirmed"), ("backup", "deliver"),
 )  # fmt: skip
@@ -47,12 +47,12 @@ CALLS = (
 EFFECTS: tuple[tuple[type, str], ...] = (
     (GrantedLog, "submit"), (GrantedLog, "request_barrier"), (CommitQueue, "submit"),
     (CommitQueue, "committed"), (CommitQueue, "barrier_passed"), (InboundStreams, "outputs"),
-    (InboundStreams, "parcels_done"), (InboundStreams, "start_confirming"),
+    (InboundStreams, "outbox_acked"), (InboundStreams, "start_confirming"),
     (RetainedOutputs, "add"), (SimulatedArchiver, "add"), (Outbox, "confirmed"), (Outbox, "synchronize"),
     (Outbox, "skip_forgotten"), (Outbox, "accept"), (Outbox, "send"), (Intake, "requests"),
-    (Intake, "parcels"),
-    (Primary, "committed"), (Primary, "barrier_passed"), (ParcelDelivery, "send"), (ParcelStream, "send"),
-    (Duplex, "send"), (Primary, "parcels_done"), (Primary, "cursor_received"), (Backup, "deliver"),
+    (Intake, "outbox_messages"),
+    (Primary, "committed"), (Primary, "barrier_passed"), (OutboxDelivery, "send"), (OutboxStream, "send"),
+    (Duplex, "send"), (Primary, "outbox_acked"), (Primary, "cursor_received"), (Backup, "deliver"),
 )  # fmt: skip
 """The classes that implement those methods."""
 

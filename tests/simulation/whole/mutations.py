@@ -186,9 +186,9 @@ def _() -> list[Patch]:
 
     def release(self: Any, turn: Any, *arguments: Any) -> None:
         original(self, turn, *arguments)
-        for target, number, _ in turn.parcels:
+        for target, number, _ in turn.outbox_messages:
             if number:
-                self.parcels_done(target, number)
+                self.outbox_acked(target, number)
 
     return [(Primary, "_release", release)]
 
@@ -197,14 +197,14 @@ def _() -> list[Patch]:
     "confirmed_before_commit", "a parcel is confirmed when it has run, not when that has committed", WHOLE
 )
 def _() -> list[Patch]:
-    original = Primary._parcels
+    original = Primary._outbox_messages
 
-    def parcels(self: Any, stream: Any, items: Any) -> None:
+    def outbox_messages(self: Any, stream: Any, items: Any) -> None:
         original(self, stream, items)
         cursor = self.group.outbox.cursor(items.source)
-        self._streams.parcels_done(items.source, self.group.group, cursor, self._loop.time())
+        self._streams.outbox_acked(items.source, self.group.group, cursor, self._loop.time())
 
-    return [(Primary, "_parcels", parcels)]
+    return [(Primary, "_outbox_messages", outbox_messages)]
 
 
 @mutation("parcel_not_logged", "a parcel is in memory only until it is confirmed", WHOLE)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from connserver.cluster.messages import Parcels
+from connserver.cluster.messages import OutboxBatch
 from connserver.protocol.records import replace
 from partition.archive.machine import ArchiveMachine
 from partition.group.rounds import Rounds
@@ -21,7 +21,7 @@ def _() -> list[Patch]:
 
     def receive(self: Any, *arguments: Any) -> Any:
         work = original(self, *arguments)
-        if work is None or not isinstance(work[1], Parcels):
+        if work is None or not isinstance(work[1], OutboxBatch):
             return work
         return work[0], replace(work[1], round=0)
 
@@ -30,9 +30,9 @@ def _() -> list[Patch]:
 
 @mutation("confirmations_without_round", "a confirmation does not bring its receiver into a round", WHOLE)
 def _() -> list[Patch]:
-    done, cursor = Primary.parcels_done, Primary.cursor_received
+    done, cursor = Primary.outbox_acked, Primary.cursor_received
     return [
-        (Primary, "parcels_done", lambda self, target, upto, round_=0: done(self, target, upto)),
+        (Primary, "outbox_acked", lambda self, target, upto, round_=0: done(self, target, upto)),
         (
             Primary,
             "cursor_received",

@@ -20,7 +20,7 @@ from partition.group.scheduling.timers import Timers
 from partition.group.sessions.kept_replies import EVENT
 from partition.group.sessions.replies import ReplySender
 from partition.group.sessions.session_registry import SessionRegistry
-from partition.serving.outbox_streams import ParcelStream
+from partition.serving.outbox_streams import OutboxStream
 from partition.serving.retained_outputs import RetainedOutputs
 
 Probe = Callable[..., None]
@@ -56,8 +56,8 @@ def _probes(count: Counter[str]) -> list[tuple[type, str, Probe]]:
         count["timers_fired"] += 1
         count["timers_after_failover"] += result.oid in loaded
 
-    def couriers_sent(result: Any, courier: Any, parcels: Any) -> None:
-        numbers = {number for number, _ in parcels if number}
+    def couriers_sent(result: Any, courier: Any, outbox_messages: Any) -> None:
+        numbers = {number for number, _ in outbox_messages if number}
         before = sent.setdefault((courier._group, courier.route.group), set())
         count["parcels_resent"] += len(numbers & before)
         before |= numbers
@@ -72,7 +72,7 @@ def _probes(count: Counter[str]) -> list[tuple[type, str, Probe]]:
         (SessionRegistry, "expired", expired),
         (Timers, "load", timers_loaded),
         (Timers, "due", fired),
-        (ParcelStream, "send", couriers_sent),
+        (OutboxStream, "send", couriers_sent),
     ]
 
 

@@ -26,7 +26,7 @@ DIVIDED_S = 1.0
 ASK_S = 0.3
 
 
-class DividedWorld(WholeWorld):
+class SplitWorld(WholeWorld):
     """See the module."""
 
     def __init__(self, seed: int) -> None:
@@ -63,9 +63,9 @@ class DividedWorld(WholeWorld):
                     seat.process.run(partial(seat.worker._on_admin, request))
 
 
-def run(seed: int, *, faults: bool) -> DividedWorld:
+def run(seed: int, *, faults: bool) -> SplitWorld:
     """Divide the group of a busy world; Violation or AssertionError if clients notice more than a pause."""
-    world, bots = DividedWorld(seed), list[Bot]()
+    world, bots = SplitWorld(seed), list[Bot]()
     with surroundings(world):
         for node in world.nodes.values():
             world.boot(node)

@@ -41,9 +41,9 @@ AFTER_S = 0.25
 
 NOT_OF_A_TRADE = {
     "primary.receive: _streams.outputs": "the log takes nothing for a long time, and clients are refused",
-    "division.learn: _outbox.send": "the other group was divided",
+    "splitter.learn: _outbox.send": "the other group was divided",
     "call_routing.deliver_local: _outbox.send": "more than four mebibytes in one turn",
-    "primary.receive_own_parcels: _intake.parcels": "more than a thousand calls within one group in one turn",
+    "primary.receive_own_outbox: _intake.outbox_messages": "over a thousand local calls in one turn",
 }
 """Failpoints that a trade does not reach, and what reaches them."""
 

@@ -105,9 +105,9 @@ def test_a_provider_can_reuse_the_name_of_a_key(provider: IdentityProvider) -> N
 
 
 def test_a_token_is_tried_with_a_limited_number_of_keys() -> None:
-    keys = [ECKey.generate_key("P-256", {"kid": str(number)}) for number in range(keys_module.MOST_KEYS)]
+    keys = [ECKey.generate_key("P-256", {"kid": str(number)}) for number in range(keys_module.MAX_KEYS)]
     nameless = ECKey.generate_key("P-256", auto_kid=False)
-    assert len(fitting(keys, "ES256", None)) == keys_module.MOST_TRIED
+    assert len(fitting(keys, "ES256", None)) == keys_module.MAX_TRIED
     assert fitting([nameless, *keys], "ES256", "77") == [keys[77], nameless]
 
 
@@ -120,9 +120,9 @@ def test_unknown_keys_do_not_make_gateways_hammer_the_provider(
     assert provider.requests == 1
     for number in range(40):
         forged = provider.token(header={"kid": f"x{number}"})
-        reason = "not among the keys" if provider.requests < jwks.MOST_FETCHES else "cannot be fetched now"
+        reason = "not among the keys" if provider.requests < jwks.MAX_FETCHES else "cannot be fetched now"
         assert reason in gateways[number % 3].login(forged)
-    assert provider.requests == jwks.MOST_FETCHES
+    assert provider.requests == jwks.MAX_FETCHES
     assert [gateway.login(good) for gateway in gateways] == ["ann"] * 3
     provider.rotate()
     for gateway in gateways:

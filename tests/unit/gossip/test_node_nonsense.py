@@ -28,7 +28,7 @@ from connserver.cluster.messages import (
 )
 from connserver.errors import WireError
 from connserver.limits import INCARNATION_LIMIT, RECORD_ROWS
-from connserver.protocol.ids import MOST_GROUPS
+from connserver.protocol.ids import MAX_GROUPS
 from connserver.protocol.records import replace
 from gossip.effects import SendPeer
 from tests.unit.gossip.mesh import Mesh, heartbeat, serving
@@ -104,7 +104,7 @@ def refusal(mesh: Mesh, **wrong: Any) -> str:
         ({"storage": dict.fromkeys(map(str, range(70)))}, "length <= 64"),
         ({"gateways": [GatewayReport("g", 1, "", -1, 0.0)]}, "Expected `int` >= 0"),
         ({"gateways": [GatewayReport("g", 1, "", 1, float("nan"))]}, "Expected `float` >= 0"),
-        ({"crashes": [WorkerCrash(MOST_GROUPS, (1, 2, 3), 4)]}, "outside 0..1023"),
+        ({"crashes": [WorkerCrash(MAX_GROUPS, (1, 2, 3), 4)]}, "outside 0..1023"),
         ({"crashes": [WorkerCrash(0, (1, 2, -3), 4)]}, "Expected `int` >= 0"),
     ],
 )
@@ -120,7 +120,7 @@ def test_impossible_records_are_refused(mesh: Mesh, wrong: dict[str, Any], words
         ({"endpoint": "x" * 3000}, "length <= 2000"),
         ({"plugins": [{"name": b"x"}]}, "got `bytes`"),
         ({"group": 1}, "two workers of one group"),
-        ({"group": MOST_GROUPS}, "outside 0..1023"),
+        ({"group": MAX_GROUPS}, "outside 0..1023"),
         ({"groups": [0, 0]}, "groups cannot begin"),
     ],
 )
@@ -132,7 +132,7 @@ def test_impossible_workers_are_refused(mesh: Mesh, wrong: dict[str, Any], words
 @pytest.mark.parametrize(
     ("wrong", "words"),
     [
-        ({"group": MOST_GROUPS}, "outside 0..1023"),
+        ({"group": MAX_GROUPS}, "outside 0..1023"),
         ({"era": -1}, "Expected `int` >= 0"),
         ({"status": "asleep"}, "unknown state"),
     ],
@@ -197,7 +197,7 @@ def test_an_introduction_with_a_wrong_name_is_ignored(mesh: Mesh) -> None:
     [
         (b"worker:0:101", ATTACH),
         (b"worker:1:100", ATTACH),
-        (b"worker:1024:100", replace(ATTACH, group=MOST_GROUPS)),
+        (b"worker:1024:100", replace(ATTACH, group=MAX_GROUPS)),
         (b"worker:0:1", replace(ATTACH, pid=1)),
         (b"gateway:x:1", ATTACH),
         (b"worker:0:100", replace(ATTACH, endpoint="http://x")),

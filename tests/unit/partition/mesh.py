@@ -154,11 +154,11 @@ class Mesh(Shards):
         elif target < 0:
             self._outputs(item)
         elif item[0] == "done":
-            self.members[target].parcels_done(source, item[1])
-        elif self.members[target].division.refuses(item[2]):
+            self.members[target].outbox_acked(source, item[1])
+        elif self.members[target].splitter.refuses(item[2]):
             self._open(source, target)
         else:
-            self.members[target].parcel(source, item[0], item[1], self.now)
+            self.members[target].outbox_message(source, item[0], item[1], self.now)
         for number in {one for one in (source, target) if one >= 0}:
             self._commit(number)
         return True
@@ -177,15 +177,15 @@ class Mesh(Shards):
         way = self.waiting.get((source, target), ())
         self.waiting[source, target] = deque(item for item in way if item[0] == "done")
         cursor = receiver.outbox.cursor(source)
-        has_new_numbers = sender.division.learn(target, cursor, receiver.division.known)
+        has_new_numbers = sender.splitter.learn(target, cursor, receiver.splitter.known)
         if not has_new_numbers and not sender.outbox.synchronize(target, cursor):
-            self._send_parcels(source, [one for one in sender.outbox.unconfirmed() if one[0] == target])
+            self._send_outbox(source, [one for one in sender.outbox.unconfirmed() if one[0] == target])
         self._commit(source)
 
-    def _send_parcels(self, source: int, parcels: list[tuple[int, int, bytes]]) -> None:
+    def _send_outbox(self, source: int, outbox_messages: list[tuple[int, int, bytes]]) -> None:
         known = len(self.members[source].router.groups)
-        for target, parcel, body in parcels:
-            self._send(source, target, (parcel, body, known))
+        for target, outbox_message, body in outbox_messages:
+            self._send(source, target, (outbox_message, body, known))
 
     def _begin_again(self, number: int) -> None:
         """A group has a new worker: streams from and to it begin again where something is left to send."""
@@ -215,8 +215,8 @@ class Mesh(Shards):
                 continue
             rows = list(zip(batch.targets, batch.kinds, batch.bodies, strict=True))
             self._send(number, -1, rows)
-        new = {target for target, _, _ in turn.parcels if (number, target) not in self.open}
-        self._send_parcels(number, [one for one in turn.parcels if one[0] not in new])
+        new = {target for target, _, _ in turn.outbox_messages if (number, target) not in self.open}
+        self._send_outbox(number, [one for one in turn.outbox_messages if one[0] not in new])
         for target in sorted(new):
             self._open(number, target)
         for source, upto in turn.confirmations:
@@ -247,7 +247,7 @@ class Mesh(Shards):
             )
         self._begin_again(number)
 
-    def divide(self, number: int) -> None:
+    def split(self, number: int) -> None:
         """Divide a group in its middle, as soon as nothing that it has sent is on its way.
 
         The gateway repeats the requests that have no reply.
@@ -255,7 +255,7 @@ class Mesh(Shards):
         group, (first, last) = self.members[number], self.ranges.partitions(number)
         while group.outbox.unconfirmed() or self.waiting.get((number, -1)):
             assert self.deliver(paused=number)
-        group.division.divide(Groups((*self.ranges.firsts, (first + last + 1) // 2)))
+        group.splitter.split(Groups((*self.ranges.firsts, (first + last + 1) // 2)))
         self._commit(number)
         self.ranges = group.router.groups
         self.groups = len(self.ranges)

@@ -199,7 +199,7 @@ class PrimaryHarness:
                 GRANT,
                 lambda identity, data: self.sent.append((identity, decode(data))),
                 receipts.received,
-                lambda: self.group.division.known,
+                lambda: self.group.splitter.known,
             ),
             view=VIEW,
             applied=self.backup.applied,

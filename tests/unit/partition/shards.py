@@ -71,8 +71,8 @@ class Shards:
         store.load(list(self.members[number].store.images()))
         self.members[number] = self._group(number, store)
         for group in range(self.groups):
-            for target, parcel, body in self.members[group].outbox.unconfirmed():
-                self._parcel(group, target, parcel, body)
+            for target, outbox_message, body in self.members[group].outbox.unconfirmed():
+                self._outbox_message(group, target, outbox_message, body)
         self.settle()
 
     def login(self, connection: int, user: str) -> dict[str, Any]:
@@ -128,16 +128,16 @@ class Shards:
                                     dict(message_for(batch.gateway, connection, kind, body)),
                                 )
                             )
-                for target, parcel, body in turn.parcels:
-                    moved = self._parcel(number, target, parcel, body) or moved
+                for target, outbox_message, body in turn.outbox_messages:
+                    moved = self._outbox_message(number, target, outbox_message, body) or moved
                 for source, upto in turn.confirmations:
-                    self.members[source].parcels_done(number, upto)
+                    self.members[source].outbox_acked(number, upto)
                     moved = True
         for group in self.members:
             group.check_invariants()
 
-    def _parcel(self, source: int, target: int, number: int, body: bytes) -> bool:
+    def _outbox_message(self, source: int, target: int, number: int, body: bytes) -> bool:
         if target in self.lost_groups:
             return False
-        self.members[target].parcel(source, number, body, self.now)
+        self.members[target].outbox_message(source, number, body, self.now)
         return True

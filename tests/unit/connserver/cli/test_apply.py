@@ -92,7 +92,7 @@ def cluster(monkeypatch: pytest.MonkeyPatch) -> Simulated:
     monkeypatch.setattr(settings, "Admin", made)
     monkeypatch.setattr(settings, "read_settings", lambda folder: made.settings)
     monkeypatch.setattr(settings, "write_settings", made.write)
-    for name in ("LOOK_S", "BEGIN_S", "BACK_S"):
+    for name in ("POLL_INTERVAL_S", "BEGIN_S", "BACK_S"):
         monkeypatch.setattr(settings, name, 0.001)
     return made
 

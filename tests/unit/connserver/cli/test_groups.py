@@ -51,7 +51,7 @@ class World:
     def ask(self, command: str, **arguments: Any) -> Any:
         self.before.pop(command, lambda: None)()
         if command == "worker.divide":
-            self.divide(Groups(tuple(arguments["firsts"])))
+            self.split(Groups(tuple(arguments["firsts"])))
         waiting = (
             [] if self.divisions else [{"role": "worker", "name": "w-n1-1", "reason": PREPARED.format(0)}]
         )
@@ -59,9 +59,9 @@ class World:
             {"group": group, "state": self.states.get(group, "ready"), "replicas": ["n1"]}
             for group in self.groups
         ]
-        return {"level": Level.DIVISION, "processes": waiting, "routes": routes}
+        return {"level": Level.SPLIT, "processes": waiting, "routes": routes}
 
-    def divide(self, groups: Groups) -> None:
+    def split(self, groups: Groups) -> None:
         """What a worker does: nothing if the groups are these already."""
         if groups != self.groups:
             self.groups = groups
@@ -90,7 +90,7 @@ def fail(error: str) -> Callable[[], object]:
 
 @pytest.mark.parametrize("moment", ["worker.reserve", "groups.prepare", "worker.divide"])
 def test_two_commands_at_the_same_moment_make_one_division(world: World, moment: str) -> None:
-    world.before[moment] = lambda: world.divide(Groups((0, 32_768)))
+    world.before[moment] = lambda: world.split(Groups((0, 32_768)))
     done = split("--yes", "--json")
     assert json.loads(done.output)["new"] == 1 and world.divisions == 1
 
@@ -98,7 +98,7 @@ def test_two_commands_at_the_same_moment_make_one_division(world: World, moment:
 def test_a_command_that_was_confirmed_too_late_divides_nothing(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(module, "confirm", lambda question, yes: world.divide(Groups((0, 32_768))))
+    monkeypatch.setattr(module, "confirm", lambda question, yes: world.split(Groups((0, 32_768))))
     done = split()
     assert "another command has divided a group meanwhile" in str(done.exception) and world.divisions == 1
 

@@ -122,7 +122,7 @@ def world(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> World:
     made = World(tmp_path)
     for module in (nodes, settings):
         monkeypatch.setattr(module, "Admin", lambda config, locations: made)
-    monkeypatch.setattr(nodes, "LOOK_S", 0.0)
+    monkeypatch.setattr(nodes, "POLL_INTERVAL_S", 0.0)
     monkeypatch.setattr(settings.RunningSettings, "follow", lambda *arguments: None)
     for name in ("node_edits.storage_problem", "check.storage_problem", "check.database_problem"):
         monkeypatch.setattr(f"connserver.cli.{name}", lambda config: ("", ""))

@@ -112,14 +112,14 @@ def test_a_group_that_comes_from_a_division_meanwhile_gets_the_change_once(lacks
     cluster = Cluster(toys="d")
     ask = cluster.ask_within
 
-    def divide(timeout_s: float, command: str, /, **arguments: Any) -> Any:
+    def split(timeout_s: float, command: str, /, **arguments: Any) -> Any:
         if command == "worker.plugin.set":
             cluster.groups = Groups((0, 32_768, 16_384))
             # the new group has the plugins of before or after the change
             cluster.revision = 4 if lacks_it else 5
         return ask(timeout_s, command, **arguments)
 
-    cluster.ask_within = divide  # type: ignore[method-assign]
+    cluster.ask_within = split  # type: ignore[method-assign]
     done = do(cluster, DETACH)
     changed = [group for command, group, _ in cluster.asked if command == "worker.plugin.set"]
     assert changed == done.groups == ([0, 1, 2] if lacks_it else [0, 1])

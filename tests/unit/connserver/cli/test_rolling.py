@@ -83,7 +83,7 @@ def host(monkeypatch: pytest.MonkeyPatch) -> Host:
     made = Host()
     monkeypatch.setattr(rolling, "Admin", made)
     monkeypatch.setattr(waiting, "POLL_S", 0.001)
-    for name in ("READY_S", "STOP_S", "BACK_S", "LOOK_S"):
+    for name in ("READY_S", "STOP_S", "BACK_S", "POLL_INTERVAL_S"):
         monkeypatch.setattr(rolling, name, 0.001)
     return made
 

@@ -6,7 +6,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from connserver.cluster.codec import decode, encode
-from connserver.cluster.messages import Entry, GatewayReport, Image, OutputBatch, Parcels, StreamAck
+from connserver.cluster.messages import Entry, GatewayReport, Image, OutboxBatch, OutputBatch, StreamAck
 from connserver.errors import WireError
 
 
@@ -62,4 +62,4 @@ def test_messages_of_other_releases_can_be_read() -> None:
     newer = msgpack.packb([17, 5, 6, "a later field"])
     assert decode(b"\x01" + newer) == StreamAck(5, 6)
     older = msgpack.packb([15, 1, 2, 3, 4, [], []])
-    assert decode(b"\x01" + older) == Parcels(1, 2, 3, 4, [], [], round=0)
+    assert decode(b"\x01" + older) == OutboxBatch(1, 2, 3, 4, [], [], round=0)

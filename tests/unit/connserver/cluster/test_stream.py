@@ -6,7 +6,7 @@ from collections import deque
 import pytest
 
 from connserver.cluster.codec import decode
-from connserver.cluster.messages import ParcelsDone, StreamAck, StreamProbe, StreamResend
+from connserver.cluster.messages import OutboxAck, StreamAck, StreamProbe, StreamResend
 from connserver.cluster.stream import Duplex, Receiver, Sender
 from connserver.limits import STREAM_PROBE_MS, STREAM_RETAINED_MESSAGES
 
@@ -31,7 +31,7 @@ class Carrier:
                 self.flying.append((end, data))
 
     def post(self, end: int, value: int, now: float) -> None:
-        self.ends[end].send(lambda number, acked: ParcelsDone(7, number, acked, end, value), now)
+        self.ends[end].send(lambda number, acked: OutboxAck(7, number, acked, end, value), now)
 
     def deliver(self, now: float) -> None:
         while self.flying:

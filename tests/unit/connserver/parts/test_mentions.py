@@ -80,7 +80,7 @@ def test_an_erasure_reaches_every_holder_through_a_crash_at_any_step() -> None:
 
 
 def test_an_upgrading_cluster_stores_and_calls_only_what_the_previous_release_knows() -> None:
-    world, ann, bob = town(Level.DIVISION)
+    world, ann, bob = town(Level.SPLIT)
     assert ann.call("blocks.add", name="bob")["code"] == "upgrading"
     bob.call("game.delete", name=ANN)
     known = {
@@ -101,7 +101,7 @@ def test_an_upgrading_cluster_stores_and_calls_only_what_the_previous_release_kn
 
 
 def test_unregistered_holders_are_found_through_a_crash_at_any_step() -> None:
-    world, _, bob = town(Level.DIVISION)
+    world, _, bob = town(Level.SPLIT)
     world._cluster.set_level(Level.PRIVACY)
 
     def erase() -> None:
@@ -114,7 +114,7 @@ def test_unregistered_holders_are_found_through_a_crash_at_any_step() -> None:
 
 
 def test_unregistered_holders_forget_a_player_who_logs_in_again_at_once() -> None:
-    world, ann, bob = town(Level.DIVISION)
+    world, ann, bob = town(Level.SPLIT)
     world._cluster.set_level(Level.PRIVACY)
     ann.call("game.erase")
     world.login(ANN)
@@ -215,7 +215,7 @@ def test_deleted_channels_and_cases_leave_the_index() -> None:
     world.check()
 
 
-@pytest.mark.parametrize("level", [Level.DIVISION, Level.PRIVACY])
+@pytest.mark.parametrize("level", [Level.SPLIT, Level.PRIVACY])
 def test_a_new_name_reaches_channels_that_the_player_has_left(level: int) -> None:
     world, ann, bob = town(level)
     world._cluster.set_level(Level.PRIVACY)
@@ -260,7 +260,7 @@ def test_undo_protects_penalties_and_skips_bookkeeping() -> None:
 
 
 def test_an_export_waits_until_unregistered_holders_are_indexed() -> None:
-    world, ann, _ = town(Level.DIVISION)
+    world, ann, _ = town(Level.SPLIT)
     world._cluster.set_level(Level.PRIVACY)
     refusal = ann.call("game.export")
     assert (refusal["error"], refusal["retry_after_ms"]) == ("overloaded", 2000)

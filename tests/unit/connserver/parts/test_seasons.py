@@ -170,14 +170,14 @@ def test_a_mistaken_command_says_why_and_changes_nothing(command: Any, words: An
 
 def test_the_previous_season_is_not_changed_during_an_upgrade() -> None:
     world = played(game())
-    world._cluster.set_level(Level.DIVISION)
+    world._cluster.set_level(Level.SPLIT)
     assert world.login("admin").call("game.disqualify", player="mallory")["code"] == "upgrading"
 
 
 # --- prizes ---
 
 
-@pytest.mark.parametrize("level", [Level.DIVISION, Level.PRIVACY])
+@pytest.mark.parametrize("level", [Level.SPLIT, Level.PRIVACY])
 @pytest.mark.parametrize("error", [KeyError("broken"), Refused("bag_full", retry_after_ms=1000)])
 def test_a_prize_that_fails_is_paid_later(level: Level, error: Exception) -> None:
     world = played(game([error] * 3, winners=1))

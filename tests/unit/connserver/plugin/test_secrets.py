@@ -185,7 +185,7 @@ def test_every_group_has_the_secrets_after_a_failover_a_split_and_a_restart() ->
     operator = Operator()
     operator.errors[1] = f"group 1 is starting; {TRY_AGAIN}"
     operator.run("set", name="A", ciphertext=b"value", updated=1.0)
-    operator.cluster.divide(1)
+    operator.cluster.split(1)
     operator.world.restart(seconds=1)
     assert operator.problems() == {"A": ""}
     assert [group.secrets.source()("A") for group in operator.groups] == ["value"] * 3
@@ -209,7 +209,7 @@ def test_nothing_is_stored_that_the_previous_release_or_this_worker_cannot_read(
     arguments = {"name": "A", "ciphertext": b"value", "updated": 1.0}
     with pytest.raises(ValueError, match="the worker cannot decrypt"):
         operate(operator.groups[0], "worker.secret.set", arguments, 0.0)
-    operator.cluster.set_level(Level.DIVISION)
+    operator.cluster.set_level(Level.SPLIT)
     with pytest.raises(ValueError, match="upgrade --finish"):
         operator.run("set", **arguments)
     assert operator.problems() == {}

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from connserver.protocol.ids import (
     FIRST_NAMED_LOCAL,
     LOCALS,
-    MOST_GROUPS,
+    MAX_GROUPS,
     PARTITIONS,
     Groups,
     even_groups,
@@ -45,7 +45,7 @@ def test_every_id_survives_every_form(oid: int) -> None:
     assert parse_oid(f"{partition_of(oid)}:{local_of(oid)}") == oid
 
 
-@given(st.integers(1, MOST_GROUPS), st.data())
+@given(st.integers(1, MAX_GROUPS), st.data())
 def test_groups_cover_every_partition_once(groups: int, data: st.DataObject) -> None:
     partition = data.draw(st.integers(0, PARTITIONS - 1))
     group = even_groups(groups).of(object_id(partition, 0))

@@ -99,7 +99,7 @@ class Loop:
 
 @pytest.mark.parametrize(
     ("pauses", "expected"),
-    [((1.0,), "closed"), ((10.0,), "closed"), ((hangup.LOOK_S, 10.0), "read again")],
+    [((1.0,), "closed"), ((10.0,), "closed"), ((hangup.POLL_INTERVAL_S, 10.0), "read again")],
     ids=["at once", "while the loop is blocked", "long after"],
 )
 def test_only_a_signal_soon_after_the_terminal_was_closed_is_about_it(
@@ -110,7 +110,7 @@ def test_only_a_signal_soon_after_the_terminal_was_closed_is_about_it(
     monkeypatch.setattr(hangup, "ends_with_terminal", lambda: True)
     monkeypatch.setattr(hangup, "has_terminal", lambda: True)
     hangup.Hangup(loop, lambda: said.append("read again"), lambda: said.append("closed"))  # type: ignore[arg-type]
-    loop.run(hangup.LOOK_S)
+    loop.run(hangup.POLL_INTERVAL_S)
     monkeypatch.setattr(hangup, "has_terminal", lambda: False)
     for seconds in pauses:
         loop.run(seconds)

@@ -502,6 +502,6 @@ def test_a_full_turn_keeps_the_order_of_calls(tmp_path: Path) -> None:
     group.request(7, 1, int(RequestKind.CALL), 3, pack({"msg": "logout"}), 1e3)
     group.end_turn()
     for _, number, body in group.outbox.unconfirmed():
-        group.parcel(0, number, body, 1e3)
+        group.outbox_message(0, number, body, 1e3)
     hall = group.rooms.get("hall")
     assert hall is None or not hall.viewers, "a member without a session"

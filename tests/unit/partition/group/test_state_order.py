@@ -89,7 +89,7 @@ class Scenario:
         self.tokens: dict[int, str] = {}
         """Of the connections that are logged in."""
         self.copies: dict[tuple[int, str], Any] = {}
-        self.parcels: list[deque[tuple[int, int, bytes]]] = [deque(), deque()]
+        self.outbox_messages: list[deque[tuple[int, int, bytes]]] = [deque(), deque()]
         self.sequence = 0
 
     def send(self, connection: int, kind: RequestKind, body: dict[str, Any]) -> None:
@@ -122,9 +122,9 @@ class Scenario:
 
     def end_turn(self, number: int) -> None:
         turn = self.shards.members[number].end_turn()
-        self.parcels[number].extend(turn.parcels)
+        self.outbox_messages[number].extend(turn.outbox_messages)
         for source, upto in turn.confirmations:
-            self.shards.members[source].parcels_done(number, upto)
+            self.shards.members[source].outbox_acked(number, upto)
         for batch in turn.outputs:
             for targets, kind, body in zip(batch.targets, batch.kinds, batch.bodies, strict=True):
                 for connection in targets:
@@ -141,9 +141,9 @@ class Scenario:
             apply(self.copies[key], message)
 
     def deliver(self, number: int) -> None:
-        if self.parcels[number]:
-            target, parcel, body = self.parcels[number].popleft()
-            self.shards.members[target].parcel(number, parcel, body, self.shards.now)
+        if self.outbox_messages[number]:
+            target, outbox_message, body = self.outbox_messages[number].popleft()
+            self.shards.members[target].outbox_message(number, outbox_message, body, self.shards.now)
 
     def tick(self, number: int) -> None:
         self.shards.now += 0.05
@@ -154,7 +154,7 @@ class Scenario:
         for number in (0, 1) * 8:
             self.tick(number)
             self.end_turn(number)
-            while self.parcels[number]:
+            while self.outbox_messages[number]:
                 self.deliver(number)
 
 

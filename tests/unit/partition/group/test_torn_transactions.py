@@ -175,7 +175,7 @@ def test_coins_are_conserved_and_at_most_half_a_second_is_lost(seed: int) -> Non
         world.advance(random.choice((0.15, 0.15, 0.7)))
         if step == 30:
             world._cluster.crash = None
-            world._cluster.divide(0)
+            world._cluster.split(0)
         before = ticks(world)
         if random.random() < 0.5:
             world.restart(0)

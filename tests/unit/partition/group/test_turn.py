@@ -31,7 +31,7 @@ def test_a_batch_without_anything_volatile_is_kept_as_it_is() -> None:
     ("turn", "tells"),
     [
         (Turn(), False),
-        (Turn(confirmations=[(1, 2)], parcels=[(1, 0, b"")]), False),
+        (Turn(confirmations=[(1, 2)], outbox_messages=[(1, 0, b"")]), False),
         (Turn(outputs=[OutputBatch(70, [[1]], [4], [0], [b""])]), False),
         (Turn(outputs=[OutputBatch(70, [[1], [1]], [4, 1], [0, 0], [b"", b""])]), True),
         (Turn(replies=[AdminReply(1, None, "")]), True),

@@ -78,7 +78,7 @@ def test_events_and_results_of_commands_wait_like_reads(turn: Turn) -> None:
 
 @pytest.mark.parametrize(
     "turn",
-    [saying(OutputKind.VOLATILE), Turn(parcels=[(3, 0, b"")]), Turn(confirmations=[(3, 8)])],
+    [saying(OutputKind.VOLATILE), Turn(outbox_messages=[(3, 0, b"")]), Turn(confirmations=[(3, 8)])],
 )
 def test_outputs_that_may_be_lost_wait_only_for_earlier_entries(turn: Turn) -> None:
     entry = writing()

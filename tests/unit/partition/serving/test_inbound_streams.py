@@ -5,9 +5,9 @@ import pytest
 from connserver.cluster.codec import decode, encode
 from connserver.cluster.messages import (
     OpenStream,
+    OutboxAck,
     OutputBatch,
     Outputs,
-    ParcelsDone,
     Requests,
     StreamAck,
     StreamOpened,
@@ -182,13 +182,13 @@ def test_parcels_are_confirmed_after_the_cursor_has_committed() -> None:
     stream = streams.open(b"g3", OpenStream("group:3", 78, 5, 0), 0.0)
     assert stream is not None
     wire.taken()
-    streams.parcels_done(3, 1, 20, 0.1)
+    streams.outbox_acked(3, 1, 20, 0.1)
     streams.start_confirming(stream.serial + 1)
-    streams.parcels_done(3, 1, 20, 0.1)
+    streams.outbox_acked(3, 1, 20, 0.1)
     assert wire.taken() == []
     streams.start_confirming(stream.serial)
-    streams.parcels_done(3, 1, 21, 0.2)
-    assert wire.taken() == [(b"g3", ParcelsDone(5, 1, 0, 1, 21))]
+    streams.outbox_acked(3, 1, 21, 0.2)
+    assert wire.taken() == [(b"g3", OutboxAck(5, 1, 0, 1, 21))]
     assert streams.boots == frozenset()
 
 
@@ -211,7 +211,7 @@ def test_a_gateway_with_a_newer_stream_does_not_time_out() -> None:
 
 
 def test_a_late_stream_of_a_former_primary_does_not_replace_the_new_ones() -> None:
-    """Parcels are confirmed on both streams, also when one has timed out."""
+    """Outbox messages are confirmed on both streams, also when one has timed out."""
     wire = Wire()
     streams = InboundStreams(5, wire)
     new = streams.open(b"group:2:new", OpenStream("group:2", 1, 5, 0), 0.0)
@@ -219,13 +219,13 @@ def test_a_late_stream_of_a_former_primary_does_not_replace_the_new_ones() -> No
     assert new is not None and old is not None
     wire.taken()
     streams.start_confirming(new.serial)
-    streams.parcels_done(2, 3, 7, 0.2)
-    assert wire.taken() == [(b"group:2:new", ParcelsDone(5, 1, 0, 3, 7))]
+    streams.outbox_acked(2, 3, 7, 0.2)
+    assert wire.taken() == [(b"group:2:new", OutboxAck(5, 1, 0, 3, 7))]
     streams.start_confirming(old.serial)
-    streams.parcels_done(2, 3, 8, 0.3)
+    streams.outbox_acked(2, 3, 8, 0.3)
     assert [identity for identity, _ in wire.taken()] == [b"group:2:new", b"group:2:old"]
     streams.receive(b"group:2:new", StreamAck(5, 2), STREAM_TIMEOUT_S)
     assert ticked(streams, 0.0, STREAM_TIMEOUT_S + 0.2) == []
     wire.taken()
-    streams.parcels_done(2, 3, 9, STREAM_TIMEOUT_S + 0.3)
-    assert wire.taken() == [(b"group:2:new", ParcelsDone(5, 3, 0, 3, 9))]
+    streams.outbox_acked(2, 3, 9, STREAM_TIMEOUT_S + 0.3)
+    assert wire.taken() == [(b"group:2:new", OutboxAck(5, 3, 0, 3, 9))]

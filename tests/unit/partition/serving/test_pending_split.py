@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from connserver.cluster.messages import OpenStream, Parcels, StreamAck, StreamOpened, StreamProbe
+from connserver.cluster.messages import OpenStream, OutboxBatch, StreamAck, StreamOpened, StreamProbe
 from connserver.protocol.ids import Groups, even_groups
 from partition.serving.pending_split import PATIENCE_S
 from tests.unit.partition.primary import GRANT, PrimaryHarness, name_in
@@ -22,22 +22,22 @@ def primary(tmp_path: Path) -> PrimaryHarness:
     return made
 
 
-def divide(primary: PrimaryHarness, groups: Groups = HALVES) -> list[str]:
+def split(primary: PrimaryHarness, groups: Groups = HALVES) -> list[str]:
     """Ask for it; returns what is called at the end."""
     ended: list[str] = []
-    primary.worker.divide(groups, 5, lambda: ended.append("divided"))
+    primary.worker.split(groups, 5, lambda: ended.append("divided"))
     primary.loop.run()
     return ended
 
 
 def test_it_waits_until_the_gateways_have_everything(primary: PrimaryHarness) -> None:
     primary.taken()
-    before, ended = len(primary.log.entries), divide(primary)
+    before, ended = len(primary.log.entries), split(primary)
     probes = [message for _, message in primary.taken() if isinstance(message, StreamProbe)]
-    assert probes and not primary.group.division.known
+    assert probes and not primary.group.splitter.known
     primary.worker.receive(b"gw", StreamAck(GRANT, probes[-1].last))
     primary.loop.run(0.01)
-    assert primary.group.division.known == [0, 32_768] and not ended and not primary.log.replies
+    assert primary.group.splitter.known == [0, 32_768] and not ended and not primary.log.replies
     primary.worker.resume()  # a Role says that there is no handoff
     primary.call("count.new", id=1)
     assert len(primary.log.entries) == before + 1, "nothing is executed after the division"
@@ -47,7 +47,7 @@ def test_it_waits_until_the_gateways_have_everything(primary: PrimaryHarness) ->
 
 
 def test_it_goes_on_if_a_gateway_is_silent(primary: PrimaryHarness) -> None:
-    ended = divide(primary)
+    ended = split(primary)
     primary.call("count.new", id=1)
     assert primary.worker.queue.all_committed, "nothing new is executed"
     primary.loop.run(PATIENCE_S + 0.01)
@@ -64,7 +64,7 @@ def test_other_groups_must_know_it_before_they_send_something(tmp_path: Path) ->
     pair.open()
     pair.login(name_in(0, 2))
     pair.ack(10)
-    divide(pair, Groups((0, 32_768, 16_384)))
+    split(pair, Groups((0, 32_768, 16_384)))
     pair.commit()
     pair.backup.resume(pair.worker.queue.commit)
     pair.backup.store.keep(0, 16_383)
@@ -73,7 +73,7 @@ def test_other_groups_must_know_it_before_they_send_something(tmp_path: Path) ->
     after.loop.run()
     (opened,) = [message for _, message in after.taken() if isinstance(message, StreamOpened)]
     assert opened.groups == [0, 32_768, 16_384]
-    after.worker.receive(b"g1", Parcels(GRANT, 1, 0, 1, [1], [b""], 0, len(even_groups(2))))
+    after.worker.receive(b"g1", OutboxBatch(GRANT, 1, 0, 1, [1], [b""], 0, len(even_groups(2))))
     assert after.group.outbox.cursor(1) == 0, "it is not even read"
 
 
@@ -82,7 +82,7 @@ def test_a_repeated_request_divides_nothing_again(tmp_path: Path) -> None:
     pair = PrimaryHarness(tmp_path)
     pair.open()
     pair.ack(10)
-    divide(pair)
+    split(pair)
     pair.commit()
     pair.backup.resume(pair.worker.queue.commit)
     pair.backup.store.keep(0, 32_767)
@@ -90,6 +90,6 @@ def test_a_repeated_request_divides_nothing_again(tmp_path: Path) -> None:
     after.open()
     after.ack(10)
     before = len(after.log.entries)
-    divide(after)
+    split(after)
     assert [(reply.result, reply.error) for reply in after.log.replies] == [({"group": 1}, "")]
     assert len(after.log.entries) == before

@@ -53,10 +53,10 @@ def test_replies_are_sent_while_more_of_the_same_message_waits(primary: PrimaryH
 def test_a_groups_own_parcels_wait_for_unfinished_input(primary: PrimaryHarness) -> None:
     calls(primary, 2, 50)
     executed: list[int] = []
-    primary.group.parcel = lambda source, number, *_: executed.append(number)  # type: ignore[method-assign]
-    primary.worker.receive_own_parcels([(1, b"\x80"), (2, b"\x80")])
+    primary.group.outbox_message = lambda source, number, *_: executed.append(number)  # type: ignore[method-assign]
+    primary.worker.receive_own_outbox([(1, b"\x80"), (2, b"\x80")])
     assert executed == []
-    primary.worker.receive_own_parcels([(3, b"\x80")])
+    primary.worker.receive_own_outbox([(3, b"\x80")])
     primary.loop.run()
     assert executed == [1, 2, 3]
     assert primary.reading[-1] is True
@@ -95,13 +95,13 @@ def test_a_handoff_that_is_cancelled_early_does_not_begin(primary: PrimaryHarnes
 def test_a_request_that_raises_does_not_stop_the_others(primary: PrimaryHarness) -> None:
     executed: list[int] = []
 
-    def parcel(source: int, number: int, *rest: object) -> None:
+    def outbox_message(source: int, number: int, *rest: object) -> None:
         executed.append(number)
         if number == 2:
             raise RuntimeError
 
-    primary.group.parcel = parcel  # type: ignore[method-assign]
-    primary.worker.receive_own_parcels([(number, b"\x80") for number in range(1, 5)])
+    primary.group.outbox_message = outbox_message  # type: ignore[method-assign]
+    primary.worker.receive_own_outbox([(number, b"\x80") for number in range(1, 5)])
     with pytest.raises(RuntimeError):
         primary.loop.run()
     primary.loop.run()
@@ -145,7 +145,7 @@ def test_local_calls_of_a_large_turn_continue_in_the_next(
     assert primary.replies() == []
     primary.commit()
     (own,) = [leaving[0] for leaving in primary.delivered]
-    primary.worker.receive_own_parcels(own)
+    primary.worker.receive_own_outbox(own)
     primary.loop.run()
     primary.commit()
     assert primary.replies() == [(asked, 0)]

@@ -15,10 +15,10 @@ from connserver.cluster.messages import (
     Entry,
     Image,
     OpenStream,
+    OutboxAck,
+    OutboxBatch,
     OutputBatch,
     OutputKind,
-    Parcels,
-    ParcelsDone,
     Refused,
     RequestKind,
     StreamOpened,
@@ -444,17 +444,17 @@ def pair(tmp_path: Path) -> PrimaryHarness:
 
 def test_parcels_are_sent_when_they_have_committed(pair: PrimaryHarness) -> None:
     pair.call("count.elsewhere", name=name_in(1, 2), id=1)
-    assert pair.delivered == [] and pair.worker.unconfirmed_parcels(1) == []
+    assert pair.delivered == [] and pair.worker.unconfirmed_outbox(1) == []
     pair.commit()
     ((number, _),) = pair.delivered[0][1]
-    assert number == 1 and [one for one, _ in pair.worker.unconfirmed_parcels(1)] == [1]
+    assert number == 1 and [one for one, _ in pair.worker.unconfirmed_outbox(1)] == [1]
 
 
 def test_parcels_of_an_earlier_grant_have_committed(pair: PrimaryHarness, tmp_path: Path) -> None:
     pair.call("count.elsewhere", name=name_in(1, 2), id=1)
     pair.backup.resume(pair.commit())
     again = PrimaryHarness(tmp_path, groups=2, backup=pair.backup)
-    assert [number for number, _ in again.worker.unconfirmed_parcels(1)] == [1]
+    assert [number for number, _ in again.worker.unconfirmed_outbox(1)] == [1]
 
 
 def test_renumbered_parcels_are_sent_when_their_numbers_have_committed(pair: PrimaryHarness) -> None:
@@ -462,10 +462,10 @@ def test_renumbered_parcels_are_sent_when_their_numbers_have_committed(pair: Pri
         pair.call("count.elsewhere", name=name_in(1, 2), id=number)
     pair.worker.cursor_received(1, 40)
     pair.loop.run()
-    assert pair.worker.unconfirmed_parcels(1) == []
+    assert pair.worker.unconfirmed_outbox(1) == []
     pair.commit()
-    assert [[number for number, _ in parcels[1]] for parcels in pair.delivered] == [[41, 42]]
-    assert [number for number, _ in pair.worker.unconfirmed_parcels(1)] == [41, 42]
+    assert [[number for number, _ in outbox_messages[1]] for outbox_messages in pair.delivered] == [[41, 42]]
+    assert [number for number, _ in pair.worker.unconfirmed_outbox(1)] == [41, 42]
 
 
 def test_only_committed_cursors_are_reported(pair: PrimaryHarness) -> None:
@@ -475,13 +475,13 @@ def test_only_committed_cursors_are_reported(pair: PrimaryHarness) -> None:
     opening = OpenStream("group:1", 88, GRANT, 0)
     pair.worker.receive(b"g1", opening)
     pair.loop.run()
-    pair.worker.receive(b"g1", Parcels(GRANT, 1, 0, 1, [1], [body]))
+    pair.worker.receive(b"g1", OutboxBatch(GRANT, 1, 0, 1, [1], [body]))
     pair.worker.receive(b"g1 again", opening)
     pair.loop.run()
-    confirming = [message for _, message in pair.taken() if isinstance(message, ParcelsDone)]
+    confirming = [message for _, message in pair.taken() if isinstance(message, OutboxAck)]
     assert [done.upto for done in confirming] == [0]
     pair.commit()
-    later = [(one, done.upto) for one, done in pair.taken() if isinstance(done, ParcelsDone)]
+    later = [(one, done.upto) for one, done in pair.taken() if isinstance(done, OutboxAck)]
     assert later[-1] == (b"g1 again", 1) and all(upto == 1 for _, upto in later)
 
 
@@ -605,7 +605,7 @@ def test_a_call_of_another_group_that_was_running_in_two_crashes_is_not_run(
     second = PrimaryHarness(tmp_path, groups=2, backup=follower)
     second.worker.receive(b"g1", OpenStream("group:1", 88, GRANT, 0))
     second.loop.run()
-    second.worker.receive(b"g1", Parcels(GRANT, 1, 0, 1, [1, 2], [body, body]))
+    second.worker.receive(b"g1", OutboxBatch(GRANT, 1, 0, 1, [1, 2], [body, body]))
     second.loop.run()
     second.commit()
     assert [row["method"] for row in second.quarantine.describe()] == ["counting.note"], "but the next one"

@@ -40,7 +40,7 @@ def test_deletion_needs_confirmation_and_any_password(world: TestWorld) -> None:
     assert outcome(ask(world, guest, "delete")) == "not_confirmed"
     assert outcome(ask(world, ann, "delete", confirm=True)) == "password"
     assert outcome(ask(world, ann, "delete", confirm=True, password="wrong horse")) == "wrong"
-    world._cluster.set_level(Level.DIVISION)
+    world._cluster.set_level(Level.SPLIT)
     assert outcome(ask(world, ann, "delete", confirm=True, password=PASSWORD)) == "upgrading"
     world._cluster.set_level(Level.PRIVACY)
     assert outcome(ask(world, guest, "delete", confirm=True)) == "ok"
@@ -68,7 +68,7 @@ def test_a_deleted_account_leaves_nothing_whenever_a_worker_crashes() -> None:
     assert register(world, "annika").call("game.earn")["result"] == 5
 
 
-@pytest.mark.parametrize("level", [Level.DIVISION, Level.PRIVACY])
+@pytest.mark.parametrize("level", [Level.SPLIT, Level.PRIVACY])
 def test_an_erased_guests_name_leaves_the_accounts_that_its_device_entered(
     world: TestWorld, level: int
 ) -> None:

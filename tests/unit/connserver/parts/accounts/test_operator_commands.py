@@ -125,7 +125,7 @@ def test_a_generated_password_expires_unless_it_is_used(world: TestWorld) -> Non
 def test_a_reset_says_what_it_cannot_do(world: TestWorld) -> None:
     with pytest.raises(ClusterError, match="has no password"):
         reset_password(operator(world), open_as(world, "guest").user)
-    world._cluster.set_level(Level.DIVISION)
+    world._cluster.set_level(Level.SPLIT)
     ann = register(world, "ann")
     reset = reset_password(operator(world), "ann")
     assert (

@@ -120,7 +120,7 @@ def test_each_hash_has_a_random_salt_and_its_parameters(world: TestWorld) -> Non
 
 
 def test_old_hashes_are_upgraded_at_sign_in_once_the_cluster_cannot_roll_back(world: TestWorld) -> None:
-    world._cluster.set_level(Level.DIVISION)
+    world._cluster.set_level(Level.SPLIT)
     ann = register(world, "ann")
     assert enter(world, "phone", "ann") == ann.user and enter(world, "bot", "nobody") == "wrong"
     assert stored_name(world)["proof"] == passwords.proofs("game ann", [PASSWORD])[0]
@@ -218,14 +218,14 @@ def test_no_password_key_or_address_is_logged_or_sent(world: TestWorld) -> None:
         commit(group, turn)
 
     with patch.object(world._cluster, "_commit", record):
-        world._cluster.set_level(Level.DIVISION)
+        world._cluster.set_level(Level.SPLIT)
         ann = register(world, "ann")
         world._cluster.set_level(Level.PRIVACY)
         enter(world, "phone", "ann", address="203.0.113.7")
         enter(world, "phone", "my horse in the name field", address="203.0.113.7")
         ask(world, ann, "change", old=PASSWORD, new=NEW)
         assert outcome(ask(world, ann, "delete", confirm=True, password=NEW)) == "ok"
-    text = repr([(turn.entry, turn.parcels) for turn in turns])
+    text = repr([(turn.entry, turn.outbox_messages) for turn in turns])
     assert "account-name" in text
     assert not any(secret in text for secret in ("horse", "staple", key("ann"), "203.0.113"))
 

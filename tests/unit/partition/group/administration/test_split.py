@@ -24,7 +24,7 @@ def test_no_coin_is_lost_or_doubled(seed: int) -> None:
         for _ in range(dice.randrange(60)):
             mesh.deliver()
         if dice.random() < 0.6:
-            mesh.divide(dice.randrange(mesh.groups))
+            mesh.split(dice.randrange(mesh.groups))
         else:
             mesh.crash(dice.randrange(mesh.groups))
     mesh.drain()
@@ -41,7 +41,7 @@ def test_rooms_and_their_members_agree(seed: int) -> None:
     for _ in range(4):
         for _ in range(25):
             evening.act()
-        evening.mesh.divide(evening.mesh.dice.randrange(evening.mesh.groups))
+        evening.mesh.split(evening.mesh.dice.randrange(evening.mesh.groups))
     evening.end()
     evening.check()
 
@@ -61,7 +61,7 @@ def test_players_notice_nothing() -> None:
         assert giver.call("bank.give", coin=coin, to=taker.oid)["status"] == 0
         coins[taker.oid].append(coin)
         if turn % 7 == 0:
-            world._cluster.divide(dice.randrange(len(world._cluster.groups)))
+            world._cluster.split(dice.randrange(len(world._cluster.groups)))
     assert {player.oid: sorted(world.fields(player)["coins"]) for player in players} == {
         oid: sorted(owned) for oid, owned in coins.items()
     }
@@ -69,23 +69,23 @@ def test_players_notice_nothing() -> None:
 
 def test_a_divided_world_begins_again_with_any_number_of_groups() -> None:
     bank = Bank(2, groups=2)
-    bank.mesh.divide(0)
+    bank.mesh.split(0)
     bank.give_all()
     for _ in range(20):
         bank.mesh.deliver()
     bank.mesh.regroup(3)
     bank.mesh.drain()
     assert sorted(coin for purse in bank.purses() for coin in purse["coins"]) == list(range(9))
-    assert not any(group.division.known for group in bank.mesh.members)
+    assert not any(group.splitter.known for group in bank.mesh.members)
 
 
 def test_two_groups_cannot_get_the_same_number() -> None:
-    division = Bank(2, groups=2).mesh.members[0].division
-    division.reserve(Groups((0, 32_768, 16_384)))
-    division.reserve(Groups((0, 32_768, 16_384)))  # the command was repeated
+    splitter = Bank(2, groups=2).mesh.members[0].splitter
+    splitter.reserve(Groups((0, 32_768, 16_384)))
+    splitter.reserve(Groups((0, 32_768, 16_384)))  # the command was repeated
     with pytest.raises(ValueError, match="at partition 16384, is not finished"):
-        division.reserve(Groups((0, 32_768, 49_152)))
-    division.reserve(Groups((0, 32_768, 16_384, 49_152)))
+        splitter.reserve(Groups((0, 32_768, 49_152)))
+    splitter.reserve(Groups((0, 32_768, 16_384, 49_152)))
 
 
 def test_nothing_may_be_on_its_way() -> None:
@@ -95,9 +95,9 @@ def test_nothing_may_be_on_its_way() -> None:
     while not group.outbox.unconfirmed():
         bank.mesh.deliver()
     with pytest.raises(ValueError, match="on their way"):
-        group.division.divide(Groups((0, 32_768, 16_384)))
+        group.splitter.split(Groups((0, 32_768, 16_384)))
     with pytest.raises(ValueError, match="none can begin at 40000"):
-        group.division.divide(Groups((0, 32_768, 40_000)))
+        group.splitter.split(Groups((0, 32_768, 40_000)))
 
 
 def test_quarantined_callbacks_stay_quarantined_but_other_calls_get_the_same_numbers() -> None:
@@ -105,7 +105,7 @@ def test_quarantined_callbacks_stay_quarantined_but_other_calls_get_the_same_num
     timer, request, call = (0, 0, 77), (11, 1, 7), (0, 2, 1)
     for op in (1, 2):
         count_crashes(mesh.members[0].store, 0, [[*one] for one in (timer, request, call)], op)
-    mesh.divide(0)
+    mesh.split(0)
     old, new = (Suspects(mesh.members[group].store) for group in (0, 2))
     assert [one for one in (timer, request, call) if old.get(*one)] == [timer, request, call]
     assert [one for one in (timer, request, call) if new.get(*one)] == [timer, request]
@@ -113,7 +113,7 @@ def test_quarantined_callbacks_stay_quarantined_but_other_calls_get_the_same_num
 
 def test_a_group_learns_of_others_only_when_it_needs_them() -> None:
     mesh = Bank(1, groups=3).mesh
-    mesh.divide(0)
-    mesh.divide(3)
+    mesh.split(0)
+    mesh.split(3)
     assert [len(group.router.groups) for group in mesh.members] == [4, 3, 3, 5, 5]
     assert [bool(list(group.store.images(GROUPS))) for group in mesh.members[:3]] == [1, 0, 0]

@@ -70,7 +70,7 @@ def story(divided_at: int) -> dict[str, Any]:
         nonlocal steps
         if steps == divided_at:
             for group in (0, 1):
-                world._cluster.divide(group)
+                world._cluster.split(group)
         steps += 1
 
     users = [world.login(f"user{number}") for number in range(USERS)]

@@ -1,4 +1,6 @@
-"""Parcels between groups: exactly once, though messages are lost and repeated and groups are loaded again."""
+"""Outbox messages between groups: exactly once, though messages are lost and repeated and groups are loaded
+again.
+"""
 
 import random
 
@@ -83,7 +85,7 @@ def test_a_source_that_lost_its_last_parcels_does_not_reuse_their_numbers() -> N
     source.kept.turn.finish()
     assert source.outbox.synchronize(1, target.outbox.cursor(0))
     assert source.outbox.unconfirmed() == [(1, 5, b"new")]
-    assert source.kept.turn.finish().parcels == [(1, 5, b"new")], "it leaves under its new number"
+    assert source.kept.turn.finish().outbox_messages == [(1, 5, b"new")], "it leaves under its new number"
     assert target.outbox.accept(0, 5)
     assert not source.outbox.synchronize(1, 5)
     assert source.outbox.unconfirmed() == []

@@ -92,7 +92,7 @@ def test_a_division_changes_no_deadline() -> None:
     ends = client.shared("quiz")["ends"]
     for _ in range(4):  # the room comes to another group
         world.advance(0.9)
-        world._cluster.divide(world._cluster.group_of(int(named_id("room", "quiz"))))
+        world._cluster.split(world._cluster.group_of(int(named_id("room", "quiz"))))
         world.advance(0.05)
         assert client.shared("quiz")["ends"] == ends
 

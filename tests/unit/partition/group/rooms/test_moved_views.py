@@ -202,7 +202,7 @@ def test_views_that_cross_between_the_groups_end_the_same_everywhere(world: Test
 def test_a_view_from_a_worker_of_the_previous_release_is_applied(world: TestWorld) -> None:
     ann = player(world, "ann")
     look = LookAround(int(ann.token.partition(".")[0], 16), (500.0, 0.0, 16.0))
-    world._cluster.groups[ann.group].parcel(1 - ann.group, 0, pack_record(look), world.now)
+    world._cluster.groups[ann.group].outbox_message(1 - ann.group, 0, pack_record(look), world.now)
     assert sees(world, ann) == {"town"}
 
 

@@ -73,8 +73,8 @@ def test_each_player_gets_it_once_if_the_group_is_divided(monkeypatch: pytest.Mo
     clients[0].call("game.gift", gold=5)
     while sum(map(bool, golds(world).values())) < done:
         world.advance(0.05)
-    world._cluster.divide(0)
-    world._cluster.divide(1)
+    world._cluster.split(0)
+    world._cluster.split(1)
     world.advance(5)
     assert golds(world) == {client.oid: 0 if client.user == "u7" else 5 for client in clients}
     assert world.fields(clients[0])["told"] == [5, 12, 1] and not running(world)

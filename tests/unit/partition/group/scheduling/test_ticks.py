@@ -316,7 +316,7 @@ def test_all_rooms_get_their_turn_and_requests_too_if_there_is_too_much_to_do() 
     assert len(counts) == 40 and max(counts) - min(counts) <= 1 and min(counts) > 10
     for times in runs.values():  # a room runs less often, and is told how much time has passed
         assert all(time > 0.1 for time in times[1:]) and sum(times[1:]) == pytest.approx(8, abs=1)
-    assert group.everies.slow() == [{"method": "match.tick", "plugin": "game"}]
+    assert group.periodic_tasks.slow() == [{"method": "match.tick", "plugin": "game"}]
 
 
 def test_the_time_in_which_a_room_is_empty_does_not_count_for_dt() -> None:

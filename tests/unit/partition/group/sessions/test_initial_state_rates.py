@@ -6,7 +6,7 @@ import pytest
 
 from connserver import Plugin
 from connserver.errors import ClientError
-from connserver.limits import REPLAY_BYTES, ROOM_HISTORY, WELCOME_BURST_BYTES, WELCOME_BYTES_PER_S
+from connserver.limits import INITIAL_STATE_BURST_BYTES, INITIAL_STATE_BYTES_PER_S, REPLAY_BYTES, ROOM_HISTORY
 from connserver.plugin import RoomObject, shared
 from partition.testing import Client, TestWorld
 
@@ -51,7 +51,7 @@ def test_joins_again_and_again_have_to_wait(world: TestWorld, room: str) -> None
         size += received(bob)
         world.login("eve").join(room)
         world.advance(1)
-    most = WELCOME_BURST_BYTES + 20 * WELCOME_BYTES_PER_S
+    most = INITIAL_STATE_BURST_BYTES + 20 * INITIAL_STATE_BYTES_PER_S
     assert most / 2 < size < most + 2 * REPLAY_BYTES
 
 
@@ -64,7 +64,7 @@ def test_calls_behind_a_join_that_waits_run_once_and_in_order(world: TestWorld) 
     world.drop(bob)
     with pytest.raises(ClientError, match="rate_limited"):
         world.resume(bob)
-    world.advance(2 * REPLAY_BYTES / WELCOME_BYTES_PER_S)
+    world.advance(2 * REPLAY_BYTES / INITIAL_STATE_BYTES_PER_S)
     world.resume(bob)
     world.advance(10)
     assert not bob.unanswered and all(reply["status"] == 0 for reply in bob.replies.values())
@@ -74,11 +74,11 @@ def test_calls_behind_a_join_that_waits_run_once_and_in_order(world: TestWorld) 
 def test_nobody_has_a_burst_after_a_failover(world: TestWorld) -> None:
     fill(world, "a", 10_000)
     for group in world._cluster.groups:
-        group.welcome_rates.begin(int, world.now)
+        group.initial_state_rates.begin(int, world.now)
     bob = world.login("bob")
     join_and_leave(bob, "a")
     assert received(bob) < 2 * REPLAY_BYTES
-    world.advance(WELCOME_BURST_BYTES / WELCOME_BYTES_PER_S + 3)
+    world.advance(INITIAL_STATE_BURST_BYTES / INITIAL_STATE_BYTES_PER_S + 3)
     join_and_leave(bob, "a")
     assert received(bob) > 3 * REPLAY_BYTES
 
@@ -86,11 +86,11 @@ def test_nobody_has_a_burst_after_a_failover(world: TestWorld) -> None:
 def test_joins_wait_while_the_log_is_behind(world: TestWorld) -> None:
     bob = world.login("bob")
     for group in world._cluster.groups:
-        group.welcome_rates.uncommitted = lambda: 10_000_000
+        group.initial_state_rates.uncommitted = lambda: 10_000_000
     with pytest.raises(TimeoutError):
         bob.join("a")
     for group in world._cluster.groups:
-        group.welcome_rates.uncommitted = int
+        group.initial_state_rates.uncommitted = int
     world.advance(0.1)
     assert bob.call("room.send", room="a")["seq"] == 1
 
