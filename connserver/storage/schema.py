@@ -6,14 +6,12 @@
   newer schema than this program knows is refused.
 * Several hosts can start at the same time: a migration takes a lock in the database, checks again what is
   to do, and is one transaction.
-
-The migration library is slow to import, so it is used only to change the tables of an earlier version.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import psycopg
 from msgspec import Struct
@@ -29,16 +27,14 @@ from connserver.storage.connection import (
     storage_errors,
     whereabouts,
 )
-
-if TYPE_CHECKING:
-    import sqlalchemy
+from connserver.storage.migrations import statements_between
 
 VERSION: Final = max(SCHEMAS.values())
-"""The newest schema that this program knows: the revision of the last module in migrations/versions."""
+"""The newest schema that this program knows: the last of `MIGRATIONS`."""
 FORMAT: Final = 1
 """The encoding of images in `objects.data`."""
 VERSION_TABLE: Final = "connserver_schema"
-"""The table in which Alembic stores the version of the schema."""
+"""Holds the schema version in its only row. All releases share this table, so its definition is fixed."""
 MIGRATION_LOCK: Final = 0x436F6E6E_53727601
 """The advisory lock of a migration."""
 OLDEST_SERVER: Final = 180_000
@@ -158,16 +154,12 @@ def lock_tables(connection: BoundedConnection) -> None:
 
 def apply_migrations(connection: BoundedConnection, after: str = "", upto: str = VERSION) -> None:
     """Execute the statements of all versions after one, up to another."""
-    from connserver.storage.migrations.versions import ALL
-
-    for module in ALL:
-        if after < module.revision <= upto:
-            for statement in module.STATEMENTS:
-                connection.execute(statement)
+    for statement in statements_between(after, upto):
+        connection.execute(statement)
 
 
 def create_version_table(connection: BoundedConnection, version: str = VERSION) -> None:
-    """Store that the tables have this version, as Alembic does."""
+    """Record the schema version of newly created tables."""
     connection.execute(
         f"CREATE TABLE {VERSION_TABLE} (version_num varchar(32) NOT NULL, "
         f"CONSTRAINT {VERSION_TABLE}_pkc PRIMARY KEY (version_num))"
@@ -177,46 +169,28 @@ def create_version_table(connection: BoundedConnection, version: str = VERSION) 
 
 def _migrate(dsn: str, name: str, groups: int, needed: str, on_progress: Callable[[str], None]) -> SchemaInfo:
     """Migrate the schema in one transaction, after waiting for other hosts that do the same."""
-    import sqlalchemy
-
-    engine = sqlalchemy.create_engine(
-        "postgresql+psycopg://", creator=lambda: _migration_session(dsn), poolclass=sqlalchemy.NullPool
-    )
-    try:
-        with storage_errors(dsn), engine.begin() as transaction:
-            session = transaction.connection.driver_connection
-            assert isinstance(session, BoundedConnection)
-            lock_tables(session)
-            found = _found_version(session)
-            _refuse_newer(found, dsn)
-            is_older = found is None or found < needed
-            if is_older:
-                on_progress(f"migrating the database from schema {found} to {needed}")
-                _upgrade(transaction, needed)
-            _check_cluster(session, dsn, name, groups)
-    except sqlalchemy.exc.DBAPIError as error:
-        raise StorageError(f"PostgreSQL ({whereabouts(dsn)}): {describe(error.orig or error)}") from None
-    finally:
-        engine.dispose()
-    version = needed if is_older else found or needed
-    return SchemaInfo(version, name, groups, created=False, migrated_from=found if is_older else None)
+    with storage_errors(dsn), _migration_session(dsn) as session:
+        lock_tables(session)
+        # Read again: another host may have migrated or dropped the tables while this one waited for the lock.
+        current = _found_version(session)
+        if current is None:
+            raise StorageError(
+                f"PostgreSQL ({whereabouts(dsn)}): the tables were dropped during the start; start again"
+            )
+        _refuse_newer(current, dsn)
+        _check_cluster(session, dsn, name, groups)
+        if current >= needed:
+            return SchemaInfo(current, name, groups, created=False, migrated_from=None)
+        on_progress(f"migrating the database from schema {current} to {needed}")
+        apply_migrations(session, after=current, upto=needed)
+        session.execute(f"UPDATE {VERSION_TABLE} SET version_num = %s", (needed,))
+    return SchemaInfo(needed, name, groups, created=False, migrated_from=current)
 
 
 def _migration_session(dsn: str) -> BoundedConnection:
     session = connect(dsn, "migration", MIGRATION_BOUNDS)
     session.autocommit = False  # so that all is one transaction
     return session
-
-
-def _upgrade(transaction: sqlalchemy.Connection, needed: str) -> None:
-    """Run the missing migrations up to a version in this transaction."""
-    from alembic import command
-    from alembic.config import Config
-
-    config = Config()
-    config.set_main_option("script_location", "connserver.storage:migrations")
-    config.attributes.update(connection=transaction, version_table=VERSION_TABLE)
-    command.upgrade(config, needed)
 
 
 def _refuse_newer(found: str | None, dsn: str) -> None:

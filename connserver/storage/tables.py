@@ -12,7 +12,7 @@ from typing import Final
 from psycopg import sql
 
 from connserver.storage.connection import BoundedConnection
-from connserver.storage.migrations.versions import ALL
+from connserver.storage.migrations import statements_between
 from connserver.storage.schema import VERSION_TABLE
 
 CREATE_TABLE: Final = re.compile(r"\s*CREATE TABLE (\w+)")
@@ -31,8 +31,6 @@ def own_tables(connection: BoundedConnection) -> dict[str, str]:
         return {}
     namespace, existing = row
     (version,) = connection.execute(f"SELECT version_num FROM {VERSION_TABLE}").fetchone() or ("",)
-    statements = [
-        statement for module in ALL if module.revision <= version for statement in module.STATEMENTS
-    ]
+    statements = statements_between("", version)
     names = [VERSION_TABLE, *(match[1] for match in map(CREATE_TABLE.match, statements) if match)]
     return {name: sql.Identifier(namespace, name).as_string(connection) for name in names if name in existing}

@@ -28,15 +28,7 @@ FURTHER = {
 """Records that get a field more, by file."""
 NEXT_FORMAT = max(LOG_FORMATS.values()) + 1
 NEXT_SCHEMA = f"{int(VERSION) + 1:04}"
-MIGRATION = f"""
-from alembic import op
-
-revision, down_revision = "{NEXT_SCHEMA}", "{VERSION}"
-STATEMENTS = ("ALTER TABLE cluster ADD COLUMN further text",)
-
-def upgrade() -> None:
-    op.execute(STATEMENTS[0])
-"""
+MIGRATION = "ALTER TABLE cluster ADD COLUMN further text"
 
 
 def make_next(folder: Path) -> dict[str, str]:
@@ -66,10 +58,11 @@ def make_next(folder: Path) -> dict[str, str]:
         r"^(SCHEMAS: Final = \{[^}]*?),?\s*\}",
         rf'\1, NEXT: "{NEXT_SCHEMA}"}}',
     )
-    versions = "connserver/storage/migrations/versions"
-    (folder / versions / "further.py").write_text(MIGRATION)
-    change(f"{versions}/__init__.py", r"^(ALL: Final = \(.*)\)", r"\1, further)")
-    change(f"{versions}/__init__.py", r"^from connserver.* import \(?", r"\g<0>further, ")
+    change(
+        "connserver/storage/migrations.py",
+        r"^(MIGRATIONS: Final = \{[^}]*?),?\s*\}",
+        rf'\1, "{NEXT_SCHEMA}": ("{MIGRATION}",)}}',
+    )
     for name, records in FURTHER.items():
         for record in records:
             change(name, rf"^(class {record}\((?s:.*?))\n\n\n", r'\1\n    further: str = "new"\n\n\n')

@@ -137,9 +137,7 @@ class TestHelp:
 
     def test_help_imports_nothing_but_click(self) -> None:
         code = "import sys; from connserver.cli import group; group.main(['--help'], standalone_mode=False); "
-        code += (
-            "print(sorted({'rich', 'zmq', 'alembic', 'psycopg', 'asyncio', 'tomlkit'} & set(sys.modules)))"
-        )
+        code += "print(sorted({'rich', 'zmq', 'psycopg', 'asyncio', 'tomlkit'} & set(sys.modules)))"
         done = subprocess.run([sys.executable, "-P", "-c", code], capture_output=True, text=True, check=True)
         assert done.stdout.splitlines()[-1] == "[]"
 

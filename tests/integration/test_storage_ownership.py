@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from connserver.cluster.messages import Image
 from connserver.errors import StorageError
 from connserver.storage.connection import Bounds
-from connserver.storage.migrations.versions import v0001_objects
+from connserver.storage.migrations import MIGRATIONS
 from connserver.storage.ownership import ArchiveAccess, ForeignArchive, drop_archive, take_over
 from connserver.storage.schema import VERSION_TABLE, ensure_schema
 from partition.archive import archiver as archiver_module
@@ -172,7 +172,7 @@ FROM pg_class WHERE relnamespace = 'public'::regnamespace ORDER BY 1, 2, 3, 4
 
 def test_a_database_of_release_8264140_gets_the_column(postgres: str) -> None:
     with psycopg.connect(postgres) as session:
-        for statement in v0001_objects.STATEMENTS:
+        for statement in MIGRATIONS["0001"]:
             session.execute(statement)
         session.execute(
             f"CREATE TABLE {VERSION_TABLE} (version_num varchar(32) NOT NULL, "

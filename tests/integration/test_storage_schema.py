@@ -96,6 +96,24 @@ def test_the_used_level_decides_the_schema(postgres: str, monkeypatch: pytest.Mo
     assert ensure_schema(postgres, "demo", 4, level=1) == SchemaInfo("0003", "demo", 4, False, None)
 
 
+def test_a_failed_migration_changes_nothing_and_concurrent_ones_run_once(
+    postgres: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(schema, "SCHEMAS", {1: "0002", 2: "0004"})
+    monkeypatch.setattr(schema, "_enter_cluster", enter_0002)
+    ensure_schema(postgres, "demo", 4, level=1)
+    with psycopg.connect(postgres, autocommit=True) as connection:
+        connection.execute("CREATE TABLE history ()")  # makes 0004 fail after 0003 has succeeded
+        with pytest.raises(StorageError, match='"history" already exists'):
+            ensure_schema(postgres, "demo", 4, level=2)
+        assert connection.execute("SELECT to_regclass('newer')").fetchone() == (None,)
+        connection.execute("DROP TABLE history")
+        with ThreadPoolExecutor(4) as hosts:
+            results = list(hosts.map(lambda _: ensure_schema(postgres, "demo", 4, level=2), range(4)))
+        assert [info.migrated_from for info in results if info.migrated_from] == ["0002"]
+        assert connection.execute("SELECT * FROM connserver_schema").fetchall() == [("0004",)]
+
+
 def enter_0002(connection: psycopg.Connection[Any], name: str, groups: int) -> None:
     """The row of a new cluster in the schema 0002."""
     connection.execute(

@@ -35,5 +35,5 @@ def import_server() -> list[ModuleType]:
     return [
         import_module(name)
         for name, path in source_files().items()
-        if path.with_name("__init__.py").exists() and not name.endswith(("__main__", "migrations.env"))
+        if path.with_name("__init__.py").exists() and not name.endswith("__main__")
     ]
