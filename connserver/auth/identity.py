@@ -1,4 +1,4 @@
-"""The user that a login is for."""
+"""The identity that a login provider establishes."""
 
 from __future__ import annotations
 
@@ -10,12 +10,12 @@ from connserver.protocol.names import user_name_problem
 
 
 class UserIdentity(Struct, frozen=True):
-    """The user whom a login provider has determined."""
+    """The user that a login provider has identified."""
 
     user: str
     roles: tuple[str, ...] = ()
     until: float | None = None
-    """When the token expires that has the roles, in Unix seconds; None if there is no such time."""
+    """The Unix time at which the roles expire together with their token; None if they do not expire."""
     proof: Message | None = None
     """The client's credentials, where a plugin has to check them."""
     claims: Message = field(default_factory=dict)
@@ -23,7 +23,7 @@ class UserIdentity(Struct, frozen=True):
 
 
 class Undecided(Exception):
-    """The keys for this login are being fetched: ask again in a moment."""
+    """The keys needed to verify this login are still being fetched; retry shortly."""
 
 
 def user_name(value: object, error: str) -> str:

@@ -1,8 +1,8 @@
-"""The keys of an identity provider, fetched from the address of its JWKS.
+"""Fetches and caches the keys of an identity provider from its JWKS URL.
 
-They are fetched at the start, every REFRESH_S, and when none of them has signed a token. A thread does it, so
-the event loop never waits. The gateways of a host share in a file what one of them has fetched, and how often
-they may ask. While the provider cannot be reached, the former keys stay, also after a restart.
+Keys are fetched at startup, every REFRESH_S, and when no known key verifies a token. Fetching runs in a
+thread, so it never blocks the event loop. The gateways of a host share the cached keys and a rate limit
+through a file. While the provider is unreachable, the previous keys stay in use, even across a restart.
 """
 
 from __future__ import annotations
@@ -35,32 +35,37 @@ from connserver.util.resolver import RESOLVER, is_address
 from connserver.util.text_file import decode_text
 
 REFRESH_S: Final = 600.0
-"""Interval at which the keys are fetched: a provider also removes keys that must not be accepted any more."""
+"""Interval of periodic fetches, which also pick up the revocation of keys."""
 RETRY_S: Final = Backoff(2.0, 60.0)
-"""First and longest pause after failures."""
+"""Backoff after failed fetches."""
 ABSENT_S: Final = 60.0
-"""So long a key that the provider did not have is not looked for again. A token that does not name its key,
-or has a wrong signature, is a reason to fetch keys only if they are older than this."""
+"""How long a key id that the provider did not have is negatively cached. A token without a key id, or with a
+wrong signature, triggers a fetch only if the keys are older than this.
+"""
 ABSENT_KEYS: Final = 256
-"""So many of them are remembered."""
+"""Maximum size of the negative cache."""
 PERIOD_S: Final = 600.0
 MAX_FETCHES: Final = 20
 """So often the gateways of a host ask the provider in PERIOD_S, whatever tokens they get."""
 CONNECT_S: Final = 3.0
 ANSWER_S: Final = 3.0
-"""Time for the whole answer, after the connection is open."""
+"""Timeout for the whole response, once the connection is open."""
 PATIENCE_S: Final = 4.0
-"""A login waits so long for keys; by default a client has 5 s to log in."""
+"""How long a login waits for keys. By default, a client has 5 s to log in."""
 ANSWER_BYTES: Final = 262_144
-"""Largest answer. With certificates, a key takes some KiB."""
+"""Maximum size of a response. A key with certificates takes a few KiB."""
 FILE: Final = "jwks.json"
 
 log = telemetry.get_logger(__name__)
 
 
 class Fetched(Struct, frozen=True):
-    """A JWKS. `at`: when it was fetched, in Unix seconds; 0: never. `tried`: the last attempts. `problem`:
-    why the newest one failed, or ""."""
+    """A cached JWKS. The field names are those of the shared file.
+
+    * `at`: the Unix time of the fetch, or 0 if none has succeeded.
+    * `tried`: the times of recent attempts.
+    * `problem`: why the latest attempt failed, or "".
+    """
 
     text: str = ""
     at: float = 0.0
@@ -69,7 +74,9 @@ class Fetched(Struct, frozen=True):
 
 
 class FetchedKeys:
-    """The keys at `address`. `folder`: where the gateways of this host share them; None: they do not."""
+    """A `KeySource` for the JWKS at `address`. The gateways of a host share it in `folder`, unless that is
+    None.
+    """
 
     def __init__(self, address: str, folder: Path | None = None) -> None:
         self._address = address
@@ -97,7 +104,7 @@ class FetchedKeys:
         return fitting(self._keys, algorithm, kid)
 
     def renew(self, algorithm: str, kid: str | None, has_signed: Callable[[Key], bool], wall: float) -> None:
-        """See KeySource. ClientError if the keys cannot be fetched, and the token can be of a new one."""
+        """See KeySource. Raises ClientError if the fetch failed and the token may be signed by a new key."""
         tried = fitting(self._keys, algorithm, kid)
         if self._work is None and self._may_look_for(kid, wall, is_new=not tried):
             self._fetch(
@@ -154,7 +161,7 @@ class FetchedKeys:
         threading.Thread(target=run, name="jwks", daemon=True).start()
 
     def _take(self) -> None:
-        """Use what the thread has got."""
+        """Adopt the result of the fetching thread, if it has finished."""
         if self._work is None or not self._work.done():
             return
         before, self._known, self._work = self._known, self._work.result(), None
@@ -174,10 +181,10 @@ def newer(
     wall: float,
     new_enough_s: float = 0.0,
 ) -> Fetched:
-    """The keys that another gateway of this host has fetched since, if they suit or are younger than
-    `new_enough_s`; else those of the provider.
+    """Return newer keys than `known`, from the host's shared cache or else from the provider.
 
-    If these cannot be had, the result is the newest ones known, with the problem.
+    Cached keys are used if they are younger than `new_enough_s`, or if they are current and `suits` accepts
+    them. If the fetch fails or is rate-limited, the result is the newest known keys with `problem` set.
     """
     with _shared(folder, address) as (shared, share):
         if shared.at > known.at:
@@ -210,7 +217,8 @@ def fetch(address: str) -> str:
     agent = {"User-Agent": f"ConnServer/{__version__}", "Accept": "application/json"}
     try:
         if not is_address(connection.host):
-            RESOLVER.look_up(connection.host).result(CONNECT_S)  # has no time limit in `connect`
+            # `connect` would resolve it without a timeout
+            RESOLVER.look_up(connection.host).result(CONNECT_S)
         connection.connect()
         # The timeout of a socket is for each of its reads, and a server could send one byte at a time.
         watchdog = threading.Timer(ANSWER_S, _interrupt, (connection.sock, late))
@@ -255,7 +263,7 @@ def _connection(address: str) -> HTTPConnection:
         return HTTPSConnection(host, target.port, timeout=CONNECT_S)
     request = Request(address)
     try:
-        ProxyHandler({}).proxy_open(request, proxy, "https")  # reads it as all programs in Python do
+        ProxyHandler({}).proxy_open(request, proxy, "https")  # parses the URL as urllib does
         connection = HTTPSConnection(request.host, timeout=CONNECT_S)
     except (ValueError, HTTPException):  # without the error, which can contain the password
         raise ValueError("HTTPS_PROXY has another form than http://user:password@host:port") from None
@@ -267,12 +275,12 @@ def _connection(address: str) -> HTTPConnection:
 def _interrupt(connected: socket.socket, late: threading.Event) -> None:
     late.set()
     with suppress(OSError):
-        socket.socket.shutdown(connected, socket.SHUT_RDWR)  # that of an SSLSocket would end TLS first
+        socket.socket.shutdown(connected, socket.SHUT_RDWR)  # SSLSocket.shutdown would tear down TLS first
 
 
 @contextmanager
 def _shared(folder: Path | None, address: str) -> Iterator[tuple[Fetched, Callable[[Fetched], None]]]:
-    """What the gateways of this host know, and a function that changes it. Others wait meanwhile."""
+    """Lock the host's shared cache, and yield its content and a function that replaces it."""
     with ExitStack() as stack:
         try:
             if folder is None:
@@ -296,7 +304,7 @@ def _shared(folder: Path | None, address: str) -> Iterator[tuple[Fetched, Callab
 
 
 def _read(data: bytes, address: str) -> Fetched:
-    """The content of the file; nothing if it is new, for another address, or was not written completely."""
+    """Parse the shared file. The result is empty if the file is new, truncated or for another address."""
     try:
         document = json.loads(data)
         known = Fetched(**document["keys"])

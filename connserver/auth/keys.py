@@ -1,4 +1,4 @@
-"""The keys that login tokens are verified with: a shared secret, a public key, or a JWKS (RFC 7517).
+"""The keys that verify login tokens: a shared secret, a public key, or a JWKS (RFC 7517).
 
 Invariant: a key is used only for algorithms of its own kind. A public key is no secret, so a gateway that
 accepted it as a shared one would accept tokens that anyone has signed.
@@ -43,13 +43,13 @@ _READERS: Final[dict[str, Callable[[bytes], Key]]] = {
 """The function that reads a single key, by the first two letters of an algorithm of RFC 7518 or RFC 8037."""
 
 UNREADABLE: Final = (JoseError, ValueError, TypeError, KeyError, AttributeError, RecursionError)
-"""What joserfc raises for keys and tokens that are not what they should be."""
+"""The exceptions that joserfc raises for malformed keys and tokens."""
 
 log = telemetry.get_logger(__name__)
 
 
 class KeySource(Protocol):
-    """Where a gateway has its keys from. `wall` is in Unix seconds."""
+    """Provides a gateway's verification keys. `wall` is Unix time in seconds."""
 
     @property
     def problem(self) -> str:
@@ -59,19 +59,23 @@ class KeySource(Protocol):
         """The keys that can have signed a token with this header."""
 
     def renew(self, algorithm: str, kid: str | None, has_signed: Callable[[Key], bool], wall: float) -> None:
-        """None of the keys from `find` has signed a token: get newer ones, unless that has just been done.
-        Undecided while it goes on."""
+        """Fetch newer keys because none from `find` verified a token, unless that was just done.
+
+        Raises Undecided while the fetch is in progress.
+        """
 
     def refresh(self, wall: float) -> None:
         """Read the keys again if they may have changed. Called at intervals, and after SIGHUP."""
 
     def wait(self) -> None:
-        """Block until the keys are there that are being fetched. For threads, not for a gateway."""
+        """Block until a fetch in progress has finished. Never call this on a gateway's event loop."""
 
 
 def fitting(keys: Iterable[Key], algorithm: str, kid: str | None) -> list[Key]:
-    """The keys for this algorithm that have this `kid`, then those without one. Without `kid`, all for the
-    algorithm."""
+    """Return the keys for this algorithm: those with this `kid` first, then those without one.
+
+    If `kid` is None, all keys for the algorithm match.
+    """
     found, model = [], JWSRegistry.algorithms[algorithm]
     for key in keys:
         try:
@@ -84,8 +88,10 @@ def fitting(keys: Iterable[Key], algorithm: str, kid: str | None) -> list[Key]:
 
 
 class FileKeys:
-    """The keys in `secret_file`. ConfigError at the start if they cannot be used; if that happens to a
-    changed file, the former keys stay."""
+    """A `KeySource` for `secret_file`. Raises ConfigError if the file is unusable at startup.
+
+    If it becomes unusable later, the previous keys stay in use.
+    """
 
     def __init__(self, config: AuthConfig, algorithms: tuple[str, ...]) -> None:
         if config.secret_file is None:
@@ -121,10 +127,10 @@ class FileKeys:
         log.info("auth.keys_changed", file=str(self._file))
 
     def wait(self) -> None:
-        """See KeySource. They are always there."""
+        """See KeySource. Keys from a file are always available."""
 
     def _exposure(self) -> str:
-        """What is wrong if others can read a shared secret: with it, one can log in as any user."""
+        """Return a warning if other users can read a shared secret, which would let them log in as anyone."""
         if not any(isinstance(key, OctKey) for key in self._keys):
             return ""
         try:
@@ -177,7 +183,7 @@ def _is_short(key: Key) -> bool:
 
 
 def _json(content: bytes) -> Any:
-    """The value of a JSON text; None if it is none."""
+    """Parse JSON; return None if it is invalid."""
     try:
         return json.loads(decode_text(content))
     except (ValueError, RecursionError):
@@ -193,9 +199,10 @@ def _imported(read: Callable[..., Key], *arguments: Any) -> Key | None:
 
 
 def _single(content: bytes, algorithms: tuple[str, ...]) -> tuple[Key, ...]:
-    """The key in a file that is no JWKS: a public key, or a shared secret.
+    """Read a file that is not a JWKS, and so holds a public key or a shared secret.
 
-    A secret gives a key for each form in which other programs may have read it from its file."""
+    A secret yields one key for each way in which other programs may have read the file.
+    """
     kinds = {name[:2] for name in algorithms}
     if not kinds or not kinds <= _READERS.keys() or ("HS" in kinds and len(kinds) > 1):
         raise ValueError(f"jwt_algorithms {list(algorithms)} need different kinds of keys, or an unknown one")

@@ -1,7 +1,7 @@
-"""Keys with which a browser or an app is the same player each time.
+"""Player keys, which give a browser or an app a persistent identity without an account.
 
-A client makes its key itself and keeps it. The name of its player is a hash of the key: so only the key opens
-that name, also when nothing about the player is stored any more.
+A client generates and stores its own key. The player's name is a hash of the key, so only that key can log in
+under the name, even if nothing about the player is stored any more.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ def player_of(key: object) -> str:
     """The name of the player with this key; "" if it is not such a key."""
     if not isinstance(key, str) or not _is_key(key):
         return ""
-    # 120 bits: nobody finds another key for a name, not even for one of a billion
+    # With 120 bits, finding a second key is infeasible even against a billion names.
     return "player-" + b32encode(sha256(key.encode()).digest()[:15]).decode().lower()
 
 

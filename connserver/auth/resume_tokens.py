@@ -1,7 +1,7 @@
-"""Resume tokens: `SESSION.SECRET`, the text with which a client resumes its session at any gateway.
+"""Resume tokens, `SESSION.SECRET`, with which a client resumes its session at any gateway.
 
-Only the client has the secret. A gateway makes it, and gives the workers a digest in its place, so that no
-log, archive or dump has anything that resumes a session.
+Only the client keeps the secret. A gateway generates it and passes a digest to the workers, so that nothing
+in a log, archive or dump can resume a session.
 """
 
 from __future__ import annotations
@@ -10,11 +10,13 @@ from hashlib import blake2b
 
 
 def digest_of(secret: str) -> str:
-    """What is stored of a secret. It must stay the same: sessions of earlier releases are resumed by it."""
+    """Return the stored digest of a secret. The function must never change, or stored sessions could not
+    resume.
+    """
     return blake2b(secret.encode(), digest_size=16, person=b"cs-resume").hexdigest()
 
 
 def hashed(token: str) -> str:
-    """The token with the digest of its secret, as workers know it."""
+    """Replace a token's secret with its digest, which is the form that workers see."""
     session, _, secret = token.partition(".")
     return f"{session}.{digest_of(secret)}"

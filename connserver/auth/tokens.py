@@ -39,10 +39,10 @@ SHOWN_CHARS: Final = 200
 """Longest value of a claim in an error message."""
 
 _SHOWN_CLAIMS: Final = {"name": 256, "picture": 2_048}
-"""The claims that plugins get, with their greatest length; see OpenID Connect Core, 5.1."""
+"""The claims passed to plugins, with their maximum lengths; see OpenID Connect Core, 5.1."""
 
 _AROUND_TOKEN: Final = "\ufeff\"' \t\r\n"
-"""What can surround a token that was read from a file: no token contains it."""
+"""Characters that can surround a token read from a file, and never occur in one."""
 
 
 class _Registry(jws.JWSRegistry):
@@ -79,7 +79,7 @@ class Tokens:
         self._keys.refresh(wall)
 
     def wait(self) -> None:
-        """Block until the keys are there for which `identify` has raised Undecided."""
+        """Block until the fetch for which `identify` raised Undecided has finished."""
         self._keys.wait()
 
     def identify(self, message: Message, wall: float) -> UserIdentity:
@@ -106,7 +106,7 @@ class Tokens:
         if named not in (None, "") and forms_of(user_name(named, "unauthorized"))[-1] != forms_of(user)[-1]:
             raise ClientError("unauthorized", "login: `user` is not the user of the token; leave `user` out")
         roles = roles_in(claim(claims, config.jwt_roles_claim))
-        # Providers use these names without knowing what they do here.
+        # A provider's roles can collide with these names, which have a special meaning here.
         owned = (GUEST_ROLE, BOT_ROLE) if config.provider == "jwt" else (BOT_ROLE,)
         roles = tuple(role for role in roles if role not in owned)
         until = float(min(claims["exp"], LARGEST_INTEGER) + config.jwt_leeway_s)
@@ -188,8 +188,7 @@ def unverified_claim(token: str, name: str) -> list[str]:
 
 
 def claim(claims: Mapping[str, Any], name: str) -> Any:
-    """The value of a claim; `realm_access.roles` is `roles` in `realm_access`, if no claim has the whole
-    name."""
+    """Return a claim's value. A dotted name such as `realm_access.roles` is a path, unless it names a claim."""
     if name in claims:
         return claims[name]
     value: Any = claims
@@ -199,8 +198,10 @@ def claim(claims: Mapping[str, Any], name: str) -> Any:
 
 
 def roles_in(value: object) -> tuple[str, ...]:
-    """The roles in a claim: a list, names in one text, or a map with them as keys. Other values are ignored,
-    because providers have roles that mean nothing here."""
+    """Extract the roles from a claim: a list, a delimited string, or a map with the roles as keys.
+
+    Other values are ignored, because providers have roles that mean nothing here.
+    """
     if isinstance(value, str):
         value = re.split(r"[\s,]+", value)
     elif isinstance(value, dict):

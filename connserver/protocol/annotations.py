@@ -1,8 +1,8 @@
-"""Reads the annotations of plugins, which say what a value can be.
+"""Parses the type annotations of plugins into a small type model.
 
-Fields of objects, arguments and results have the same types, so only this module reads them. Others make of
-them what they need: `conversion` converts what clients send, `partition/objects/fields.py` checks what is
-stored, and `cli/game_types` writes types for clients.
+Object fields, arguments and results all support the same types, so this is the only module that interprets
+annotations. From its model, `conversion` converts what clients send, `partition.objects.fields` validates
+what is stored, and `cs-cluster types` generates types for clients.
 """
 
 from __future__ import annotations
@@ -53,14 +53,16 @@ class Bounds:
 
 @dataclass(frozen=True, slots=True)
 class Boundable:
-    """A type that can have `Bounds`. They restrict what callers send, but do not make it another type."""
+    """A type that can have `Bounds`. Bounds restrict what callers send, but are ignored when comparing types."""
 
     bounds: Bounds | None = field(default=None, compare=False, kw_only=True, repr=False)
 
 
 @dataclass(frozen=True, slots=True)
 class Word(Boundable):
-    """A simple type: text, integer, number, boolean, bytes, null or any; reference: `Ref`; id: `ObjectId`."""
+    """A primitive type: text, integer, number, boolean, bytes, null, any, reference (`Ref`) or id
+    (`ObjectId`).
+    """
 
     name: str
 
@@ -72,7 +74,9 @@ class ListOf(Boundable):
 
 @dataclass(frozen=True, slots=True)
 class TupleOf(Boundable):
-    """A tuple, which messages carry as a list: with a type for each position, or one for all (`repeats`)."""
+    """A tuple, sent as a list. It has one type per position, or a single type for all items if `repeats` is
+    set.
+    """
 
     items: tuple[Type, ...]
     repeats: bool = False
@@ -80,26 +84,26 @@ class TupleOf(Boundable):
 
 @dataclass(frozen=True, slots=True)
 class MapOf(Boundable):
-    """A map with any keys."""
+    """A map with arbitrary string keys."""
 
     item: Type
 
 
 class OneOf(Struct, frozen=True):
-    """One of several types."""
+    """A union of types."""
 
     options: tuple[Type, ...]
 
 
 class Choice(Struct, frozen=True):
-    """One of these values."""
+    """A `Literal`: one of these values."""
 
     values: tuple[Any, ...]
 
 
 @dataclass(frozen=True, slots=True)
 class Member:
-    """A member of a record. `is_optional`: it can be missing. A value without it gets the `default`."""
+    """A member of a TypedDict. If it is missing, it gets its `default`, or stays absent if `is_optional`."""
 
     name: str
     type: Type
@@ -120,7 +124,7 @@ class Record(Struct, frozen=True):
 
 
 class Unknown(Struct, frozen=True):
-    """What no value of the model can be. `advice`: what to write instead."""
+    """An annotation that the data model does not support. `advice` says what to write instead."""
 
     annotation: Any
     advice: str
@@ -154,7 +158,7 @@ ALIAS_DEPTH: Final = 4
 
 
 def read_annotation(annotation: Any, inside: tuple[Any, ...] = ()) -> Type:
-    """The type that an annotation means. `inside`: the TypedDicts and type aliases around it."""
+    """Parse an annotation. `inside` holds the enclosing TypedDicts and aliases, to detect recursion."""
     with suppress(KeyError, TypeError):  # the metadata of `Annotated` need not be hashable
         return _WORDS[annotation]
     if annotation == Value:
@@ -187,7 +191,7 @@ def read_annotation(annotation: Any, inside: tuple[Any, ...] = ()) -> Type:
 
 
 def shown_annotation(annotation: Any) -> str:
-    """An annotation as an error message shows it."""
+    """Format an annotation for an error message."""
     return annotation.__name__ if isinstance(annotation, type) else str(annotation).replace("typing.", "")
 
 
@@ -212,8 +216,8 @@ def _bounded(type_: Type, bounds: Bounds, annotation: Any) -> Type:
 
 
 def _reference(annotation: Any, origin: Any) -> Type:
-    """A reference, or what no value can be."""
-    # Imported only for plugins: gateways convert numbers, and need nothing of the API for plugins.
+    """Parse `Ref`. Any other annotation that gets this far is `Unknown`."""
+    # Imported lazily: gateways convert only numbers, and need not load the plugin API.
     from connserver.protocol.objects import Object
     from connserver.protocol.references import Ref
 

@@ -1,19 +1,19 @@
 """Converts the values that a client sent to the types that a callback's annotations require.
 
-JSON and msgpack have types, so their values are only checked. Classic and XML have none: their values arrive
-as text, and the annotation decides what the text means:
+JSON and msgpack are typed, so their values are only validated. Classic and XML values arrive as strings, and
+the annotation determines how they are parsed:
 
 * Boolean: `true` or `1`, `false` or `0`. Integer and float: decimal, with an optional sign and exponent.
   Bytes: base64 with padding. Object id: 16 hex digits or `partition:local`.
-* Empty text is an empty list, map or bytes where the annotation requires one, and null where only null fits.
-  Classic and XML also have marks for null and empty values, which arrive as such.
-* A single value is accepted as a list of one, and repeated XML elements only as a list. So a client that
-  repeats elements also works if there is just one.
-* A float without a fraction is accepted as an integer, because some client languages have only one type of
-  number; an integer is accepted as a float. Numbers are never rounded.
-* For `A | B` a value that already has one of the types is kept; otherwise the types are tried in order.
+* An empty string is an empty list, map or bytes where the annotation requires one, and null where only null
+  fits. Classic and XML can also mark null and empty values explicitly.
+* A single value is accepted as a list of one item, and repeated XML elements only as a list. A client that
+  repeats elements therefore also works when there is just one.
+* A float without a fractional part is accepted as an integer, because some client languages have only one
+  number type. An integer is accepted as a float. Numbers are never rounded.
+* For `A | B`, a value that already has one of the types is kept; otherwise the types are tried in order.
 
-A value that does not fit raises ValueError; its message continues the name of the argument.
+An invalid value raises ValueError, with a message that is meant to follow the argument's name.
 """
 
 from __future__ import annotations
@@ -56,16 +56,16 @@ _BOOLEANS: Final = {"true": True, "1": True, "false": False, "0": False}
 
 
 def convert(value: Value, annotation: Any) -> Value:
-    """Convert a value to the type of `annotation`; ValueError says what is wrong.
+    """Convert a value to the type of `annotation`. Raises ValueError if it does not fit.
 
-    Possible annotations: all that fields of objects can have, ObjectId, and tuple[A, B], for which the result
-    is a list, since the model has no tuples. TypeError for any other.
+    Supports all annotations of object fields, ObjectId, and tuple[A, B], which yields a list because the data
+    model has no tuples. Any other annotation raises TypeError.
     """
     return _kind(annotation).convert(value)
 
 
 def converter(annotation: Any) -> Converter:
-    """`convert` for one annotation, prepared once."""
+    """Compile an annotation into a function that behaves like `convert`."""
     return _prepared(read_annotation(annotation)).convert
 
 
@@ -75,7 +75,7 @@ def type_name(annotation: Any) -> str:
 
 
 def to_text(value: Value) -> str:
-    """A value as classic and XML write it. Null is empty text; lists and maps have no text form."""
+    """Format a scalar for the classic and XML encodings. Null becomes an empty string."""
     write = _WRITERS.get(type(value))
     if write is None:
         raise TypeError(f"{shown(value)} has no text form")
@@ -94,7 +94,7 @@ _WRITERS: Final[dict[type, Callable[[Any], str]]] = {
 
 @dataclass(frozen=True, slots=True)
 class _Kind:
-    """A prepared annotation. `native`: the types whose values need no conversion."""
+    """A compiled annotation. Values of the `native` types need no conversion."""
 
     name: str
     convert: Converter
@@ -194,7 +194,7 @@ def _refuse_siblings(value: Value) -> None:
 
 
 def _reference_kind() -> _Kind:
-    """References are ids of objects as text; "user:NAME" is the object of a user."""
+    """A reference is an object id as a string, or "user:NAME" for a user's object."""
     from connserver.protocol.references import Ref  # as in `annotations`: only for plugins
 
     def to_reference(value: Value) -> Value:
@@ -223,8 +223,10 @@ _WORDS: Final = {
 
 @lru_cache(maxsize=4096, typed=True)
 def _kind(annotation: Any) -> _Kind:
-    """Prepare one of the server's own annotations. Those of plugins are not cached, because `A | B` equals
-    `B | A` although their order decides the conversion."""
+    """Compile and cache one of the server's own annotations.
+
+    Plugins' annotations are not cached, because `A | B` equals `B | A` although the order affects conversion.
+    """
     return _prepared(read_annotation(annotation))
 
 
@@ -248,7 +250,7 @@ def _bounded_kind(kind: _Kind, bounds: Bounds) -> _Kind:
 
 
 def _violated(number: float, lowest: float | None, highest: float | None) -> str:
-    """The limit that a number violates, in words, or ""."""
+    """Describe the bound that a number violates, or return ""."""
     if lowest is not None and number < lowest:
         return f"at least {lowest}"
     return f"at most {highest}" if highest is not None and number > highest else ""
@@ -289,7 +291,7 @@ def _items(value: Value) -> list[Value] | None:
 
 
 def _converted(kinds: Iterable[_Kind], items: list[Value]) -> list[Value]:
-    """Each item as its kind; the error names the item."""
+    """Convert each item with its converter. An error names the item's index."""
     out: list[Value] = []
     for kind, item in zip(kinds, items, strict=False):
         try:
@@ -375,7 +377,7 @@ def _record_kind(record: Record) -> _Kind:
 
 
 def _union_kind(kinds: list[_Kind]) -> _Kind:
-    # null last, so that empty text becomes the empty value of another type first
+    # Try null last, so that an empty string becomes the empty value of another type if possible.
     kinds.sort(key=lambda kind: kind.convert is _null)
     name = " or ".join(kind.name for kind in kinds)
     native = frozenset[type]().union(*(kind.native for kind in kinds))

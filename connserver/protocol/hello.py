@@ -12,10 +12,10 @@ SERVER = f"connserver/{__version__}"
 
 
 def hello_fields(message: Message, limits: Limits, keepalive_ms: int, wall: float) -> Message:
-    """The fields of the reply: protocol version, limits and time.
+    """Return the fields of the reply: protocol version, limits and time.
 
-    A client of a later protocol version gets the newest one that this server has. `wall` is in Unix seconds.
-    ClientError `bad_argument` if the version is invalid.
+    A client that requests a later protocol version gets the newest one that this server supports. `wall` is
+    Unix time in seconds. Raises ClientError `bad_argument` if the version is invalid.
     """
     asked = message.get("protocol", PROTOCOL_VERSION)
     try:

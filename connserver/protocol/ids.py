@@ -68,7 +68,7 @@ def format_oid(oid: int) -> str:
 
 
 def is_oid(text: str) -> bool:
-    """Whether a text has the form of an id, which `parse_oid` reads."""
+    """Whether a string has one of the forms that `parse_oid` accepts."""
     return bool(_HEX.match(text) or _PAIR.match(text))
 
 
@@ -97,20 +97,20 @@ SPLIT_ERA = 2
 
 
 def op_before(group: int) -> int:
-    """The op after which the log of a group begins that came from a division.
+    """Return the op after which the log of a group created by a split starts.
 
-    No earlier group gets so far, so the changes of an object have growing ops. It is known before the
-    division, so the log can wait for the new group.
+    No earlier group ever reaches this op, so the ops of an object's changes keep increasing across splits. It
+    is known before the split, so the new group's log can be prepared in advance.
     """
     return group << 40
 
 
 @dataclass(frozen=True)
 class Groups:
-    """The partition groups of a cluster: which partitions each one has.
+    """The assignment of partitions to the partition groups of a cluster.
 
-    `firsts`: the first partition of each group, by its number. A group has all partitions up to the next
-    first one, whatever the number of the group there.
+    `firsts` holds the first partition of each group, indexed by group number. A group owns all partitions up
+    to the next higher entry. After a split, the entries are no longer sorted.
     """
 
     firsts: tuple[int, ...]
@@ -132,7 +132,7 @@ class Groups:
         return tuple(sorted(self.firsts))
 
     def of(self, oid: int) -> int:
-        """The group that has an object."""
+        """Return the group that owns an object."""
         return self.in_order[bisect_right(self._edges, oid >> LOCAL_BITS) - 1]
 
     def partitions(self, group: int) -> tuple[PartitionId, PartitionId]:
@@ -143,7 +143,7 @@ class Groups:
         return PartitionId(first), PartitionId(last)
 
     def needed_for(self, group: int) -> int:
-        """How many groups must be known, by the order of numbers, to know the partitions of this one."""
+        """Return how many groups, counted in order of creation, determine this group's partitions."""
         order = self.in_order
         return max(order[order.index(group) : order.index(group) + 2]) + 1
 
@@ -157,5 +157,5 @@ class Groups:
 
 @cache
 def even_groups(count: int) -> Groups:
-    """So many groups, as a cluster begins with them: all have the same number of partitions, or one more."""
+    """Return the initial layout of `count` groups, whose sizes differ by at most one partition."""
     return Groups(tuple(-(-group * PARTITIONS // count) for group in range(count)))

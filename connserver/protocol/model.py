@@ -1,12 +1,12 @@
-"""The data model of client messages, which is the same for all encodings.
+"""The data model of client messages, which is common to all encodings.
 
 A message is a map of names to values. A value is null, a boolean, an integer within ±(2^53-1), a finite
-float, text of XML 1.0 characters, bytes, a list, or a map. The keys of such an inner map can be any text of
-up to 256 characters, for example names of users. Every encoding can carry these values, and every client
-language can represent them. Classic and XML have no types: their values stay text until
-`connserver.protocol.conversion` converts them to what a callback's annotation requires.
+float, a string of XML 1.0 characters, bytes, a list or a map. The keys of nested maps can be any such string
+of up to 256 characters, such as user names. Every encoding can carry these values, and every client language
+can represent them. Classic and XML are untyped: their values remain strings until
+`connserver.protocol.conversion` converts them according to a callback's annotations.
 
-`pack` and `unpack` are the canonical form (msgpack), which processes exchange and logs contain.
+`pack` and `unpack` implement the canonical form (msgpack), which is used between processes and in logs.
 """
 
 from __future__ import annotations
@@ -48,10 +48,10 @@ else:
 
 
 class Siblings(_Siblings):
-    """Elements with the same name side by side in an XML message, in order.
+    """Sibling elements with the same name in an XML message, in order.
 
-    They are a list if the annotation requires a list, and otherwise a duplicate name. That is only known once
-    the callback is, so the class is kept by `pack` and `unpack`.
+    They are a list if the annotation requires one, and otherwise a duplicate name. Only the worker knows the
+    annotation, so `pack` and `unpack` preserve this class.
     """
 
     __slots__ = ()
@@ -64,11 +64,11 @@ def is_name(text: str) -> bool:
 
 def is_key(key: object) -> bool:
     """Whether this can be a key of a map inside a message or object."""
-    return is_text(key) and len(key) <= KEY_CHARS  # type: ignore[arg-type]  # it is a text
+    return is_text(key) and len(key) <= KEY_CHARS  # type: ignore[arg-type] # is_text has checked the type
 
 
 def is_text(value: object) -> bool:
-    """Whether this is a text of the model."""
+    """Whether this is a string that the data model allows."""
     return type(value) is str and (value.isprintable() or not _outside_xml(value))
 
 
@@ -83,7 +83,7 @@ def check_message(message: Any, limits: Limits, require_msg: bool = True) -> int
         raise ClientError("bad_message", f"a message must be a map of fields, not {type_word(message)}")
     levels = limits.nesting_levels
     if not require_msg and type(message.get("id")) is int and abs(message["id"]) > LARGEST_INTEGER:
-        message = {**message, "id": 0}  # the request was refused for its `id`, and the reply has the same
+        message = {**message, "id": 0}  # the reply echoes the out-of-range `id` for which it was rejected
     members = measure(message, levels if levels < MAX_LEVELS else MAX_LEVELS, limits.fields, True)
     if require_msg:
         method = message.get("msg")
@@ -129,7 +129,7 @@ def measure(container: Any, levels: int, fields: int, is_message: bool = False) 
                     "bad_message", f"{_place(container, value)} is an integer outside ±(2^53-1)"
                 )
         elif kind is dict or kind is list or kind is Siblings:
-            if value or levels == 1:  # thousands of empty ones are checked without a call for each
+            if value or levels == 1:  # saves a call for each of possibly thousands of empty containers
                 members += measure(value, levels - 1, fields)
         elif kind is float:
             if not _MIN_INTEGER <= value <= LARGEST_INTEGER:
@@ -145,9 +145,9 @@ def measure(container: Any, levels: int, fields: int, is_message: bool = False) 
 
 _MIN_INTEGER: Final = -LARGEST_INTEGER
 _known_names: set[Any] = set()
-"""Names found to be names lately, so that most are looked up instead of matched."""
+"""A cache of validated names, so that most names need a lookup instead of a regular expression."""
 _MAX_KNOWN_NAMES: Final = 4096
-"""Beyond it all are forgotten: a client that invents names costs the others a match each, no memory."""
+"""The cache is cleared at this size, so a client that invents names cannot exhaust memory."""
 
 
 def _check_names(message: dict[Any, Any]) -> None:
@@ -174,7 +174,7 @@ def _remember(names: Collection[str]) -> None:
 
 
 def _place(container: Any, value: object) -> str:
-    """The place of an invalid value in its map or list, for an error message."""
+    """Describe the position of an invalid value in its map or list, for an error message."""
     if type(container) is dict:
         return "the field " + next(shown(name) for name, member in container.items() if member is value)
     return "an item of a list"
@@ -200,21 +200,21 @@ def bad_key(key: object) -> str:
 
 
 def bad_text(text: str) -> str:
-    """What is wrong with a text that XML 1.0 cannot contain. The name of its field comes before it."""
+    """Describe the character that XML 1.0 forbids in a string. The result follows the field's name."""
     found = _outside_xml(text)
     where = f"U+{ord(found[0]):04X} at {found.start()}" if found else "a character"
     return f"contains {where}, which XML 1.0 does not allow"
 
 
 def shown(value: object) -> str:
-    """A value as an error message shows it: short and on one line."""
+    """Format a value for an error message, briefly and on one line."""
     if type(value) is not str:
         return type_word(value)
     return ascii(value if len(value) <= 40 else value[:37] + "...")
 
 
 def type_word(value: object) -> str:
-    """The type of a value in the words of the protocol."""
+    """Name a value's type in the protocol's terms."""
     return _TYPE_WORDS.get(type(value)) or f"a {type(value).__name__}"
 
 
@@ -235,7 +235,7 @@ _SIBLINGS_CODE: Final = 1
 
 
 def _pack_rest(value: object) -> msgpack.ExtType:
-    """Packs what is not exactly a type of the model; called by the packer."""
+    """The packer's fallback for values whose exact type is not in the data model."""
     if type(value) is Siblings:
         items = msgpack.packb(list(value), strict_types=True, default=_pack_rest)
         return msgpack.ExtType(_SIBLINGS_CODE, items)
@@ -262,8 +262,10 @@ def unpack(data: bytes) -> Message:
 
 
 def unpack_checked(data: bytes) -> Message:
-    """The same in half the time, for messages that another process has checked: duplicate names are not
-    detected."""
+    """Unpack a message that another process has validated.
+
+    It is twice as fast as `unpack`, because it does not detect duplicate names.
+    """
     try:
         message = msgpack.unpackb(data, strict_map_key=True, ext_hook=_unpack_rest)
     except (ValueError, TypeError, msgpack.UnpackException):
@@ -272,7 +274,7 @@ def unpack_checked(data: bytes) -> Message:
 
 
 def unique_map(pairs: list[tuple[Any, Any]]) -> dict[Any, Any]:
-    """A map of these members; ValueError if a name occurs twice."""
+    """Build a dict from pairs. Raises ValueError if a name occurs twice."""
     found = dict(pairs)
     if len(found) != len(pairs):
         seen: set[Any] = set()

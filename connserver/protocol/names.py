@@ -1,7 +1,8 @@
-"""Names that people type: which characters they can have, and when two of them are the same.
+"""Validation and Unicode normalization of user and room names, and the names that tools rely on.
 
-Unicode can write é as one character or as e with an accent, and which one a client sends depends on its
-keyboard and system. New users get the first form (NFC). Earlier releases kept names as they were typed.
+Unicode can represent é as one character or as e followed by a combining accent, and which one a client sends
+depends on its keyboard and operating system. New users are stored in the composed form (NFC). Earlier
+releases stored names as they were typed.
 """
 
 from __future__ import annotations
@@ -14,25 +15,28 @@ from unicodedata import name as unicode_name
 from connserver.limits import USER_NAME_CHARS
 
 EARLIER_CHARS: Final = 64
-"""Length of the names of earlier releases, which kept both forms."""
+"""Maximum length of a name in earlier releases, which did not normalize names."""
 
 NORMALIZED_CHARS: Final = 4 * USER_NAME_CHARS
 
 BENCH_ROOMS: Final = "bench-"
 DRILL_ROOMS: Final = "drill-"
-"""Names of the rooms of `cs-cluster bench` and `drill` begin so. All clients can enter these."""
+"""The prefixes of the rooms of `cs-cluster bench` and `cs-cluster drill`, which any client may join."""
 
 JUDGE: Final = "judge-player"
 FIND_REMNANT: Final = "find-remnant"
 JUDGE_REMNANT: Final = "judge-remnant"
 DISMISS: Final = "dismiss-player"
 LIST_REPORTS: Final = "list-reports"
-"""Methods of `connserver.parts.Moderation` end so. By that `cs-cluster user ban` finds them in a cluster: no
-function of a plugin can have such a name."""
+"""The suffixes by which `cs-cluster user ban` finds the methods of `connserver.parts.Moderation`. They are
+not valid identifiers, so they cannot collide with a plugin's functions.
+"""
 CONDUCT: Final = "conduct"
-"""And its kind of object beside the user object, which has the mutes and bans of a player."""
+"""The suffix of the Moderation kind that accompanies a user object and holds the player's mutes and bans."""
 TOMBSTONE: Final = "tombstone"
-"""Its kind on which `FIND_REMNANT` runs, named by the ID of the deleted user object."""
+"""The suffix of the Moderation kind on which `FIND_REMNANT` runs. It is named after a deleted user's object
+ID.
+"""
 TAKE_ACCOUNT_NAME: Final = "take-name"
 RESET_PASSWORD: Final = "reset"
 ACCOUNT_NAME_KIND: Final = "name"
@@ -57,16 +61,16 @@ _INVISIBLE: Final = re.compile(
     """,
     re.VERBOSE,
 )
-"""Characters that nobody sees, although `str.isprintable` accepts them."""
+"""Characters that are invisible although `str.isprintable` accepts them."""
 
 
 def composed(name: str) -> str:
-    """The form in which names of rooms are stored and sent. It can be three times as long."""
+    """Return the NFC form, in which room names are stored and sent. It can be up to three times as long."""
     return _normalized("NFC", name)
 
 
 def _normalized(form: Literal["NFC", "NFD", "NFKC"], name: str) -> str:
-    """Normalization takes quadratic time, so a text that is too long for any name stays as it is."""
+    """Normalize a name. This takes quadratic time, so a string too long to be a name is returned unchanged."""
     return name if len(name) > NORMALIZED_CHARS or name.isascii() else normalize(form, name)
 
 
@@ -76,7 +80,7 @@ def folded(name: str) -> str:
 
 
 def forms_of(name: str) -> list[str]:
-    """The forms under which a user can be stored, in the order in which to look; a new one gets the last."""
+    """Return the forms under which a user may be stored, in lookup order. A new user gets the last one."""
     if name.isascii():
         return [name]
     stored, decomposed = composed(name), _normalized("NFD", name)
@@ -106,10 +110,10 @@ def is_displayable(name: str) -> bool:
 
 
 def invisible_in(name: str) -> str:
-    """The first character of a name that nobody sees, such as "U+FE0F VARIATION SELECTOR-16", or "".
+    """Describe the first invisible character of a name, such as "U+FE0F VARIATION SELECTOR-16", or return "".
 
-    With it the name of a new user would look like that of another one. Users of earlier releases can have
-    such names.
+    Such a character would let a new user impersonate another. Users created by earlier releases can have
+    them.
     """
     for found in () if name.isascii() and "  " not in name else _INVISIBLE.finditer(name):
         if not (_JOINERS.match(found[0]) and _joins(found)):

@@ -1,8 +1,8 @@
-"""Packs values with MessagePack: packers that are used again and again, and headers of lists and maps.
+"""Reusable MessagePack packers, and the headers of lists and maps.
 
-Making a `msgpack.Packer` takes longer than using it, so those on the path of messages are used again. One
-that raises a MemoryError keeps the bytes that it could not return, and would put them before its next result.
-So no other module makes one.
+Creating a `msgpack.Packer` takes longer than using it, so hot paths reuse them. After a MemoryError, a packer
+retains the bytes that it could not return and would prepend them to its next result. The wrappers here reset
+it, and no other module may create one.
 """
 
 from __future__ import annotations

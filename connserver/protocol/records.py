@@ -1,10 +1,10 @@
-"""Typed records: declaring them, and packing and reading them with MessagePack.
+"""Typed records, and their encoding with MessagePack.
 
-A record is an immutable `msgspec.Struct`. What is read is checked against its annotations, inside lists and
-maps, too. Records that belong together have a base class that says how they are packed, and a tag each:
+A record is an immutable `msgspec.Struct`. Decoding validates it against its annotations, including nested
+values. Related records share a base class that defines their encoding, and each has its own tag:
 
     class Operation(Record, tag_field="op"):
-        "What one partition group asks of another: a map with the kind under `op`."
+        "A request from one partition group to another: a map with its tag under `op`."
 
     class Join(Operation, tag="join"):
         room: str
@@ -16,16 +16,16 @@ maps, too. Records that belong together have a base class that says how they are
     read_operation = record_reader(Join | Leave)
     read_operation(pack_record(Join("lobby")))  # Join(room='lobby', members=[])
 
-With the base class `Row` a record is packed as the list `[tag, field, …]`, without names.
+A subclass of `Row` is packed as the array `[tag, field, …]`, without names.
 
-An older release ignores fields that a newer one has added, and a newer one uses the default of those that are
-missing. So a field that is added needs a default and, in a list, the last place. A tag or a name always keeps
-its meaning.
+An older release ignores fields that a newer one has added, and a newer release uses the defaults of missing
+fields. A new field therefore needs a default and, in a `Row`, must come last. The meaning of a tag or a field
+name never changes.
 
-`Annotated[str, Meta(max_length=64)]` limits a value. Rules for several fields belong in `__post_init__`. That
-also runs for what is read: a ValueError there becomes a WireError.
+`Annotated[str, Meta(max_length=64)]` constrains one value. Constraints on several fields belong in
+`__post_init__`, which also runs when decoding; a ValueError raised there becomes a WireError.
 
-`convert(value, Join)` makes a record of a map or list that has been read already, or raises a ValueError.
+`convert(value, Join)` builds a record from an already decoded map or list, or raises ValueError.
 """
 
 from __future__ import annotations
@@ -55,22 +55,23 @@ __all__ = [
 R = TypeVar("R")
 
 Number: TypeAlias = Annotated[int, Meta(ge=0, le=2**63 - 1)]
-"""A position, a count, an id, …"""
+"""A non-negative 64-bit integer, such as a position, a count or an id."""
 
 _FIRST_BYTES = 256
-"""Most records fit into these; for others the buffer grows."""
+"""Initial size of the encoding buffer, which is enough for most records."""
 
 
 def _plain_text(value: object) -> str:
-    """The text that a `str` of a subclass, such as a `Ref`, stands for."""
+    """Convert an instance of a `str` subclass, such as a `Ref`, to a plain string."""
     if isinstance(value, str):
         return str(value)
     raise TypeError(f"a {type(value).__name__} cannot be packed")
 
 
 _pack_into = Encoder(enc_hook=_plain_text).encode_into
-"""`Encoder.encode` crashes the process if its buffer cannot grow. This raises a MemoryError, and the next
-result has nothing of the one that did not fit."""
+"""Used instead of `Encoder.encode`, which crashes the process if its buffer cannot grow. This raises
+MemoryError, and leaves nothing behind for the next call.
+"""
 
 
 @dataclass_transform(frozen_default=True, field_specifiers=(field,))
@@ -79,12 +80,11 @@ class Record(Struct, frozen=True):
 
 
 class Row(Record, array_like=True):
-    """A record that is packed as the list of its fields, without names; before them comes its tag, if it has
-    one."""
+    """A record packed as an array: its tag, if it has one, followed by its fields."""
 
 
 def pack_record(record: Struct | tuple[Struct, ...] | dict[Any, Any] | int, before: bytes = b"") -> bytes:
-    """A record, several, or a plain value as MessagePack, behind these bytes."""
+    """Pack a record, a tuple of records or a plain value, prefixed with `before`."""
     buffer = bytearray(_FIRST_BYTES)
     _pack_into(record, buffer)
     return before + buffer

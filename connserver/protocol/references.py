@@ -1,6 +1,6 @@
-"""`Ref`, the id of an object as text of 16 hex digits.
+"""`Ref`, an object id as a string of 16 hex digits.
 
-Ids have this form in fields and messages, so a reference can be stored, sent and compared without conversion.
+Fields and messages hold ids in this form, so a reference can be stored, sent and compared without conversion.
 """
 
 from __future__ import annotations

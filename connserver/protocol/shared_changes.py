@@ -1,12 +1,12 @@
-"""Differences between two states of shared fields, as clients get them, and how a client applies them.
+"""Computes the deltas of shared fields that clients receive, and applies them.
 
-A difference is a map with up to three members, applied in this order:
+A delta is a map with up to three members, which are applied in this order:
 
-* `gone`: paths of entries that no longer exist, such as `["pawns", "ann"]`.
-* `set`: new values, in the maps that contain them: `{"pawns": {"ann": {"x": 5}}}` changes one coordinate.
-* `splice`: `[path, at, dropped, added]` for a list: so many entries from `at` on are replaced by others.
+* `gone`: the paths of deleted entries, such as `["pawns", "ann"]`.
+* `set`: new values, nested in their maps: `{"pawns": {"ann": {"x": 5}}}` changes one coordinate.
+* `splice`: items of `[path, at, dropped, added]`, each replacing `dropped` items of a list from index `at`.
 
-The whole state is a difference from nothing: `{"set": state}`.
+The full state is a delta against the empty state: `{"set": state}`.
 """
 
 from __future__ import annotations
@@ -18,7 +18,9 @@ from connserver.protocol.model import Message, Value
 
 
 def difference(old: Message, new: Message, *, splice: bool = True) -> Message:
-    """What makes `new` of `old`; empty if they are the same. Without `splice`, changed lists are in `set`."""
+    """Return the delta from `old` to `new`; empty if they are equal. Without `splice`, lists are replaced
+    whole.
+    """
     gone: list[Value] = []
     splices: list[Value] | None = [] if splice else None
     changed = _changed(old, new, (), gone, splices)
@@ -33,7 +35,7 @@ def difference(old: Message, new: Message, *, splice: bool = True) -> Message:
 def _changed(
     old: Any, new: Any, path: tuple[str, ...], gone: list[Value], splices: list[Value] | None
 ) -> Message:
-    """The new values of one map; entries that are gone and changes of lists are added to the others."""
+    """Return the new values of one map. Deletions are appended to `gone` and list edits to `splices`."""
     changed: Message = {}
     if old.keys() != new.keys():
         gone += _missing(old, new, path)
@@ -66,7 +68,7 @@ def _missing(old: Message, new: Message, path: tuple[str, ...]) -> list[Value]:
 
 
 def _splice(old: list[Value], new: list[Value]) -> list[Value]:
-    """`[at, dropped, added]` for what differs between equal beginnings and ends; empty if nothing does."""
+    """Return `[at, dropped, added]` for the part between the common prefix and suffix; empty if equal."""
     most = min(len(old), len(new))
     head = 0
     while head < most and _same(old[head], new[head]):
@@ -97,28 +99,28 @@ def _same(one: Any, other: Any) -> bool:
 
 
 class Combined:
-    """One difference in place of several that follow each other, none of them with `splice`."""
+    """Merges consecutive deltas into one. None of them may contain `splice`."""
 
     def __init__(self) -> None:
         self._gone: dict[tuple[str, ...], None] = {}
         self._set: Message = {}
 
     def add(self, change: Message) -> None:
-        """Add the next difference, which is not changed."""
+        """Merge the next delta, without modifying it."""
         self._gone |= {tuple(map(str, path)): None for path in _lists(change.get("gone"))}
         apply(self._set, change, self._gone)
 
     @property
     def difference(self) -> Message:
-        """The difference with the effect of all."""
+        """The delta that has the effect of all merged ones."""
         found: dict[str, Value] = {"gone": [list[Value](path) for path in self._gone], "set": self._set}
         return {name: value for name, value in found.items() if value}
 
 
 def apply(state: Message, change: Message, replaced: dict[tuple[str, ...], None] | None = None) -> None:
-    """Apply a difference to a client's state. What does not fit the state is left out.
+    """Apply a delta to a client's state, ignoring changes that do not match its structure.
 
-    `replaced`: gets the paths at which a map takes the place of something else.
+    `replaced` collects the paths at which a map replaces a value of another type.
     """
     for path in _lists(change.get("gone")):
         parent = _at(state, path[:-1])

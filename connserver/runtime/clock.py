@@ -1,7 +1,7 @@
 """The clock of workers and gateways: Unix time that does not jump when the system clock is set.
 
-A jump would run the timers of the next hour at once, or delay all of them by an hour. So this clock
-approaches the system clock slowly after a change.
+A step of one hour would fire the next hour's timers at once, or delay all timers by an hour. Instead, this
+clock slews gradually towards the system clock.
 """
 
 from __future__ import annotations
@@ -11,13 +11,13 @@ from collections.abc import Callable
 from typing import Final
 
 CATCH_UP: Final = 0.05
-"""This clock runs at most by this share faster or slower than the true time."""
+"""The maximum slew rate, as a fraction of real time."""
 
 
 class SteadyClock:
-    """A call returns Unix seconds, and never less than the call before.
+    """A callable that returns Unix time in seconds and never goes backwards.
 
-    `wall()`: Unix seconds, can jump; `steady()`: seconds since any moment, never jumps.
+    `wall` is the system clock, and `steady` a monotonic clock.
     """
 
     def __init__(

@@ -1,4 +1,4 @@
-"""How much memory and disk space is free, and what to say about a disk that is full."""
+"""Measures free memory and disk space."""
 
 from __future__ import annotations
 
@@ -11,12 +11,14 @@ from connserver.system import CGROUP
 MIN_BYTES: Final = 16 << 20
 """A disk with less free space is full: replicated logs and PostgreSQL write files of this size."""
 DISK_FULL: Final = "no room on the disk of"
-"""How a node begins to say that it cannot write its replicated log."""
+"""The start of the message with which a node reports that it cannot write its log."""
 
 
 def free_memory(cgroup: Path = CGROUP) -> tuple[int, int, str]:
-    """The free memory in bytes, of how much, and whose: of this machine, or of the container if that has less
-    left."""
+    """Return the free bytes, the total bytes, and a description of their scope.
+
+    The scope is this machine, or the container if that has a smaller fraction free.
+    """
     import psutil  # not at the top, because that would delay the start
 
     memory = psutil.virtual_memory()
@@ -24,7 +26,8 @@ def free_memory(cgroup: Path = CGROUP) -> tuple[int, int, str]:
     try:
         own_limit, used = (int((cgroup / f"memory.{name}").read_text()) for name in ("max", "current"))
         stat = dict(line.split() for line in (cgroup / "memory.stat").read_text().splitlines())
-        own_free = own_limit - used + int(stat.get("inactive_file", 0))  # the kernel takes that back
+        # the kernel can reclaim inactive_file
+        own_free = own_limit - used + int(stat.get("inactive_file", 0))
         if own_limit < limit and own_free / own_limit < free / limit:
             free, limit, whose = own_free, own_limit, "the container"
     except (OSError, ValueError):
@@ -33,9 +36,9 @@ def free_memory(cgroup: Path = CGROUP) -> tuple[int, int, str]:
 
 
 def full_disk(folder: Path) -> str:
-    """What is wrong and what to do if the disk of this folder is full; otherwise "".
+    """Return an error message if the disk that holds this directory is full, otherwise "".
 
-    A folder that does not exist yet is on the disk of its parent.
+    The directory need not exist yet.
     """
     while not folder.exists() and folder != folder.parent:
         folder = folder.parent
@@ -43,13 +46,14 @@ def full_disk(folder: Path) -> str:
         disk = os.statvfs(folder)
     except OSError:
         return ""
-    if disk.f_blocks == 0 or disk.f_bavail * disk.f_frsize >= MIN_BYTES:  # 0: the file system does not tell
+    # f_blocks is 0 if the file system reports no sizes
+    if disk.f_blocks == 0 or disk.f_bavail * disk.f_frsize >= MIN_BYTES:
         return ""
     return f"the disk of {folder} is full: make room there"
 
 
 def disk_of(folder: Path) -> int:
-    """A number that is the same for all folders on one disk."""
+    """Return the device number of the disk that holds, or would hold, this directory."""
     while not folder.exists() and folder != folder.parent:
         folder = folder.parent
     return folder.stat().st_dev

@@ -1,7 +1,8 @@
-"""SIGHUP: a terminal was closed, or a program such as certbot or logrotate wants files to be read again.
+"""Handles SIGHUP, which means either that the terminal was closed or that files should be reloaded.
 
-Only a closed terminal stops a process. Until a process has a `Hangup`, the signal must be held back with
-`hold`, or it would end the process.
+Only a closed terminal stops a process; programs such as certbot and logrotate send the signal to request a
+reload. Until a process has created its `Hangup`, it must block the signal with `hold`, since the default
+action is to terminate.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from math import inf
 from typing import Final
 
 DETACHED_S: Final = 0.1
-"""From SIGHUP until the kernel has certainly detached this process from a terminal that was closed."""
+"""Delay after SIGHUP until the kernel has certainly detached this process from a closed terminal."""
 POLL_INTERVAL_S: Final = 2.0
 """Interval for looking whether the terminal is still open. If it was found closed longer than this before a
 SIGHUP, that signal is not about the terminal."""
@@ -38,13 +39,13 @@ def ends_with_terminal() -> bool:
 
 
 def hold() -> None:
-    """Let SIGHUP wait until this process has a `Hangup`. Programs that it starts or becomes inherit that."""
+    """Block SIGHUP until a `Hangup` is created. The signal mask is inherited across fork and exec."""
     signal.pthread_sigmask(signal.SIG_BLOCK, _HANGUP)
 
 
 @contextmanager
 def held() -> Iterator[None]:
-    """Hold SIGHUP back from the programs that are started meanwhile."""
+    """Block SIGHUP temporarily, so that programs started in this context inherit the mask."""
     before = signal.pthread_sigmask(signal.SIG_BLOCK, _HANGUP)
     try:
         yield
@@ -76,7 +77,7 @@ class Hangup:
         signal.pthread_sigmask(signal.SIG_UNBLOCK, _HANGUP)
 
     def close(self) -> None:
-        """Hold the signal back again: this process is about to end, or to become another program."""
+        """Block SIGHUP again, before this process exits or calls exec."""
         hold()
         self._loop.remove_signal_handler(signal.SIGHUP)
         signal.signal(signal.SIGHUP, self._before)

@@ -1,7 +1,7 @@
-"""Runs a gateway on a machine without cluster.toml, with the cluster's secret and the address of a node.
+"""Runs a gateway on a machine without a cluster.toml, given the cluster secret and a node's address.
 
-`request_configuration` gets the configuration from a gossip process, and `options` makes of it what a gateway
-process needs. Its secret files are in a private folder, which is removed when the gateway ends.
+`request_configuration` fetches the configuration from a gossip process, and `options` turns it into the
+options of a gateway process. Secret files are written to a private directory that is removed on exit.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ from connserver.transport.sockets import Peer, PeerMonitor, Sent
 from connserver.util.resolver import RESOLVER, UNKNOWN_HOST
 
 ANSWER_S: Final = 5.0
-"""Time to connect to a node and get its answer."""
+"""Timeout for connecting to a node and receiving its reply."""
 
 
 class JoinedLocations(Locations):
@@ -97,10 +97,10 @@ def _ask(dealer: sockets.Socket, monitor: PeerMonitor, node: str) -> Configurati
 
 
 def update_files(config: ClusterConfig, configuration: Configuration) -> None:
-    """Write the secret files that the node has changed. `config` is that of a gateway that has joined."""
+    """Rewrite the secret files of a joined gateway that have changed on the node."""
     for name, content in configuration.files.items():
         file = config.local.state_dir / name
-        if file.exists() and file.read_bytes() != content:  # others are files of this machine
+        if file.exists() and file.read_bytes() != content:  # absent if this machine supplies its own file
             new = file.with_suffix(".new")
             new.touch(mode=0o600)
             new.write_bytes(content)

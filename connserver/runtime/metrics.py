@@ -1,7 +1,7 @@
-"""What a process measures, and the socket at which the metrics process reads it.
+"""The metrics of a process, and the Unix socket from which the metrics process reads them.
 
-Reading is done when /metrics is requested and at no other time; most values are then computed from the state
-of the process. Without `[metrics] listen` there is no socket.
+Metrics are read only when /metrics is requested, and most are computed from the process's state at that time.
+The socket exists only if `[metrics] listen` is set.
 """
 
 from __future__ import annotations
@@ -25,13 +25,13 @@ DELAY_S: Final = 1.0
 """Interval of the timer that measures how late the event loop runs."""
 
 Value = float | list[float]
-"""A number; of a histogram the sum, then the count of each bucket."""
+"""A number or, for a histogram, the sum followed by the count of each bucket."""
 Sample = tuple[str, tuple[str, ...], Value]
 """The name of a metric in the catalogue, the values of its labels, and its value."""
 
 
 class Answer(Row):
-    """What a process answers. `problem`: why it cannot serve, or ""."""
+    """A process's reply on its metrics socket. `problem` says why it cannot serve, or is ""."""
 
     problem: str = ""
     samples: list[Sample] = field(default_factory=list)
@@ -56,7 +56,7 @@ class Histogram:
         self._sum += seconds
 
     def value(self) -> list[float]:
-        """For a sample."""
+        """Return the histogram as the value of a `Sample`."""
         return [self._sum, *self._counts]
 
 

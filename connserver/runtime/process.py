@@ -1,12 +1,13 @@
-"""What the supervisor passes to its child processes, and how they notice each other's end.
+"""The options that the supervisor passes to its children, and the pipes that connect them.
 
 A child holds the read end of the *lifeline*, a pipe whose only writer is the supervisor. When the supervisor
-exits for any reason, the pipe ends, and the child stops as after SIGTERM; so no process outlives its
-supervisor. Only the other nodes are not told that this one stops in order. A child reports that it is ready
+exits for any reason, the child reads EOF and stops, so no process outlives its supervisor. This is handled
+like SIGTERM, except that no graceful shutdown is announced to the other nodes. A child reports its readiness
 on a second pipe.
 
-Signals can reach all processes of a host at once and in any order: systemd sends SIGTERM and SIGHUP to all
-processes of a login or a service. Each process then stops in order, so that the logs are marked complete.
+Signals can reach all processes of a host at once and in any order: systemd sends SIGTERM and SIGHUP to every
+process of a login session or service. Each process then shuts down gracefully, so that its logs are marked
+complete.
 """
 
 from __future__ import annotations
@@ -56,8 +57,11 @@ def describe_exit(code: int) -> str:
 
 
 class ProcessOptions(Struct, frozen=True, kw_only=True):
-    """The options of one process. `role`: "gossip", "worker", "gateway" or "storage". `joined`: a gateway on
-    a machine without a node."""
+    """The options of one process.
+
+    `role` is "gossip", "worker", "gateway" or "storage". `joined` is true for a gateway on a machine without
+    a node.
+    """
 
     role: str
     node: str

@@ -20,9 +20,9 @@ ROUNDING_S = 1e-6
 
 
 class Buckets(Generic[K]):
-    """The buckets of all keys. A level is the time until the bucket is empty.
+    """A leaky bucket for each key. A bucket's level is the time until it is empty.
 
-    Only empty buckets are ever dropped, so a flood of keys resets nobody's limit. Each of the others stands
+    Only empty buckets are evicted, so a flood of keys cannot reset anyone's limit. Every other bucket stands
     for a recent request, which bounds their number.
     """
 
@@ -34,7 +34,7 @@ class Buckets(Generic[K]):
         return len(self._empty_at)
 
     def level(self, key: K, most: float, now: float) -> float:
-        """The level; never above `most`, also after the clock was set back."""
+        """Return a bucket's level, capped at `most` in case the clock was set back."""
         empty_at = self._empty_at.get(key, 0.0)
         if empty_at > now + most:
             empty_at = self._empty_at[key] = now + most
@@ -49,9 +49,10 @@ class Buckets(Generic[K]):
 
 
 class AddressLimit:
-    """Allows each client address `burst` events at once, and then `per_s` a second; 0 means no limit.
+    """Allows each client address a burst of `burst` events, then `per_s` per second; 0 means no limit.
 
-    `setting`: the key of `[limits]` that sets it, which is the `code` of the error. `what`: the events.
+    `setting` is the key in `[limits]`, which becomes the error's `code`. `what` names the events in its
+    message.
     """
 
     def __init__(self, setting: str, what: str, *, per_s: float, burst: float) -> None:

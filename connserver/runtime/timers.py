@@ -1,7 +1,7 @@
-"""Timers of one process that expire together, so that it sleeps longer.
+"""Timer coalescing, which lets an idle process sleep longer.
 
-Each wake-up of an idle process costs more than what is then done. So an action has a time from which it may
-run, and one by which it must, and runs with the first other one that wakes the process in between.
+Waking an idle process costs more than the work that it then does. Each action therefore has a window instead
+of a deadline, and runs with the first wake-up that falls within that window.
 """
 
 from __future__ import annotations
@@ -17,15 +17,16 @@ ROUNDING_S = 0.0005
 
 
 def until_next(now: float, period_s: float) -> float:
-    """Seconds until the next multiple of the period, for regular work that other processes answer.
+    """Return the seconds until the next multiple of the period, for periodic work that other processes
+    answer.
 
-    All processes of a machine have the same clock, so they do it at the same time, and wake each other less.
+    All processes of a machine share a clock, so their work coincides and they wake each other less often.
     """
     return period_s - now % period_s + 2 * ROUNDING_S
 
 
 class JoinedTimers:
-    """Runs actions, each within its time. An action runs once, and can set itself again."""
+    """One-shot timers that share wake-ups. An action can schedule itself again."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
@@ -35,9 +36,8 @@ class JoinedTimers:
         self._handle: asyncio.Handle | None = None
 
     def set(self, action: Action, since: float, until: float) -> None:
-        """Run this action between these times of the loop; replaces what was set before for it.
-
-        `until` counts if it is the earlier one.
+        """Schedule an action between two loop times, replacing its previous window. `since` is capped at
+        `until`.
         """
         if since > until:
             since = until
@@ -46,12 +46,12 @@ class JoinedTimers:
             self._arm()
 
     def join(self) -> None:
-        """The process is awake for another reason: run what may run now."""
+        """Run the actions whose window has opened. Call this when the process is awake anyway."""
         if self._joins_from <= self._loop.time():
             self._run()
 
     def close(self) -> None:
-        """Run nothing more."""
+        """Cancel all actions."""
         self._since.clear()
         self._until.clear()
         self._arm()

@@ -1,9 +1,7 @@
-"""An HTTP server for people and tools, made of the one in Python's standard library. Each connection has a
-thread.
+"""A small HTTP server for operators and tools, built on `http.server` with one thread per connection.
 
-Invariant: a client that is slow, or sends nothing, cannot hold up others for long. Clients occupy at most a
-given number of threads; a request must arrive within REQUEST_S, and so must the client accept each part of
-the response.
+Invariant: a slow or idle client cannot block others for long. The number of threads is limited, a request
+must arrive within REQUEST_S, and the client must accept each write of the response within the same time.
 """
 
 from __future__ import annotations
@@ -27,16 +25,16 @@ if TYPE_CHECKING:
     from _typeshed import WriteableBuffer
 
 CONNECTIONS: Final = 32
-"""Further connections are closed at once."""
+"""Default limit on concurrent connections. Further ones are closed immediately."""
 REQUEST_S: Final = 10.0
 
 log = telemetry.get_logger(__name__)
 
 
 class WebServer(ThreadingHTTPServer):
-    """Listens when it is created (OSError), and serves from `start` until `close` or the process exits.
+    """Listens from its creation, and serves from `start` until `close`. Raises OSError if it cannot listen.
 
-    `address`: one of this machine. `connections`: how many there can be at the same time.
+    `connections` limits the number of concurrent connections.
     """
 
     daemon_threads = True
@@ -89,7 +87,7 @@ class WebServer(ThreadingHTTPServer):
 
 
 class _Arriving(RawIOBase):
-    """Reads a connection until a time, however slowly the bytes arrive."""
+    """Reads from a connection with an overall deadline, so that a trickle of bytes cannot extend it."""
 
     def __init__(self, connection: socket.socket) -> None:
         self.until = 0.0
@@ -130,14 +128,17 @@ class WebHandler(BaseHTTPRequestHandler):
 
     @property
     def is_for_this_machine(self) -> bool:
-        """Whether the request was sent to localhost or an IP address. Any other name can be that of another
-        site, which resolves to this machine, and whose page reads the response through the browser."""
+        """Whether the `Host` header is localhost or an IP address.
+
+        Any other name could be a DNS rebinding attack, in which another site reads responses through the
+        browser.
+        """
         return is_loopback(self.host) or packed_address(self.host) is not None
 
     def begin_response(
         self, status: HTTPStatus, kind: str, length: int | None, more: Mapping[str, str] | None = None
     ) -> None:
-        """Send the head of a response. Without `length` it lasts as long as the connection."""
+        """Send the status line and headers. Without `length`, the body ends when the connection closes."""
         self.send_response(status)
         self.send_header("Content-Type", kind)
         if length is None:
@@ -158,7 +159,7 @@ class WebHandler(BaseHTTPRequestHandler):
             self.wfile.write(content)
 
     def flush_headers(self) -> None:
-        """Send the head. From now on the client has REQUEST_S for each part."""
+        """Send the headers, and give the client REQUEST_S to accept each further write."""
         self.connection.settimeout(REQUEST_S)
         super().flush_headers()
 

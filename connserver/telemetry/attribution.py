@@ -38,7 +38,7 @@ def attribute(attribution: Attribution) -> None:
 
 
 class _Unfinished(threading.local):
-    """The line that a thread has begun to print."""
+    """The incomplete line that a thread has printed so far."""
 
     text = ""
     fields: dict[str, str] = {}  # noqa: RUF012  # replaced, never changed

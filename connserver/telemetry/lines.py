@@ -67,7 +67,7 @@ def hide(secret: str) -> None:
 
 
 def scrub(text: str) -> str:
-    """Remove hidden values and the passwords of connection strings from a text."""
+    """Redact registered secrets and the passwords of connection strings."""
     spellings = sorted(_hidden_spellings, key=len, reverse=True)  # one may contain another
     for spelling in spellings:
         text = text.replace(spelling, REDACTED)
@@ -107,7 +107,7 @@ def prepare(fields: Mapping[str, Any]) -> dict[str, Any]:
             out["fields_left_out"] = len(fields) - FIELDS
             break
         name = _KEY.sub("_", str(key))[:100] or "_"
-        # A field must not look like one of the head's.
+        # A field must not be able to impersonate one in HEAD.
         name = f"{name}_" if name in HEAD else name
         out[name] = REDACTED if is_secret(name) else _plain(value, name in LONG_FIELDS, LEVELS_DEEP)
     return out
@@ -185,7 +185,7 @@ _NAMED = {'"': '\\"', "\\": "\\\\", "\n": "\\n", "\r": "\\r", "\t": "\\t"}
 
 
 def _quoted(text: str) -> str:
-    """Quote a text, with JSON's escapes for characters that are not printable."""
+    """Quote a string, with JSON escapes for unprintable characters."""
     if text.isprintable() and '"' not in text and "\\" not in text:
         return f'"{text}"'
     return (

@@ -1,11 +1,10 @@
-"""The four encodings of protocol 1, each in a module of its own.
+"""The four encodings of protocol 1, each in its own module.
 
-`decode` returns a completely checked message of the model, whatever the bytes are; the only exception it
-raises is ClientError. `head` finds the fields `msg` and `id` of a message that `decode` refuses. `encode`
-returns the bytes without a terminator; decoding them gives the same message, with text values where the
-encoding has no types.
+`decode` accepts arbitrary bytes, and either returns a fully validated message or raises ClientError. `head`
+recovers the fields `msg` and `id` from a message that `decode` rejects. `encode` returns the bytes without a
+terminator. Decoding them yields the same message, except that untyped encodings turn scalars into strings.
 
-CPU per message of four fields and about 90 bytes, to decode and check / to encode
+CPU time to decode and validate / to encode a message of four fields and about 90 bytes
 (`scripts/bench/encodings.py`, where `orjson.loads` alone takes 0.6 µs): JSON 2.4 / 0.3 µs, msgpack 3.4 / 0.5,
 classic 3.4 / 2.2, XML 6.8 / 2.2; `pack` 0.5, `unpack` 1.4.
 """
@@ -65,8 +64,10 @@ def decode(encoding: int, data: bytes, limits: Limits, require_msg: bool = True)
 
 
 def read_head(encoding: int, data: bytes, *, is_whole: bool = True) -> Message:
-    """The `msg` and the `id` of a message that `decode` refuses, for the reply: those that can be read beyond
-    doubt. If not `is_whole`, the end of the message is missing."""
+    """Recover `msg` and `id` from a message that `decode` rejects, for the error reply.
+
+    Only unambiguous values are returned. `is_whole` is false if the message was truncated.
+    """
     data = data.removeprefix(BYTE_ORDER_MARK)
     if is_whole and encoding != Encoding.MSGPACK:
         data += b"\n"  # so the last value is known to be complete
@@ -81,7 +82,7 @@ def read_head(encoding: int, data: bytes, *, is_whole: bool = True) -> Message:
 
 
 def is_whole(encoding: int, data: bytes) -> bool:
-    """Whether a message that begins like this is known to end here. It may be invalid."""
+    """Whether these bytes are known to be a complete message, valid or not."""
     if encoding == Encoding.JSON:
         return json.is_whole(data)
     return encoding == Encoding.XML and xml.is_whole(data)
@@ -89,7 +90,7 @@ def is_whole(encoding: int, data: bytes) -> bool:
 
 def _is_id(value: Value) -> bool:
     if isinstance(value, int):
-        return -(1 << 63) <= value < 1 << 64  # beyond the model, but a client that sends it can read it
+        return -(1 << 63) <= value < 1 << 64  # outside the data model, but its sender can read it
     return is_text(value) or (type(value) is float and isfinite(value))
 
 

@@ -41,7 +41,7 @@ _MARKS: Final[dict[str, Callable[[], Value]]] = {"[]": list, "{}": dict}
 _NULL_MARK: Final = "~"
 _head_lines = re.compile(rb"^(msg|id):([^\r\n]*)\r?\n", re.MULTILINE).finditer
 HEAD_LINES: Final = 64
-"""Lines that are looked at for the head of an invalid message."""
+"""Maximum number of `msg` and `id` lines examined in an invalid message."""
 _to_escape = re.compile("[%\0\r\n]").search
 _ESCAPES: Final = {ord("%"): "%25", 0: "%00", ord("\r"): "%0D", ord("\n"): "%0A"}
 _KEY_ESCAPES: Final = _ESCAPES | {ord(character): f"%{ord(character):02X}" for character in ".:]}~"}
@@ -75,7 +75,7 @@ def decode(data: bytes, limits: Limits, require_msg: bool = True) -> Message:
 
 
 def head(data: bytes) -> list[tuple[str, Value]]:
-    """The fields `msg` and `id` of an invalid message, as often as they occur."""
+    """Return every occurrence of the fields `msg` and `id` in an invalid message."""
     found: list[tuple[str, Value]] = []
     for line in islice(_head_lines(data), HEAD_LINES):
         try:
@@ -102,7 +102,7 @@ def _escape(text: str) -> str:
 
 @lru_cache(4_096)
 def _name(name: str) -> str:
-    """A name or key as one step of a path."""
+    """Escape a name or key as one component of a path."""
     if _index(name):
         return f"%{ord(name[0]):02X}{name[1:]}"
     return name.translate(_KEY_ESCAPES)
@@ -137,8 +137,8 @@ def _unescape(text: str) -> str:
 def _put_nested(message: Message, path: str, text: str, levels: int, found: dict[str, _Container]) -> None:
     """Add a value whose name is a path, or has a mark or escapes.
 
-    `found`: the maps and lists of earlier lines by their paths, so that a long list is not searched for again
-    with each of its items.
+    `found` caches the containers of earlier lines by path, so that each item of a long list needs no
+    traversal.
     """
     name, value = _unmark(path, text)
     last = name.rpartition(".")[2]
@@ -153,7 +153,7 @@ def _put_nested(message: Message, path: str, text: str, levels: int, found: dict
 
 
 def _container(message: Message, name: str, path: str, levels: int) -> _Container:
-    """The map or list that the last step of a name is in; it is made if it is new."""
+    """Return the map or list that holds the last component of a name, creating it if necessary."""
     steps = name.split(".")
     if len(steps) > levels:
         raise ClientError("too_large", "the message has too many nested maps and lists")

@@ -30,9 +30,10 @@ _parts = re.compile(
     % (_TEXT, _TEXT),
     re.DOTALL,
 ).finditer
-"""The brackets and the texts of a message; a text that is the name of a scalar value is found with it."""
+"""Tokenizes a message into brackets and strings. A name with a scalar value matches together with that value.
+"""
 HEAD_PARTS = 1_024
-"""Parts that are searched for the head of an invalid message, which may be made to have many."""
+"""Maximum number of tokens searched for `msg` and `id` in an invalid message, which could be hostile."""
 
 
 def decode(data: bytes, limits: Limits, require_msg: bool = True) -> Message:
@@ -60,7 +61,7 @@ def is_whole(data: bytes) -> bool:
 
 
 def head(data: bytes) -> list[tuple[str, Value]]:
-    """The fields `msg` and `id` of an invalid message, as often as they occur."""
+    """Return every occurrence of the fields `msg` and `id` in an invalid message."""
     found: list[tuple[str, Value]] = []
     levels = 0
     for part in islice(_parts(data), HEAD_PARTS):
@@ -88,7 +89,7 @@ def _base64(value: object) -> str:
 
 
 def _look_closely(data: bytes) -> None:
-    """Parse again exactly. The text is known to be JSON with few levels, so recursion is shallow."""
+    """Parse again, rejecting duplicate names and large integers. The nesting depth has already been checked."""
     try:
         json.loads(data, object_pairs_hook=unique_map, parse_int=_exact_integer, parse_constant=_no_constant)
     except ValueError as error:

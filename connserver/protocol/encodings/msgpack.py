@@ -22,7 +22,7 @@ UNCHECKED_ITEMS: Final = 1 << 18
 """List items (8 bytes each) that the headers of a message may announce without this check."""
 
 HEAD_FIELDS: Final = 1_024
-"""Fields that are searched for the head of an invalid message."""
+"""Maximum number of fields searched for `msg` and `id` in an invalid message."""
 
 _NAMES: Final = {b"\xa3msg": "msg", b"\xd9\x03msg": "msg", b"\xa2id": "id", b"\xd9\x02id": "id"}
 _CONTAINERS: Final = frozenset((*range(0x80, 0xA0), 0xDC, 0xDD, 0xDE, 0xDF))
@@ -58,7 +58,7 @@ def decode(data: bytes, limits: Limits, require_msg: bool = True) -> Message:
 
 
 def head(data: bytes) -> list[tuple[str, Value]]:
-    """The fields `msg` and `id` of an invalid message, as often as they occur."""
+    """Return every occurrence of the fields `msg` and `id` in an invalid message."""
     found: list[tuple[str, Value]] = []
     reader = msgpack.Unpacker(max_buffer_size=len(data) or 1)
     reader.feed(data)

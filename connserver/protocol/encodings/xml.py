@@ -40,7 +40,8 @@ _loose_ampersand = re.compile(
     r"&(?!(?:amp|lt|gt|quot|apos|#(?:9|10|13|3[2-9]|[4-9][0-9]|[0-9]{3,})|#x(?:[9AaDd]|[2-9A-Fa-f][0-9A-Fa-f]+));)"
 ).sub
 HEAD_FIELDS: Final = 1_024
-"""Fields that are searched for the head of an invalid message, and mistakes that are replaced in it."""
+"""Maximum number of fields searched for `msg` and `id` in an invalid message, and of errors repaired in it.
+"""
 
 
 def decode(data: bytes, limits: Limits, require_msg: bool = True) -> Message:
@@ -102,7 +103,7 @@ def _check_declaration(version: str, encoding: str | None, standalone: int) -> N
 
 
 class _Element:
-    """An element that is not complete. `members` begins with its attributes. `key`: in place of its name."""
+    """An open element. `members` starts with its attributes. `key`, if set, replaces its name."""
 
     __slots__ = ("attributes", "has_children", "key", "mark", "members", "text")
 
@@ -268,7 +269,7 @@ def _write_members(tag: str, members: dict[str, Value], out: list[str], never: f
 
 @lru_cache(4_096)
 def _key(name: str) -> str:
-    """What follows the mark of an element with this key; "" if the element can have it as its name."""
+    """Return the `=key` suffix of the `_` attribute, or "" if the key is a valid element name."""
     return "" if _can_be_tag(name) else "=" + name.translate(_ATTRIBUTE_ESCAPES)
 
 
