@@ -1,8 +1,8 @@
-"""Distributes the tests to the processes of pytest-xdist.
+"""Distributes the tests among the pytest-xdist workers.
 
-There is a process for each core, and two more in the slow suite. Tests that start clusters wait often, so the
-additional processes use that time for other tests. They have a lower priority and start no busy cluster: if
-there are more of those than cores, they disturb each other.
+There is one worker per CPU core, and the slow suite adds two. Tests that start clusters often wait, and the
+additional workers use that time. They run at a lower priority and never start a busy cluster, because more
+busy clusters than cores would disturb each other.
 """
 
 from __future__ import annotations
@@ -14,9 +14,9 @@ from connserver.system import usable_cores
 
 PROCESSORS = usable_cores()
 ADDITIONAL = (f"gw{PROCESSORS}", f"gw{PROCESSORS + 1}")
-"""The names of the additional processes."""
+"""The names of the additional workers."""
 PRIORITY = 5
-"""What is added to their nice value."""
+"""The increment of the additional workers' nice value."""
 WITHOUT_CLUSTER = (
     "unit/", "scenarios/", "simulation/", "plugins/", "compatibility/test_programs.py",
     "console/test_server.py", "console/page/test_page.py",
@@ -27,16 +27,16 @@ QUIET = (
     "integration/test_archive", "integration/test_backup.py", "integration/test_reset.py",
     "integration/test_storage", "integration/test_two_clusters.py",
 )  # fmt: skip
-"""Their clusters have little to do: they wait most of the time, or serve a few clients."""
+"""Tests whose clusters are mostly idle or serve only a few clients."""
 
 
 def may_be_added(group: str) -> bool:
-    """Whether an additional process may run these tests. `group`: a file, or the id of a single test."""
+    """Return whether an additional worker may run a group, which is a file or the id of a single test."""
     return group.removeprefix("tests/").startswith((*WITHOUT_CLUSTER, *QUIET))
 
 
 class Distribution(LoadGroupScheduling):
-    """Gives groups to the processes in the order of the tests, and to the additional ones only some."""
+    """Assigns groups in test order, and gives the additional workers only those that `may_be_added`."""
 
     def _assign_work_unit(self, node: WorkerController) -> None:
         if node.gateway.id in ADDITIONAL:

@@ -17,7 +17,7 @@ QUICK = ("unit", "scenarios", "plugins", "simulation", "smoke")
 """The directories of the quick suite, except for their tests that are marked `slow`."""
 
 NOT_APPLICABLE = "not applicable: "
-"""Begins the reason of a skip that --fail-on-skip allows, because no missing tool or permission causes it."""
+"""The prefix of a skip reason that --fail-on-skip allows, because no tool or permission is missing."""
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -26,7 +26,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def selected_suite(config: pytest.Config) -> str:
-    """Returns "quick", "slow", or "" if the command line selects tests from both."""
+    """Return "quick", "slow", or "" if the command line selects tests from both."""
     if config.getoption("slow"):
         return "slow"
     is_selection = (
@@ -44,7 +44,7 @@ def is_quick(item: pytest.Item) -> bool:
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    """The quick suite does not even import the other directories."""
+    """Keep the quick suite from even importing the other directories."""
     if collection_path.parent == ROOT and selected_suite(config) == "quick":
         return None if is_in_quick_directory(collection_path) else True
     return None
@@ -53,9 +53,9 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     if suite := selected_suite(config):
-        wanted = suite == "quick"
-        config.hook.pytest_deselected(items=[item for item in items if is_quick(item) != wanted])
-        items[:] = [item for item in items if is_quick(item) == wanted]
+        is_quick_suite = suite == "quick"
+        config.hook.pytest_deselected(items=[item for item in items if is_quick(item) != is_quick_suite])
+        items[:] = [item for item in items if is_quick(item) == is_quick_suite]
 
 
 def _fail_if_skipped(config: pytest.Config, report: pytest.TestReport | pytest.CollectReport) -> None:

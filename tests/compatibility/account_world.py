@@ -1,4 +1,4 @@
-"""Plays `Accounts` on a `TestWorld` that is kept in a file, with whichever release runs this program.
+"""Runs `Accounts` on a `TestWorld` stored in a file, with whichever release runs this program.
 
 Usage: account_world.py FILE JWKS. Standard input has a JSON list of [device, user, method, fields], where the
 method "wait" lets `seconds` pass. The output is the list of replies.

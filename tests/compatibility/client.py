@@ -1,7 +1,7 @@
-"""What the Python client of a release sends first, and what it reads of the lines from a gateway.
+"""Prints the first message that a release's Python client sends, and how it parses a gateway's lines.
 
-Standard input: the lines. Output: the `hello`, then the messages, in JSON. An invalid one ends the program,
-like the connection of a client.
+Standard input: the lines. Output: the `hello`, then the messages, in JSON. An invalid line ends the program,
+as it would end a client's connection.
 """
 
 from __future__ import annotations

@@ -17,25 +17,25 @@ import click
 
 
 def names_of(module: str) -> dict[str, Any]:
-    """Each public name and member of a class, with its parameters and base classes."""
-    found = {}
+    """Describe each public name and class member, with its parameters and base classes."""
+    descriptions = {}
     for public in import_module(module).__all__:
         value = getattr(import_module(module), public)
-        found[public] = described(value)
+        descriptions[public] = describe_value(value)
         for member in members(value) if isinstance(value, type) else ():
-            found[f"{public}.{member}"] = described(getattr(value, member, None))
-    return found
+            descriptions[f"{public}.{member}"] = describe_value(getattr(value, member, None))
+    return descriptions
 
 
 def members(cls: type) -> set[str]:
-    """The public members that this project's classes define."""
+    """Return the public members that this project's own classes define."""
     own = [base for base in cls.__mro__ if base.__module__.split(".")[0] in ("connserver", "partition")]
     names = {name for base in own for name in [*inspect.get_annotations(base), *vars(base)]}
     return {name for name in names if not name.startswith("_")}
 
 
-def described(value: Any) -> dict[str, Any]:
-    """What programs can rely on."""
+def describe_value(value: Any) -> dict[str, Any]:
+    """Describe the properties of a value that programs can rely on."""
     bases = [base.__name__ for base in value.__mro__] if isinstance(value, type) else []
     return {"parameters": parameters(value), "bases": bases}
 
@@ -49,13 +49,17 @@ def parameters(value: Any) -> list[list[Any]] | None:
     except (TypeError, ValueError):
         return None
     return [
-        [one.name, one.kind.name, None if one.default is one.empty else str(one.default) or '""']
-        for one in signature.parameters.values()
+        [
+            parameter.name,
+            parameter.kind.name,
+            None if parameter.default is parameter.empty else str(parameter.default) or '""',
+        ]
+        for parameter in signature.parameters.values()
     ]
 
 
 def print_surface(command: click.Command, *_: Any, **__: Any) -> NoReturn:
-    """Stands for the `main` of the command line, so that no name below `connserver.cli:main` is needed."""
+    """Replace the command line's `main`, so that only the name `connserver.cli:main` has to be stable."""
     import connserver
 
     names = {module: names_of(module) for module in json.load(sys.stdin) if find_spec(module)}

@@ -1,4 +1,4 @@
-"""Accounts that a release has stored go on, and the release can run beside today's code and after it."""
+"""Accounts stored by a release keep working, during an upgrade and after a rollback."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Boards, seasons, streaks and clocks that a release has stored go on, and the release can take them back."""
+"""Boards, seasons, streaks and recurring jobs stored by a release keep working, also after a rollback."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def stored(release: Release, tmp_path_factory: pytest.TempPathFactory) -> Path:
     return file
 
 
-def test_seasons_go_on_and_no_prize_is_paid_twice(stored: Path) -> None:
+def test_seasons_continue_and_no_prize_is_paid_twice(stored: Path) -> None:
     world = load(game(), stored)
     others = [name for name in NAMES if name != "player-2"]
     assert all_rows(world) == [others, NAMES, others, others]

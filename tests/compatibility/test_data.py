@@ -1,7 +1,8 @@
-"""Today's code continues clusters that a release has written, after a normal stop and after a kill.
+"""The current code takes over clusters that a release has written, after a graceful stop and after a kill.
 
-The cluster runs the release's own code. Its archive interval is one minute. So after the kill most objects
-are only in the write-ahead log, and after the stop all are in PostgreSQL: both stored forms are read.
+The cluster runs the release's own code with an archive interval of one minute. After the kill, most objects
+are therefore only in the write-ahead log, and after the stop all are in PostgreSQL, which covers both stored
+forms.
 """
 
 from __future__ import annotations
@@ -37,7 +38,7 @@ SETTINGS = "[storage]\narchive_interval_ms = 60000\n[auth]\nresume_window_s = 86
 SOON_S = 5.0
 STOPPED, KILLED = "stopped", "killed"
 
-SAME: tuple[tuple[str, ...], ...] = (
+SAME_OUTPUT: tuple[tuple[str, ...], ...] = (
     ("object", "list", "--kind", "", "--limit", "1000"),
     ("object", "list", "--kind", "cs.timer"),
     ("user", "role", ANN),
@@ -45,18 +46,18 @@ SAME: tuple[tuple[str, ...], ...] = (
     ("call", "list"),
     ("session", "list"),
 )
-"""Commands that have to print the same as before; the first lists the objects of all plugins."""
+"""Commands whose output must be unchanged. The first lists the objects of all plugins."""
 STATUS = ("status",)
-ALIKE: tuple[tuple[str, ...], ...] = (
+SAME_KEYS: tuple[tuple[str, ...], ...] = (
     STATUS,
     ("routes",),
     ("route", f"user:{ANN}"),
     ("plugin", "list"),
     ("room", "list"),
 )
-"""Commands whose output has to have the same keys."""
+"""Commands whose output must have the same keys."""
 MAY_DIFFER = ("connected", "reason", "seen", "x", "y")
-"""Values that can differ: connections of clients, sentences, and transient fields."""
+"""Values that can differ: client connections, message texts and transient fields."""
 
 
 @dataclass
@@ -81,7 +82,7 @@ class Past:
 
 
 def printed_by(cluster: Cluster, *commands: tuple[str, ...]) -> dict[tuple[str, ...], Any]:
-    """Command → its --json output."""
+    """Map each command to its --json output."""
     typed = [[*cluster.command[4:], *command] for command in commands]
     return dict(zip(commands, run_commands(typed, cluster.environment), strict=True))
 
@@ -91,7 +92,7 @@ def printed_by(cluster: Cluster, *commands: tuple[str, ...]) -> dict[tuple[str, 
 
 @pytest.fixture(scope="module")
 def past(release: Release) -> Iterator[Past]:
-    """A cluster made by the release's code, with one state folder for each way in which it ended."""
+    """Build a cluster with the release's code, and keep one state folder for each way of ending it."""
     plugins = [release.folder / "plugins" / name for name in ("chat", "world")]
     with new_cluster(nodes=1, groups=GROUPS, plugins=plugins, more=SETTINGS, database=False) as cluster:
         cluster.environment = release.environment
@@ -109,8 +110,9 @@ def past(release: Release) -> Iterator[Past]:
 
 
 def attach(past: Past, name: str) -> None:
-    """Attach a plugin of this folder. The choice of plugins is part of the state: this one is not in
-    cluster.toml, and the folder from which it was attached is removed."""
+    """Attach a plugin and remove its source folder. It is not in cluster.toml, so it must be restored from
+    the stored plugin set.
+    """
     folder = past.cluster.folder / name
     shutil.copytree(HERE / name, folder)
     printed_by(past.cluster, ("plugin", "attach", str(folder)))
@@ -137,7 +139,7 @@ def scores(player: Voice) -> list[int]:
 
 
 def live(past: Past) -> None:
-    """Create one thing of each sort, and record what clients and operators see of it."""
+    """Create one of everything that can be stored, and record what clients and operators see."""
     attach(past, "keeper")
     printed_by(past.cluster, ("user", "role", ANN, "--add", "builder"))
     address = past.cluster.gateways[0]
@@ -167,7 +169,7 @@ def live(past: Past) -> None:
         dora.good("logout")
     riches = '{"gold": 41, "bag": ["lamp", "rope"], "offers": {"sword": 7}}'
     put = ("object", "put", entered["oid"], riches, "--kind", "player")
-    past.printed = printed_by(past.cluster, put, *SAME, *ALIKE)
+    past.printed = printed_by(past.cluster, put, *SAME_OUTPUT, *SAME_KEYS)
 
 
 def leave_work_undone(past: Past) -> None:
@@ -200,7 +202,7 @@ def copy_as_killed(cluster: Cluster) -> None:
 
 
 def suspended(process: psutil.Process) -> list[psutil.Process]:
-    """Suspend a process and then its children, so that it starts none and does not notice their end."""
+    """Suspend a process before its children, so that it neither starts new ones nor notices their end."""
     process.suspend()
     return [process, *(one for child in process.children() for one in suspended(child))]
 
@@ -210,7 +212,7 @@ def suspended(process: psutil.Process) -> list[psutil.Process]:
 
 @pytest.fixture(scope="module", params=[STOPPED, KILLED])
 def today(request: pytest.FixtureRequest, past: Past) -> Iterator[Past]:
-    """The same cluster with today's code."""
+    """Start the same cluster with the current code."""
     cluster = past.cluster
     (cluster.folder / request.param).rename(cluster.folder / "state")
     cluster.environment = {}
@@ -233,17 +235,17 @@ def test_operators_see_the_same_state(today: Past, address: tuple[str, int]) -> 
     with login(address, "looker") as voice:
         assert all(Path(file).is_relative_to(ROOT) for file in voice.good("keeper.code")["files"])
     wait_for("a report of the gateway", lambda: printed_by(today.cluster, STATUS)[STATUS]["gateways"])
-    now = printed_by(today.cluster, *SAME, *ALIKE)
-    for command in SAME:
+    now = printed_by(today.cluster, *SAME_OUTPUT, *SAME_KEYS)
+    for command in SAME_OUTPUT:
         then = today.printed[command]
         assert any(then.values()), f"the release has nothing of {command}"
         assert lost(then, now[command]) == [], command
-    for command in ALIKE:
+    for command in SAME_KEYS:
         assert keys(today.printed[command]) - keys(now[command]) == set(), command
 
 
 def lost(then: Any, now: Any, path: str = "") -> list[str]:
-    """The values of a document that are missing in another one, which can have more."""
+    """Return the values of a document that another one lacks. The other may have additional values."""
     if isinstance(then, dict) and isinstance(now, dict):
         return [
             found

@@ -1,6 +1,7 @@
-"""Programs of a release run with today's code: its samples, the game of `cs-cluster new`, and the tutorial's.
+"""A release's programs run with the current code: its samples, the game of `cs-cluster new`, and the
+tutorial.
 
-They and their tests are unchanged, and run in a folder without ConnServer's code.
+The programs and their tests are unchanged, and run in a folder without ConnServer's code.
 """
 
 from __future__ import annotations
@@ -21,11 +22,11 @@ from tests.integration.cluster import ROOT
 pytestmark = pytest.mark.timeout(700)  # a compiler on a busy machine takes its time
 
 QUOTES = "test_what_the_client_left_out_is_the_clients_error"
-"""A test of a sample that compares the sentence of an error: sentences may change, codes may not."""
+"""A sample's test that compares the text of an error. Texts may change; codes may not."""
 
 
 def run_tests(folder: Path, *tests: Path) -> int:
-    """Run tests with today's code; returns the number that passed. AssertionError if one fails."""
+    """Run tests with the current code and return how many passed. Raise AssertionError if one fails."""
     options = ("-q", "-p", "no:cacheprovider", "--import-mode=importlib", "-k", f"not {QUOTES}")
     done = run_python("-m", "pytest", *options, *tests, folder=folder)
     found = re.search(r"(\d+) passed", output_of(done))

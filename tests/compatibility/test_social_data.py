@@ -1,4 +1,4 @@
-"""Chat lines, reports, penalties and friends that a release stored go on, and an erasure reaches them."""
+"""Chat messages, reports, penalties and friends stored by a release keep working and can be erased."""
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ print(json.dumps({"now": world.now, "groups": stored}))
 
 
 @pytest.mark.parametrize("release", ["4ef248e"], indirect=True)
-def test_stored_data_goes_on_and_can_be_erased(release: Release) -> None:
+def test_stored_data_keeps_working_and_can_be_erased(release: Release) -> None:
     stored = json.loads(output_of(run_python("-P", "-c", GAME + PLAY, environment=release.environment)))
     names: dict[str, Any] = {}
     exec(compile(GAME, "game.py", "exec", dont_inherit=True), names)

@@ -23,16 +23,16 @@ HARMLESS = {
     "connserver.client: Room: argument `track` is gone",
     "connserver.client: Room: argument `most` has another place",
 }
-"""Changes after which every program works as before."""
+"""Signature changes that break no program."""
 
 
 MODULES = ("connserver", "connserver.plugin", "connserver.parts", "partition.testing", "connserver.client")
-"""Those with names for programs; the first release has no `connserver.parts`."""
+"""The public modules. The first release has no `connserver.parts`."""
 
 
 @pytest.fixture(scope="module")
 def surfaces(release: Release) -> tuple[dict[str, Any], dict[str, Any]]:
-    """The public names and commands of the release, and those of today."""
+    """Return the public names and commands of the release and of the current code."""
     names = json.dumps(MODULES)
     then = json.loads(output_of(run_python("-P", DESCRIBE, environment=release.environment, given=names)))
     now = json.loads(output_of(run_python("-P", DESCRIBE, given=names)))
@@ -47,9 +47,9 @@ def test_every_documented_name_takes_the_same_arguments(
     then, now = surfaces
     faults = []
     assert len(then["names"]) >= 4 and all(then["names"].values())
-    for module, found in then["names"].items():
-        public = {name for name in found if "." not in name}
-        for name, old in found.items():
+    for module, released in then["names"].items():
+        public = {name for name in released if "." not in name}
+        for name, old in released.items():
             new = now["names"][module].get(name)
             if new is None:
                 faults.append(f"{module}: {name} is gone")
@@ -64,28 +64,28 @@ def test_every_documented_name_takes_the_same_arguments(
 
 
 def changed_call(old: list[list[Any]] | None, new: list[list[Any]] | None) -> Iterator[str]:
-    """The changes of a signature that break existing calls."""
+    """Yield the changes to a signature that break existing calls."""
     if old is None:
         return
     if new is None:
         yield "cannot be called any more"
         return
-    left = {name: (kind, default) for name, kind, default in new}
+    unmatched = {name: (kind, default) for name, kind, default in new}
     positional = [name for name, kind, _ in new if kind.startswith("POSITIONAL")]
-    for place, (name, kind, default) in enumerate(old):
-        if kind == "POSITIONAL_ONLY" and place < len(positional):
-            name = positional[place]  # no call names it
-        if name not in left:
+    for position, (name, kind, default) in enumerate(old):
+        if kind == "POSITIONAL_ONLY" and position < len(positional):
+            name = positional[position]  # no call names it
+        if name not in unmatched:
             yield f"argument `{name}` is gone"
             continue
-        new_kind, new_default = left.pop(name)
+        new_kind, new_default = unmatched.pop(name)
         if kind != new_kind and (kind, new_kind) != ("KEYWORD_ONLY", "POSITIONAL_OR_KEYWORD"):
             yield f"argument `{name}` was {kind}, is {new_kind}"
-        if kind.startswith("POSITIONAL") and positional[place : place + 1] != [name]:
+        if kind.startswith("POSITIONAL") and positional[position : position + 1] != [name]:
             yield f"argument `{name}` has another place"
         if default is not None and default != new_default:
             yield f"argument `{name}` had the default {default}, has {new_default}"
-    for name, (kind, default) in left.items():
+    for name, (kind, default) in unmatched.items():
         if default is None and not kind.startswith("VAR"):
             yield f"argument `{name}` is new and required"
 
@@ -98,26 +98,26 @@ def test_every_command_has_its_options(surfaces: tuple[dict[str, Any], dict[str,
 
 
 def changed_command(path: str, old: dict[str, Any], new: dict[str, Any]) -> Iterator[str]:
-    """The changes of a command that break existing command lines."""
-    left = list(new["params"])
+    """Yield the changes to a command that break existing command lines."""
+    unmatched = list(new["params"])
     for option in old["params"]:
         is_argument = option["param_type_name"] == "argument"
         words = [option["name"]] if is_argument else [*option["opts"], *option["secondary_opts"]]
-        found = next((one for one in left if same_parameter(option, one)), None)
-        if found is None:
+        successor = next((candidate for candidate in unmatched if same_parameter(option, candidate)), None)
+        if successor is None:
             yield f"{path}: {' '.join(words)} is gone"
             continue
-        left.remove(found)
-        same = ("nargs", "multiple", "default", "envvar", *([] if is_argument else ["is_flag", "count"]))
-        for key in same:
-            if option[key] != found[key]:
-                yield f"{path}: {' '.join(words)}: {key} was {option[key]}, is {found[key]}"
-        choices = set(option["type"].get("choices", ())) - set(found["type"].get("choices", ()))
-        if choices and found["type"]["param_type"] == "Choice":
+        unmatched.remove(successor)
+        unchanged = ("nargs", "multiple", "default", "envvar", *([] if is_argument else ["is_flag", "count"]))
+        for key in unchanged:
+            if option[key] != successor[key]:
+                yield f"{path}: {' '.join(words)}: {key} was {option[key]}, is {successor[key]}"
+        choices = set(option["type"].get("choices", ())) - set(successor["type"].get("choices", ()))
+        if choices and successor["type"]["param_type"] == "Choice":
             yield f"{path}: {' '.join(words)} does not take {', '.join(sorted(choices))} any more"
-        if found["required"] and not option["required"]:
+        if successor["required"] and not option["required"]:
             yield f"{path}: {' '.join(words)} is required now"
-    for option in left:
+    for option in unmatched:
         if option["required"]:
             yield f"{path}: {option['name']} is new and required"
     for name, command in old.get("commands", {}).items():
@@ -128,7 +128,7 @@ def changed_command(path: str, old: dict[str, Any], new: dict[str, Any]) -> Iter
 
 
 def same_parameter(old: dict[str, Any], new: dict[str, Any]) -> bool:
-    """Whether command lines with the old parameter work with the new one. Arguments are compared by place."""
+    """Return whether the new parameter accepts what the old one did. Arguments match by position."""
     if old["param_type_name"] != new["param_type_name"]:
         return False
     return old["param_type_name"] == "argument" or all(
@@ -148,11 +148,13 @@ def test_the_c_header_still_has_all_declarations(release: Release) -> None:
 def declarations(header: str) -> dict[str, list[str]]:
     """Declaration → members of a struct, or value of a constant; other declarations have an empty list."""
     text = re.sub(r"/\*.*?\*/", " ", header, flags=re.DOTALL)
-    found = {name: [value] for name, value in re.findall(r"^#define (CS_[A-Z]+)\b(.*)$", text, re.MULTILINE)}
+    by_name = {
+        name: [value] for name, value in re.findall(r"^#define (CS_[A-Z]+)\b(.*)$", text, re.MULTILINE)
+    }
     text = " ".join(re.sub(r"^#.*$", "", text, flags=re.MULTILINE).replace('extern "C" {', "").split())
     for name, body in re.findall(r"typedef struct (\w+) \{(.*?)\}", text):
-        found[name] = [member.strip() for member in body.split(";") if member.strip()]
+        by_name[name] = [member.strip() for member in body.split(";") if member.strip()]
     for body in re.findall(r"enum \{(.*?)\}", text):
-        found |= {name: [value] for name, value in re.findall(r"(\w+) = (\w+)", body)}
+        by_name |= {name: [value] for name, value in re.findall(r"(\w+) = (\w+)", body)}
     others = re.sub(r"(typedef struct \w+|enum) \{.*?\}[^;]*;", "", text)
-    return found | {statement.strip(): [] for statement in others.split(";")}
+    return by_name | {statement.strip(): [] for statement in others.split(";")}

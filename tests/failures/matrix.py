@@ -20,7 +20,7 @@ from tests.failures.nodes import World
 FULL_S = 180.0
 
 DEMAND = Demand(min_acked=150, in_flight=4)
-"""Less than in the long runs of `scripts/chaos`, because each fault happens only once here."""
+"""Lower than in the long runs of `scripts/chaos`, because each fault happens only once here."""
 KEEP = os.environ.get("FAILURES_KEEP", "")
 """A folder for the transcripts of failed trials."""
 

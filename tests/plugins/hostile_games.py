@@ -36,7 +36,7 @@ PLAUSIBLE: Final[dict[str, list[Any]]] = {
     "mode": ["calm"],
     "room": ["hall"],
 }
-"""Arguments with which calls can succeed, by the name of the parameter, or else of its type."""
+"""Arguments with which calls can succeed, by parameter name or, failing that, by type."""
 
 
 class Stage:
@@ -82,7 +82,7 @@ class Stage:
         return reply
 
     def forget_rates(self) -> None:
-        """Empty the buckets of `rate_hz`, which would hide what comes behind them."""
+        """Reset the token buckets of `rate_hz`, so that rate limits do not shield the handlers."""
         for group in self.cluster.groups:
             group.dispatcher._rates._empty_at.clear()
 

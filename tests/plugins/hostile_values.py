@@ -1,4 +1,4 @@
-"""The most expensive and the oddest values of each type that a gateway lets through."""
+"""The most expensive and the most unusual values of each type that a gateway accepts."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from connserver.protocol.annotations import Choice, ListOf, MapOf, OneOf, Record
 
 LIMITS: Final = Limits()
 SPACE: Final = LIMITS.message_bytes - 1_000
-"""Bytes for one value; the rest of a message is for its other fields."""
+"""The size of one value in bytes, which leaves room in a message for its other fields."""
 
 SHORT_LENGTHS: Final = (24, ROOM_NAME_CHARS, 300)
 """Lengths that pass typical checks: of a name, of a room name or password, and of a chat message."""

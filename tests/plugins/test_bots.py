@@ -1,4 +1,4 @@
-"""The sample with guards: they find their way and chase visitors; one callback moves a thousand of them."""
+"""The sample with guards, which find paths and chase visitors. One callback moves a thousand of them."""
 
 from __future__ import annotations
 
@@ -102,7 +102,7 @@ int main() {
 """
 
 
-def test_both_searches_find_a_shortest_way(tmp_path: Path) -> None:
+def test_both_searches_find_a_shortest_path(tmp_path: Path) -> None:
     source, program = tmp_path / "ways.cpp", tmp_path / "ways"
     source.write_text(WAYS)
     command = [*compiler(), "-std=c++17", "-O1", f"-I{PLUGINS / 'bots_native'}", str(source)]

@@ -30,7 +30,7 @@ def code(reply: dict[str, Any]) -> Any:
 
 
 def events(client: Client, kind: str = "") -> list[dict[str, Any]]:
-    """The events from channels, of one kind, and the direct messages."""
+    """Return a client's channel events of one kind, and its direct messages."""
     found = [
         event for event in client.events() if event["msg"] != "room.shared"
     ]  # that a member is in a room

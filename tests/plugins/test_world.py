@@ -91,7 +91,7 @@ def test_too_frequent_moves_are_refused_with_a_delay(world: TestWorld) -> None:
     ok(ann.call("world.move", x=0.1))
 
 
-def test_going_changes_the_zone_and_its_room(world: TestWorld) -> None:
+def test_traveling_changes_the_zone_and_its_room(world: TestWorld) -> None:
     ann, bob = world.login("ann"), world.login("bob")
     assert ok(ann.call("world.go", zone="z1")) == {"zone": "z1"}
     assert code(ann.call("world.go", zone="No Zone")) == "world.bad_name"

@@ -40,7 +40,7 @@ def received(ctx: Context, me: Purse, result: Result, coin: int) -> Result:
 
 
 class Bank:
-    """Users who pass numbered coins to each other all the time."""
+    """A world whose users keep passing numbered coins to each other."""
 
     def __init__(self, seed: int, groups: int = 4) -> None:
         self.mesh = Mesh(assemble([plugin]), groups, seed)
@@ -51,18 +51,18 @@ class Bank:
         self.mesh.drain()
 
     def purses(self) -> list[dict[str, list[int]]]:
-        """The stored fields of all purses."""
+        """Return the stored fields of all purses."""
         images = [image for group in self.mesh.members for image in group.store.images("purse")]
         return [fields for _, fields in readable(images)]
 
     def give_all(self) -> None:
-        """Each coin is given to any user."""
+        """Give each coin to a random user."""
         for player, purse in zip(self.players, self.owned(), strict=True):
             for coin in purse:
                 self.mesh.ask(player, "bank.give", coin=coin, to=self.mesh.dice.choice(self.oids))
 
     def owned(self) -> list[list[int]]:
-        """The coins of each player."""
+        """Return the coins of each player."""
         stores = [group.store for group in self.mesh.members]
         images = [next(filter(None, (store.image(parse_oid(oid)) for store in stores))) for oid in self.oids]
         return [fields["coins"] for _, fields in readable(images)]

@@ -8,10 +8,19 @@ from pathlib import Path
 
 
 def issue(folder: Path, name: str) -> bytes:
-    """Write a new certificate and its key; returns the certificate."""
+    """Write a new certificate and its key to a folder, and return the certificate in DER form."""
     files = ("-keyout", str(folder / "key"), "-out", str(folder / "cert"))
-    made = ("-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-subj", f"/CN={name}")
-    subprocess.run(["openssl", "req", *made, *files], check=True, capture_output=True)
+    options = (
+        "-x509",
+        "-newkey",
+        "ec",
+        "-pkeyopt",
+        "ec_paramgen_curve:P-256",
+        "-nodes",
+        "-subj",
+        f"/CN={name}",
+    )
+    subprocess.run(["openssl", "req", *options, *files], check=True, capture_output=True)
     return ssl.PEM_cert_to_DER_cert((folder / "cert").read_text())
 
 
@@ -19,3 +28,4 @@ REQUEST_CERTIFICATE = [
     *("req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-days", "1"),
     *("-subj", "/CN=localhost", "-addext", "subjectAltName=DNS:localhost"),
 ]
+"""The arguments of `openssl` that create a certificate for localhost."""

@@ -21,7 +21,7 @@ async def no_program(method: str, fields: Message) -> Message:
 
 
 class Story:
-    """A machine with a clock, and the messages it has sent."""
+    """A client state machine with a manual clock, which records the messages that it sends."""
 
     def __init__(self, **options: Any) -> None:
         self.now = 100.0
@@ -35,7 +35,7 @@ class Story:
         self.opened: list[int] = []
 
     def take(self, effects: list[ClientEffect]) -> list[ClientEffect | Event]:
-        """Perform effects; returns what the program gets: events, then effects."""
+        """Perform effects, and return what the application would receive: events, then other effects."""
         self.machine.check_invariants()
         for effect in effects:
             if isinstance(effect, Send):
@@ -53,7 +53,7 @@ class Story:
         return [*events, *rest]
 
     def said(self) -> list[Message]:
-        """The messages sent since the last call."""
+        """Return the messages sent since the previous call."""
         sent, self.sent = self.sent, []
         return sent
 
@@ -72,18 +72,18 @@ class Story:
 
     @property
     def errors(self) -> dict[int, Exception]:
-        """Why calls have failed, by ticket."""
+        """The errors of failed calls, by ticket."""
         answers = [effect for effect in self.effects if isinstance(effect, Answered)]
-        return {one.ticket: one.result for one in answers if isinstance(one.result, Exception)}
+        return {answer.ticket: answer.result for answer in answers if isinstance(answer.result, Exception)}
 
     @property
     def end(self) -> Exception | None:
-        """Why the client is over."""
+        """The error with which the client has closed, if any."""
         last = self.effects[-1]
         return last.error if isinstance(last, StateChanged) else None
 
     def give_up(self) -> float:
-        """The gateway is silent from now on; returns the seconds until the client gives it up."""
+        """Let the gateway fall silent, and return the seconds until the client abandons it."""
         begun = self.now
         while self.machine.state is not State.WAITING:
             self.wait()

@@ -1,4 +1,4 @@
-"""The files of earlier commits."""
+"""Unpacks earlier commits from the Git history."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ class CommitMissing(Exception):
 
 
 def unpack(commit: str, folder: Path, *paths: str) -> None:
-    """Write the files of a commit into this folder: all, or those below some paths."""
+    """Write the files of a commit into a folder: all of them, or only those below `paths`."""
     command = ["git", "-C", str(ROOT), "archive", "--format=tar", commit, *paths]
     try:
         done = subprocess.run(command, capture_output=True, check=False)
@@ -36,7 +36,7 @@ def unpack(commit: str, folder: Path, *paths: str) -> None:
 
 
 def skip_without(missing: CommitMissing) -> NoReturn:
-    """Skip the test that needs the commit; where CI=true it fails."""
+    """Skip the test that needs the missing commit, or fail it if CI=true."""
     if os.environ.get("CI") == "true":
         pytest.fail(str(missing))
     pytest.skip(str(missing))

@@ -12,7 +12,7 @@ PATIENCE_S = 20.0
 
 
 class Gateway:
-    """Stands in for a connection. `refused`: the methods that it refuses, with their errors."""
+    """A fake connection to a gateway. `refused` maps the methods that it refuses to their error codes."""
 
     def __init__(self) -> None:
         self.received_at = 0.0
@@ -20,7 +20,7 @@ class Gateway:
         self.refused: dict[str, str] = {}
 
     async def open(self, *more: Any) -> Gateway:
-        """Stands in for `open_transport`."""
+        """Replace `open_transport`."""
         self.say: transports.Received = more[-2]
         return self
 

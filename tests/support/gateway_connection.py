@@ -28,7 +28,7 @@ LIMITS = Limits()
 
 
 class Clock:
-    """An event loop whose time is set by the test, with its scheduled calls."""
+    """A fake event loop with a manual clock, which records its scheduled calls."""
 
     def __init__(self) -> None:
         self.now = 0.0
@@ -53,7 +53,7 @@ class Clock:
 
 
 class Wire(asyncio.Transport):
-    """A socket that accepts everything written."""
+    """A fake transport that accepts every write."""
 
     def __init__(self, address: str = "10.0.0.1") -> None:
         super().__init__({"peername": (address, 5000)})
@@ -99,7 +99,7 @@ def flush(client: ClientProtocol) -> None:
 
 
 def played(loop: Any) -> Any:
-    """The parts of a gateway that a client uses. Clients are flushed at the end of the turn."""
+    """Return a fake gateway with what a connection uses. It flushes at the end of the loop iteration."""
     numbers = itertools.count(1)
     return SimpleNamespace(
         loop=loop,
@@ -124,7 +124,7 @@ PING = b'{"msg":"ping"}\n'
 
 
 class Waiting:
-    """A gateway whose worker never replies. `told`: each request that timed out, and when."""
+    """A gateway whose worker never replies. `told` lists the requests that timed out, with the time."""
 
     def __init__(self, keepalive_ms: int, hello: bytes = b"", first: bytes = b'{"msg":"a"}\n') -> None:
         self.clock = Clock()

@@ -24,7 +24,7 @@ read = record_reader(HttpCall)
 
 
 class Server:
-    """A gateway with one HTTP connection. `asked`: what it has sent to workers, by (group, request)."""
+    """A gateway with one HTTP connection. `asked` lists the (group, request) pairs sent to workers."""
 
     def __init__(self, config: ClusterConfig | None = None, level: int = KNOWN) -> None:
         config = config or ClusterConfig()
@@ -48,7 +48,7 @@ class Server:
         self.reader = h11.Connection(h11.CLIENT)
 
     def turn(self) -> None:
-        """Do everything that is due."""
+        """Run all scheduled calls that are due."""
         calls = self.clock.calls
         while due := next((call for call in calls if call.when() <= self.clock.now), None):
             due._run()
@@ -56,13 +56,13 @@ class Server:
                 calls.remove(due)
 
     def send(self, method: str, target: str, body: bytes = b"", **headers: str) -> None:
-        given = [
+        fields = [
             ("Host", "game.example:9000"),
-            *((name.replace("_", "-"), one) for name, one in headers.items()),
+            *((name.replace("_", "-"), value) for name, value in headers.items()),
         ]
         if body:
-            given.append(("Content-Length", str(len(body))))
-        data = self.reader.send(h11.Request(method=method, target=target, headers=given)) or b""
+            fields.append(("Content-Length", str(len(body))))
+        data = self.reader.send(h11.Request(method=method, target=target, headers=fields)) or b""
         data += self.reader.send(h11.Data(data=body)) or b"" if body else b""
         self.client.data_received(data + (self.reader.send(h11.EndOfMessage()) or b""))
         self.turn()
@@ -75,7 +75,7 @@ class Server:
             self.turn()
 
     def answer(self) -> tuple[int, dict[str, str], bytes]:
-        """The next answer: status, headers and body."""
+        """Return the status, headers and body of the next response."""
         self.wait(lambda: self.wire.written and self.client.exchange is None)
         self.reader.receive_data(self.wire.written)
         self.wire.written = b""
@@ -87,7 +87,7 @@ class Server:
             body += event.data
         if self.reader.our_state is h11.DONE and self.reader.their_state is h11.DONE:
             self.reader.start_next_cycle()
-        return response.status_code, {name.decode(): one.decode() for name, one in response.headers}, body
+        return response.status_code, {name.decode(): value.decode() for name, value in response.headers}, body
 
     def reply(self, **fields: Any) -> None:
         self.client.replied({"msg": "http", "status": 0, **fields})
@@ -95,9 +95,11 @@ class Server:
 
 
 def site(folder: Path) -> ClusterConfig:
-    """A cluster with two gateways that serve this folder."""
+    """Fill a folder with static files, and configure a cluster with two gateways that serve it."""
     (folder / "index.html").write_text("<h1>Gems</h1>")
     (folder / "game.js").write_text("let gems = 0;\n" * 1_000)
     (folder / "song.ogg").write_bytes(bytes(range(256)) * 4_096)
-    nodes = tuple(NodeConfig(name=f"n{one}", gateways=(Endpoint("0.0.0.0", 8999 + one),)) for one in (1, 2))
+    nodes = tuple(
+        NodeConfig(name=f"n{number}", gateways=(Endpoint("0.0.0.0", 8999 + number),)) for number in (1, 2)
+    )
     return ClusterConfig(nodes=nodes, gateway=GatewayConfig(files=folder))

@@ -1,4 +1,4 @@
-"""An identity provider on loopback for tests: it serves a JWKS, rotates its keys, fails and hangs."""
+"""A fake identity provider on loopback, which serves a JWKS and can rotate keys, fail or hang."""
 
 from __future__ import annotations
 
@@ -17,8 +17,11 @@ from jwt.algorithms import ECAlgorithm
 
 
 class IdentityProvider:
-    """Signs tokens with the newest of its keys. `answer`: status, headers and body instead of the JWKS.
-    `hangs`: it accepts connections and does not answer."""
+    """Signs tokens with its newest key.
+
+    * `answer`: the status, headers and body to send instead of the JWKS.
+    * `hangs`: while this is set, it accepts connections but does not respond.
+    """
 
     def __init__(self, tls: ssl.SSLContext | None = None) -> None:
         self.keys: dict[str, ec.EllipticCurvePrivateKey] = {}
@@ -26,7 +29,7 @@ class IdentityProvider:
         self.names = True
         self.requests = 0
         self.hangs = threading.Event()
-        self._goes_on = threading.Event()
+        self._released = threading.Event()
         self._count = 0
         provider = self
 
@@ -34,7 +37,7 @@ class IdentityProvider:
             def do_GET(self) -> None:
                 provider.requests += 1
                 if provider.hangs.is_set():
-                    provider._goes_on.wait()
+                    provider._released.wait()
                 status, headers, body = provider.answer or (200, {}, provider.jwks())
                 self.send_response(status)
                 for name, value in headers.items():
@@ -65,7 +68,7 @@ class IdentityProvider:
             del self.keys[next(iter(self.keys))]
 
     def jwks(self) -> bytes:
-        """The public keys, and one of a kind that is unknown here. Without `names`, no key has a `kid`."""
+        """Return the public keys and one key of an unknown type. If `names` is false, no key has a `kid`."""
         keys: list[dict[str, Any]] = [{"kty": "AKP", "alg": "ML-DSA-44", "kid": "future", "pub": "AAAA"}]
         for kid, key in self.keys.items():
             public = ECAlgorithm.to_jwk(key.public_key(), as_dict=True)
@@ -74,17 +77,17 @@ class IdentityProvider:
         return json.dumps({"keys": keys}).encode()
 
     def token(self, *, header: dict[str, Any] | None = None, **claims: Any) -> str:
-        """A token of the newest key, valid for a day. A `kid` of None in `header` leaves it out."""
+        """Sign a token that is valid for a day. To omit the `kid`, set it to None in `header`."""
         kid = list(self.keys)[-1]
-        given = {"sub": "ann", "exp": int(time.time()) + 86_400, **claims}
+        payload = {"sub": "ann", "exp": int(time.time()) + 86_400, **claims}
         fields = {"kid": kid, **(header or {})}
         fields = {name: value for name, value in fields.items() if value is not None}
-        return jwt.encode(given, self.keys[kid], "ES256", fields)
+        return jwt.encode(payload, self.keys[kid], "ES256", fields)
 
     def go_on(self) -> None:
-        """Answer the requests that hang."""
+        """Answer the hanging requests."""
         self.hangs.clear()
-        self._goes_on.set()
+        self._released.set()
 
     def close(self) -> None:
         self.go_on()

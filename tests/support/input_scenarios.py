@@ -104,7 +104,7 @@ class Script:
         return await self.do(action, room=ROOM)
 
     async def frames(self) -> list[Any]:
-        """Everything that the client has sent since the last time, up to a marker."""
+        """Return what the client has sent since the previous call, up to a marker."""
         await self.do("call", method="marker")
         frames, self.received = self.received, []
         end = next(
@@ -123,7 +123,7 @@ class Script:
 
 @contextlib.asynccontextmanager
 async def scripted(driver: Driver, state: Step) -> AsyncIterator[Script]:
-    """A gateway that answers a join with this state."""
+    """Start a gateway that answers a join with this state."""
     script = Script(driver, state)
     server = await serve(script.handle, "127.0.0.1", 0, subprotocols=[Subprotocol("connserver.v1.json")])
     async with server, asyncio.timeout(TIMEOUT_S):

@@ -50,7 +50,7 @@ ROOMS = ("duel", "club", "lobby")
 
 
 class Evening:
-    """Players who do random things."""
+    """A world whose players act at random."""
 
     def __init__(self, seed: int) -> None:
         self.mesh = Mesh(assemble([plugin]), 3, seed)
@@ -58,7 +58,7 @@ class Evening:
         self.players = [self.mesh.enter(name) for name in ("ann", "ann", "bob", "cid", "dan", "eve", "eve")]
 
     def act(self) -> None:
-        """Do one thing, and let some messages arrive."""
+        """Perform one random action, and deliver some messages."""
         dice, mesh, player = self.dice, self.mesh, self.dice.choice(self.players)
         act = dice.random()
         if not player.connected:
@@ -84,7 +84,7 @@ class Evening:
             mesh.deliver()
 
     def end(self) -> None:
-        """Let everybody come back, and everything arrive."""
+        """Reconnect all players, and deliver all messages."""
         for player in self.players:
             if not player.connected:
                 self.mesh.resume(player)
@@ -93,7 +93,7 @@ class Evening:
         self.mesh.drain()
 
     def check(self) -> None:
-        """Clients, sessions and rooms agree about who is where, and about the state."""
+        """Assert that clients, sessions and rooms agree on memberships and on the shared state."""
         groups: list[Group] = self.mesh.members
         rooms = {room.name: room for group in groups for room in group.rooms.all()}
         inside: dict[tuple[int, int], set[str]] = {}
@@ -120,7 +120,7 @@ class Evening:
             assert len(duels) <= 1, (user, duels)
 
     def state(self, name: str) -> dict[str, Any]:
-        """What a room shares."""
+        """Return the shared state of a room."""
         for group in self.mesh.members:
             room = group.rooms.get(name)
             if room is not None:

@@ -1,4 +1,4 @@
-"""The alert rules and the dashboard of deploy/monitoring, for tests."""
+"""Reads the alert rules and the dashboard in deploy/monitoring."""
 
 from __future__ import annotations
 
@@ -13,14 +13,14 @@ _NAME = re.compile(r"\b(?:connserver|process)_[a-z_]+")
 
 
 def dashboard_queries() -> list[str]:
-    """The expressions of all panels, with values for Grafana's variables."""
+    """Return the queries of all panels, with Grafana's variables filled in."""
     panels = json.loads((FOLDER / "dashboard.json").read_text())["panels"]
     queries = [target["expr"] for panel in panels for target in panel.get("targets", [])]
     return [query.replace("$__rate_interval", "1m").replace("$cluster", ".*") for query in queries]
 
 
 def names_used() -> set[str]:
-    """All metrics that rules and dashboard read."""
+    """Return the names of all metrics that the rules and the dashboard query."""
     rules = re.findall(r"expr: (.*?)\n +(?:for|labels):", RULES.read_text(), re.DOTALL)
     assert rules
     return {name for text in [*rules, *dashboard_queries()] for name in _NAME.findall(text)}

@@ -1,7 +1,7 @@
-"""Plugins in C++ for tests: compiled outside of the source tree, the samples once in a run.
+"""Builds C and C++ plugins for tests, outside the source tree. Each sample is built once per run.
 
-Without a compiler the tests that need one are skipped, with the reason. `library` is for small sources that
-a test writes itself, `sample` for a folder of `plugins/`.
+Tests that need a compiler are skipped if there is none. Use `library` for a small source that the test
+supplies, and `sample` for a folder in `plugins/`.
 """
 
 from __future__ import annotations
@@ -26,33 +26,33 @@ from tests.support.shared import once
 PLUGINS = Path(__file__).resolve().parents[2] / "plugins"
 
 KEPT_APART = ("-fvisibility=hidden", "-fno-gnu-unique", f"-Wl,--version-script={EXPORTS}")
-"""What keeps a library's names its own."""
+"""Compiler flags that keep a library's symbols private to it."""
 
 
 @cache
 def folder() -> Path:
-    """A folder for this process's libraries; also for workers of another account."""
-    made = Path(tempfile.mkdtemp(prefix="cs-native-"))
-    made.chmod(0o755)
-    atexit.register(shutil.rmtree, made, ignore_errors=True)
-    return made
+    """Return a folder for this process's libraries, which workers under another OS account can read."""
+    path = Path(tempfile.mkdtemp(prefix="cs-native-"))
+    path.chmod(0o755)
+    atexit.register(shutil.rmtree, path, ignore_errors=True)
+    return path
 
 
 @cache
 def compiler(language: str = "c++") -> tuple[str, ...]:
-    """The compiler's command; skips the test if there is none."""
+    """Return the compiler command, or skip the test if there is no GCC."""
     try:
-        found = find_compiler(language)
+        tool = find_compiler(language)
     except PluginLoadError as error:
         pytest.skip(str(error))
-    if found.clang:
+    if tool.clang:
         pytest.skip("the tests' own flags are GCC's")
-    return found.command
+    return tool.command
 
 
 @cache
 def sample(name: str) -> Path:
-    """A folder with a sample plugin, built."""
+    """Return a folder with the built sample plugin."""
     compiler()
 
     def build(target: Path) -> None:
@@ -66,23 +66,23 @@ def sample(name: str) -> Path:
 
 @cache
 def loaded(name: str) -> Plugin:
-    """A sample plugin, in Python or C++, loaded once."""
+    """Load a Python or C++ sample plugin, once per process."""
     path = PLUGINS / name
     return load_plugin(sample(name) if read_manifest(path, built=False).language == NATIVE else path)
 
 
 def library(where: Path, source: str, *flags: str, plugin: str = "small", version: str = "1.0.0") -> Path:
-    """A folder with a plugin of one source in C, or in C++ if its first line is `// c++`."""
+    """Build a plugin from one source, which is C unless it starts with `// c++`, and return its folder."""
     language = "c++" if source.lstrip().startswith("// c++") else "c"
     where.mkdir(parents=True, exist_ok=True)
-    text = where / ("main.cpp" if language == "c++" else "main.c")
-    text.write_text(source)
+    source_file = where / ("main.cpp" if language == "c++" else "main.c")
+    source_file.write_text(source)
     (where / "plugin.toml").write_text(
         f'name = "{plugin}"\nversion = "{version}"\nlanguage = "c++"\nentry = "libsmall.so"\n'
     )
-    command = [*compiler(language), "-shared", "-fPIC", "-O1", f"-I{HERE}", os.fspath(text), *flags]
-    done = subprocess.run(
+    command = [*compiler(language), "-shared", "-fPIC", "-O1", f"-I{HERE}", os.fspath(source_file), *flags]
+    result = subprocess.run(
         [*command, "-o", os.fspath(where / "libsmall.so")], capture_output=True, text=True, check=False
     )
-    assert done.returncode == 0, done.stderr
+    assert result.returncode == 0, result.stderr
     return where

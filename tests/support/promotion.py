@@ -22,7 +22,7 @@ from tests.unit.partition.primary import GRANT, Archive, Log, Loop
 
 
 class Promoted:
-    """The worker of the only group when it becomes primary; `incidents`: errors of plugins."""
+    """The worker of a single group, just promoted to primary. `incidents` collects plugin errors."""
 
     def __init__(
         self,

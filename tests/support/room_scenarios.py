@@ -22,7 +22,7 @@ SCENARIOS = tomllib.loads((HERE / "client_rooms.toml").read_text())["scenario"]
 
 PATIENCE_S = 60.0
 BRIEF = "brief"
-"""The login of this user ends at once."""
+"""A user whose login expires immediately."""
 
 RENEWAL = {
     "name": "a client logs in again in time, and its session goes on",
@@ -35,7 +35,7 @@ RENEWAL = {
 
 
 class Played:
-    """A gateway whose messages come from the scenario; logins and pings are answered at once."""
+    """A gateway that sends the messages of a scenario, and answers logins and pings immediately."""
 
     def __init__(self) -> None:
         self.asked: asyncio.Queue[Step] = asyncio.Queue()
@@ -88,7 +88,7 @@ class Played:
             await self.socket.send(json.dumps(message))
 
     async def lose(self, *messages: Step) -> None:
-        """These do not arrive. A client that counts messages finds out with the next one."""
+        """Drop these messages. A client that counts messages detects the gap with the next one."""
         assert self.socket is not None
         if self.number is None:
             self.socket.transport.abort()
@@ -151,7 +151,7 @@ async def carry_out(
 
 
 def rounded(value: Any) -> Any:
-    """Positions are sums of many fractions."""
+    """Round floats, because positions accumulate rounding errors."""
     if isinstance(value, dict):
         return {name: rounded(one) for name, one in value.items()}
     if isinstance(value, list):
@@ -176,7 +176,7 @@ async def playing() -> AsyncIterator[tuple[Played, str]]:
 
 
 async def come_back(played: Played, driver: Driver, address: str) -> None:
-    """With `keep` a client makes a key, and is the same player each time."""
+    """Check that a client with `keep` creates a key and logs in as the same player each time."""
     logins = []
     with tempfile.TemporaryDirectory() as folder:
         options = {"keep": f"{folder}/player"}

@@ -1,4 +1,4 @@
-"""What takes long to make and is only read by tests: made once in a run, for all its processes."""
+"""Read-only fixtures that are expensive to build, created once per test run and shared by its processes."""
 
 from __future__ import annotations
 
@@ -17,30 +17,30 @@ from connserver.storage.embedded import EmbeddedPostgres
 from connserver.storage.lock import StateLock
 
 VARIABLE = "TESTS_SHARED_FOLDER"
-"""The folder of the run, for the processes that its first one starts."""
+"""The environment variable that passes the shared folder on to child processes."""
 
 
 @cache
 def folder() -> Path:
-    """The folder of this run; other accounts can read it."""
+    """Return the shared folder of this run, which other OS accounts can read."""
     if VARIABLE not in os.environ:
-        made = tempfile.mkdtemp(prefix="cs-shared-")
-        Path(made).chmod(0o755)
-        atexit.register(shutil.rmtree, made, ignore_errors=True)
-        os.environ[VARIABLE] = made
+        path = tempfile.mkdtemp(prefix="cs-shared-")
+        Path(path).chmod(0o755)
+        atexit.register(shutil.rmtree, path, ignore_errors=True)
+        os.environ[VARIABLE] = path
     return Path(os.environ[VARIABLE])
 
 
 @contextmanager
 def public_directory() -> Iterator[Path]:
-    """A temporary directory that root's PostgreSQL, which runs under another account, can reach."""
+    """Create a temporary directory that PostgreSQL can access. Under root it runs as another account."""
     with tempfile.TemporaryDirectory(prefix="cs-test-") as name:
         Path(name).chmod(0o755)
         yield Path(name)
 
 
 def once(name: str, make: Callable[[Path], object]) -> Path:
-    """The folder `name`, which `make` fills in the first process that needs it, while others wait."""
+    """Return the shared folder `name`. The first process that needs it fills it with `make`; others wait."""
     target = folder() / name
     with (folder() / f"{name}.lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
@@ -54,7 +54,7 @@ def once(name: str, make: Callable[[Path], object]) -> Path:
 
 
 def give_database(state: Path) -> None:
-    """Copy an empty PostgreSQL into a state folder of `EmbeddedPostgres`, which then needs no `initdb`."""
+    """Copy an empty database into a state folder of `EmbeddedPostgres`, which saves running `initdb`."""
     state.mkdir(parents=True, exist_ok=True)
     (data,) = once("postgres", _make_database).glob("pg*")
     subprocess.run(["cp", "-a", data, state], check=True)

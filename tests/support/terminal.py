@@ -1,4 +1,4 @@
-"""Programs that tests start in a terminal of their own."""
+"""Runs a program under a pseudo-terminal."""
 
 from __future__ import annotations
 
@@ -9,9 +9,9 @@ import termios
 
 
 def take_terminal() -> None:
-    """For `preexec_fn`: the terminal at standard input becomes that of the process, and its end is noticed.
+    """Make standard input the controlling terminal of the process. Pass this as `preexec_fn`.
 
-    If `nohup` has started the tests, the process would else ignore SIGHUP, too.
+    It also restores SIGHUP, which the process would ignore if the tests were started with `nohup`.
     """
     os.setsid()
     fcntl.ioctl(0, termios.TIOCSCTTY, 0)

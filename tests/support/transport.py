@@ -1,4 +1,4 @@
-"""An event loop and cluster configurations for the tests of transports."""
+"""Helpers for tests of the transports between processes."""
 
 from __future__ import annotations
 
@@ -11,19 +11,20 @@ from connserver.transport import sockets
 from connserver.transport.driver import new_loop
 from connserver.transport.sockets import Socket
 
-LIMIT_S = 30.0
+TIMEOUT_S = 30.0
 
 
-async def until(wanted: Callable[[], bool]) -> None:
+async def until(condition: Callable[[], bool]) -> None:
     """Run the loop until the condition is true."""
-    async with asyncio.timeout(LIMIT_S):
-        while not wanted():
+    async with asyncio.timeout(TIMEOUT_S):
+        while not condition():
             await asyncio.sleep(0.001)
 
 
-def in_loop(story: Callable[[asyncio.AbstractEventLoop], Coroutine[None, None, None]]) -> None:
+def in_loop(scenario: Callable[[asyncio.AbstractEventLoop], Coroutine[None, None, None]]) -> None:
+    """Run a coroutine in the kind of event loop that the server uses."""
     with asyncio.Runner(loop_factory=new_loop) as runner:  # it ends an attempt to connect that has just begun
-        runner.run(story(runner.get_loop()))
+        runner.run(scenario(runner.get_loop()))
 
 
 NEW, OLD, OTHER = (letter * 32 for letter in "nox")
@@ -31,20 +32,22 @@ PORTS = "tcp://127.0.0.1:*"
 
 
 def write(file: Path, *secrets: str) -> Path:
+    """Write cluster secrets to a file that only its owner can read."""
     file.touch(mode=0o600)
     file.write_text("\n".join(secrets))
     return file
 
 
-def wait(what: Callable[[], object]) -> None:
-    until = time.monotonic() + 30
-    while not what():
-        assert time.monotonic() < until
+def wait(condition: Callable[[], object]) -> None:
+    """Block until the condition is true."""
+    deadline = time.monotonic() + 30
+    while not condition():
+        assert time.monotonic() < deadline
         time.sleep(0.002)
 
 
 def say(source: Socket, target: Socket, word: bytes) -> None:
-    """Send this word until it arrives."""
+    """Send a message repeatedly until it arrives. A new ZeroMQ subscription misses the first ones."""
 
     def arrives() -> bool:
         sockets.send(source, [b"topic", word])

@@ -6,7 +6,7 @@ from connserver.protocol.model import pack
 
 
 def exactly(state: object) -> object:
-    """The state in a form in which 1, True and 1.0 differ, and the order of a map does not count."""
+    """Return a form of the state in which 1, True and 1.0 differ, but the order of map keys is ignored."""
     if isinstance(state, dict):
         return {name: exactly(value) for name, value in state.items()}
     if isinstance(state, list):

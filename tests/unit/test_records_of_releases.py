@@ -71,27 +71,27 @@ def test_records_with_the_same_fields_cannot_swap_tags() -> None:
     assert broken_records(parse_layouts(EXAMPLE), parse_layouts(swapped)) == ["Ping", "Pong"]
 
 
-def sample(found: Any, *, further: bool, newest: bool) -> Any:
-    """What a process sends for this type: with an unknown `further` field, or without its `newest` ones, in
+def sample(info: Any, *, unknown: bool, newest: bool) -> Any:
+    """What a process sends for this type: with an unknown `unknown` field, or without its `newest` ones, in
     each record."""
-    match found:
+    match info:
         case inspect.Metadata(type=inner):
-            return sample(inner, further=further, newest=newest)
+            return sample(inner, unknown=unknown, newest=newest)
         case inspect.StructType() | inspect.DataclassType():
-            fields = [each for each in found.fields if newest or each.required]
-            values = {each.encode_name: sample(each.type, further=further, newest=newest) for each in fields}
-            tag, is_list = getattr(found, "tag", None), getattr(found, "array_like", False)
-            values = ({} if tag is None else {found.tag_field: tag}) | values
-            values |= {"further": [1, "x"]} if further else {}
+            fields = [each for each in info.fields if newest or each.required]
+            values = {each.encode_name: sample(each.type, unknown=unknown, newest=newest) for each in fields}
+            tag, is_list = getattr(info, "tag", None), getattr(info, "array_like", False)
+            values = ({} if tag is None else {info.tag_field: tag}) | values
+            values |= {"further": [1, "x"]} if unknown else {}
             return list(values.values()) if is_list else values
         case inspect.CollectionType(item_type=item):
-            return [sample(item, further=further, newest=newest)]
+            return [sample(item, unknown=unknown, newest=newest)]
         case inspect.TupleType(item_types=items):
-            return [sample(item, further=further, newest=newest) for item in items]
+            return [sample(item, unknown=unknown, newest=newest) for item in items]
         case inspect.DictType():
             return {}
         case inspect.UnionType(types=types):
-            return sample(types[0], further=further, newest=newest)
+            return sample(types[0], unknown=unknown, newest=newest)
         case inspect.EnumType(cls=cls):
             return next(iter(cls)).value
         case inspect.StrType():
@@ -105,13 +105,13 @@ def sample(found: Any, *, further: bool, newest: bool) -> Any:
 
 @pytest.mark.parametrize("record", RECORDS, ids=lambda record: str(record.__name__))
 def test_a_record_of_another_release_can_be_read(record: type[Record]) -> None:
-    read, found = record_reader(record), inspect.type_info(record)
-    plain = read(msgpack.packb(sample(found, further=False, newest=True)))
-    assert read(msgpack.packb(sample(found, further=True, newest=True))) == plain
-    assert isinstance(read(msgpack.packb(sample(found, further=False, newest=False))), record)
+    read, info = record_reader(record), inspect.type_info(record)
+    plain = read(msgpack.packb(sample(info, unknown=False, newest=True)))
+    assert read(msgpack.packb(sample(info, unknown=True, newest=True))) == plain
+    assert isinstance(read(msgpack.packb(sample(info, unknown=False, newest=False))), record)
 
 
 def test_the_codec_reads_messages_of_other_releases() -> None:
-    found = inspect.type_info(ProcessTable)
-    plain, newer = (msgpack.packb(sample(found, further=each, newest=True)) for each in (False, True))
+    info = inspect.type_info(ProcessTable)
+    plain, newer = (msgpack.packb(sample(info, unknown=each, newest=True)) for each in (False, True))
     assert decode(b"\x01" + newer) == decode(b"\x01" + plain)

@@ -11,7 +11,7 @@ import pytest
 from connserver.transport import pipes
 from connserver.transport.pipes import Pipe, PipeServer
 from connserver.transport.sockets import Sent
-from tests.support.transport import LIMIT_S, in_loop, until
+from tests.support.transport import TIMEOUT_S, in_loop, until
 
 
 class Server:
@@ -194,7 +194,7 @@ def test_only_the_connection_that_sends_invalid_bytes_is_closed(tmp_path: Path, 
         await until(lambda: client.connected == 1)
         reader, writer = await asyncio.open_unix_connection(tmp_path / "p")
         writer.write(junk)
-        async with asyncio.timeout(LIMIT_S):
+        async with asyncio.timeout(TIMEOUT_S):
             with contextlib.suppress(ConnectionError):
                 assert await reader.read() == b""
         writer.close()
