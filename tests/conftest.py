@@ -1,5 +1,4 @@
-"""What holds for all tests: signals as at a terminal, no time limits for generated examples, and how tests
-are spread over the processors."""
+"""Setup for all tests: an isolated state directory, the order of the tests, and their distribution."""
 
 from __future__ import annotations
 
@@ -14,7 +13,7 @@ from hypothesis import settings
 
 from connserver.config import LocalConfig, locations
 from tests import distribution, suites
-from tests.support import shared
+from tests.support import alert_coverage, shared
 
 ROOT = Path(__file__).resolve().parent
 
@@ -29,35 +28,36 @@ ORDER = (
     "plugins",
     "simulation",
 )
-"""Folders and files in the order in which they begin; the others come last. Long ones are first."""
+"""Directories and files in the order in which they start, the long ones first. All others come last."""
 
-ONE_AT_A_TIME = "failures"
-"""Tests in this folder load a cluster as much as they can. Two of them at once would disturb each other."""
+SERIAL = "failures"
+"""The tests in this directory saturate the machine, so they run one at a time."""
 
 INDEPENDENT = ("install/test_install.py", "simulation/test_whole.py", "simulation/test_directed.py")
-"""Files with long tests that share nothing: each test may run in any process. Others stay together."""
+"""Files whose long tests share nothing and can run in any process. Every other file stays in one process."""
 
-# A shell starts what runs in its background with SIGINT ignored, and children inherit that: then ^C
-# could not be shown to end anything.
+FILTERS = ("keyword", "markexpr", "deselect", "ignore", "ignore_glob", "lf")
+"""The options of pytest that leave tests out."""
+
+# A shell starts background jobs with SIGINT ignored. Children inherit that, which breaks tests of Ctrl-C.
 signal.signal(signal.SIGINT, signal.default_int_handler)
 
-# A busy machine can take any time for an example.
+# Hypothesis's deadline per example would fail at random on a busy machine.
 settings.register_profile("untimed", deadline=None)
 settings.load_profile("untimed")
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Make the shared folder in the first process, before it starts the others. It has the state of clusters
-    that are started without `--state-dir`."""
-    # no test may see or change a cluster of whoever runs it
+    """Create the shared directory before the xdist workers start, so that they inherit it."""
+    # Tests must never see or change a cluster that belongs to the user who runs them.
     os.environ["CS_STATE_DIR"] = str(shared.folder() / "state")
     if os.environ.get("PYTEST_XDIST_WORKER") in distribution.ADDITIONAL:
         os.nice(distribution.PRIORITY)
 
 
 @pytest.fixture(scope="session", autouse=True)
-def _no_state_of_this_host() -> Iterator[None]:
-    """A configuration made in code ignores CS_STATE_DIR, and only root may create its default folder."""
+def _forbid_default_state_dir() -> Iterator[None]:
+    """Catch uses of the default state directory: a configuration built in code ignores CS_STATE_DIR."""
     make = locations._make
 
     def checked(path: Path, mode: int) -> Path:
@@ -69,9 +69,14 @@ def _no_state_of_this_host() -> Iterator[None]:
         yield
 
 
+def _runs_whole_suite(config: pytest.Config) -> bool:
+    is_filtered = any(config.getoption(name, None) for name in FILTERS)
+    return config.args == config.getini("testpaths") and not is_filtered
+
+
 @pytest.hookimpl(optionalhook=True)
 def pytest_xdist_auto_num_workers(config: pytest.Config) -> int:
-    """One for each core, and additional ones for the whole slow suite; none for a single file or test."""
+    """Use one worker per core, more for the whole slow suite, and none for a single file or test."""
     if len(config.args) == 1 and ".py" in config.args[0]:
         return 0
     is_whole = config.args == config.getini("testpaths") and suites.selected_suite(config) == "slow"
@@ -80,25 +85,39 @@ def pytest_xdist_auto_num_workers(config: pytest.Config) -> int:
 
 @pytest.hookimpl(optionalhook=True)
 def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> distribution.Distribution | None:
-    """With `--dist loadgroup`, which is the default here."""
+    """Replace the scheduler of `--dist loadgroup`, which is this project's default."""
     is_default = config.getoption("dist") == "loadgroup"
     return distribution.Distribution(config, log) if is_default else None
 
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Sort the tests, and say which must run in the same process."""
-
+    """Sort the tests, and group those that must run in the same process."""
     names = {path: path.relative_to(ROOT).as_posix() for path in {item.path for item in items}}
-    places = {
-        path: next((at for at, begin in enumerate(ORDER) if name.startswith(begin)), len(ORDER))
+    ranks = {
+        path: next((rank for rank, prefix in enumerate(ORDER) if name.startswith(prefix)), len(ORDER))
         for path, name in names.items()
     }
-    items.sort(key=lambda item: places[item.path])
+    items.sort(key=lambda item: ranks[item.path])
     is_distributed = getattr(config.option, "loadgroup", False)
     for item in items if is_distributed else ():
         name = names[item.path]
-        if name.startswith(ONE_AT_A_TIME):
-            item.add_marker(pytest.mark.xdist_group(ONE_AT_A_TIME))
+        if name.startswith(SERIAL):
+            item.add_marker(pytest.mark.xdist_group(SERIAL))
         elif name not in INDEPENDENT:
             item.add_marker(pytest.mark.xdist_group(name))
+
+
+def pytest_sessionfinish(session: pytest.Session, exitstatus: int) -> None:
+    """Report the alerts that a complete, successful suite has not raised.
+
+    That fails the run only with --fail-on-skip, because a skipped test may be the one that raises an alert.
+    """
+    config = session.config
+    is_worker = hasattr(config, "workerinput")
+    if is_worker or exitstatus or config.option.collectonly or not _runs_whole_suite(config):
+        return
+    if names := alert_coverage.never_raised(suites.selected_suite(config)):
+        config.get_terminal_writer().line(f"\nNo test has raised these alerts: {', '.join(names)}", red=True)
+        if config.getoption("fail_on_skip"):
+            session.exitstatus = pytest.ExitCode.TESTS_FAILED

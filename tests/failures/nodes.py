@@ -36,6 +36,7 @@ from tests.failures.database import Database
 from tests.failures.network import Network, possible
 from tests.failures.tampering import NODE, Tampering
 from tests.integration.cluster import Mark, _die_with_the_tests, wait_for
+from tests.support import alert_coverage
 
 ROOT: Final = Path(__file__).resolve().parents[2]
 HERE: Final = Path(__file__).resolve().parent
@@ -244,6 +245,7 @@ class World:
                 with self.nodes[name].admin() as admin:
                     found = admin.ask("status", verbose=True)
                 assert isinstance(found, dict)
+                alert_coverage.observe(found)
                 return found
             except ConnServerError:
                 continue

@@ -36,6 +36,7 @@ from connserver.storage.embedded import PORT, USER
 from connserver.storage.lock import is_locked
 from connserver.system import PR_SET_PDEATHSIG, prctl
 from tests.integration.forked import Forked, run_command, start_command
+from tests.support import alert_coverage
 from tests.support.ports import free_ports
 from tests.support.shared import give_database
 
@@ -254,6 +255,7 @@ class Cluster:
         with self.admin() as admin:
             answer = admin.ask("status")
         assert isinstance(answer, dict)
+        alert_coverage.observe(answer)
         return answer
 
     def crashes(self, group: int) -> int:

@@ -34,6 +34,7 @@ from connserver.cluster.messages import (
 from connserver.config import Locations, Overrides, load_cluster
 from connserver.transport import sockets
 from tests.integration.forked import Forked
+from tests.support import alert_coverage
 from tests.unit.gossip.model_worker import ModelWorker
 
 DEADLINE_S = 60.0
@@ -385,6 +386,7 @@ class Cluster:
         """A node's status."""
         reply = self.ask(node, "status")
         assert not reply.error
+        alert_coverage.observe(reply.result)
         return reply.result
 
     def status_when(self, node: str, wanted: Callable[[Any], bool]) -> Any:

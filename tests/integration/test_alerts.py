@@ -1,6 +1,6 @@
 """Alerts caused for real. One cluster has all causes at once, and each test waits for the alert of one.
 
-`tests/unit/test_alerts.py` lists which test causes which alert; other tests cause those that are not here.
+Other tests raise the remaining alerts; `tests/support/alert_coverage.py` checks that none is left out.
 """
 
 from __future__ import annotations

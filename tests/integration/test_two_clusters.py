@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import json
 from typing import Any
 
 import pytest
 
 from tests.integration.cluster import ROOT, Cluster, new_cluster, wait_for
+from tests.support import alert_coverage
 
 pytestmark = pytest.mark.integration
 WORLD = [ROOT / "plugins" / "world"]
@@ -17,7 +19,10 @@ def alert(cluster: Cluster) -> str:
 
     def look() -> str:
         done = cluster.cli("status", "--json")
-        return done.stdout if "belongs to another cluster" in done.stdout else ""
+        if "belongs to another cluster" not in done.stdout:
+            return ""
+        alert_coverage.observe(json.loads(done.stdout))
+        return done.stdout
 
     return wait_for("an alert about the archive", look, 30)
 
