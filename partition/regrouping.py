@@ -28,7 +28,7 @@ from partition.objects.groups import GROUPS, GROUPS_LOCAL, NEXT
 from partition.objects.rounds import ROUND, ROUND_LOCAL
 from partition.objects.store import COUNTER, Store
 from partition.objects.stored_form import readable
-from partition.versions.choice import CHOICE, CODE, Choice, read_choice, read_code, write_choice
+from partition.versions.plugin_set import CHOICE, CODE, Choice, read_choice, read_code, write_choice
 
 CALLS: Final = (OUTBOX_MESSAGE, OUTBOX, CURSOR, ROUND, MISSED, StoredTime.KIND, GROUPS, NEXT)
 PLUGINS: Final = (CHOICE, CODE)

@@ -19,7 +19,7 @@ from partition.callbacks.deadline import TimeLimits
 from partition.callbacks.loader import PACKAGE, load_manifest
 from partition.callbacks.manifest import check_needs
 from partition.callbacks.plugin_table import PluginTable
-from partition.versions.choice import AttachedPlugin, Choice, Version
+from partition.versions.plugin_set import AttachedPlugin, Choice, Version
 from partition.versions.staging import StagedPlugin, StagingFolder, with_source_path, with_source_paths
 
 DEFAULT_HANDLER_TIMEOUT_MS = 250

@@ -31,7 +31,14 @@ from partition.callbacks.stored_data import StoredData, stored_data
 from partition.group.system_objects import SystemObjects
 from partition.objects.groups import known_groups
 from partition.objects.store import Store
-from partition.versions.choice import (
+from partition.versions.dry_load import dry_load
+from partition.versions.loading import (
+    DEFAULT_HANDLER_TIMEOUT_MS,
+    LoadedPlugins,
+    PluginLoader,
+    no_plugins,
+)
+from partition.versions.plugin_set import (
     AttachedPlugin,
     Choice,
     Version,
@@ -39,13 +46,6 @@ from partition.versions.choice import (
     read_choice,
     read_code,
     write_choice,
-)
-from partition.versions.dry_load import dry_load
-from partition.versions.loading import (
-    DEFAULT_HANDLER_TIMEOUT_MS,
-    LoadedPlugins,
-    PluginLoader,
-    no_plugins,
 )
 from partition.versions.staging import StagingFolder
 

@@ -83,7 +83,7 @@ def _images(table: Table) -> Iterator[tuple[Image, int]]:
 
 def _add(found: _Found, image: Image, round_: int) -> None:
     from partition.objects.stored_form import DamagedObject, read_fields
-    from partition.versions.choice import CHOICE, Choice
+    from partition.versions.plugin_set import CHOICE, Choice
 
     if round_:  # this table comes before the other one
         if round_ > found.later.get(image.oid, (0, ""))[0]:

@@ -33,8 +33,8 @@ from partition.callbacks.loader import load_plugins
 from partition.callbacks.manifest import read_manifest
 from partition.callbacks.plugin_table import PluginTable
 from partition.versions import version_manager
-from partition.versions.choice import Choice
 from partition.versions.loading import LoadedPlugins, PluginLoader, time_limits_of
+from partition.versions.plugin_set import Choice
 from partition.versions.staging import StagedPlugin, StagingFolder
 from partition.versions.version_manager import VersionManager
 from tests.simulation.whole.archiver import SimulatedArchiver, open_snapshot

@@ -15,7 +15,7 @@ from partition.group.messaging.operations import Operation
 from partition.group.messaging.receivers import receiver_of
 from partition.objects.store import Store
 from partition.regrouping import regrouped
-from partition.versions.choice import Choice, Version, read_choice, read_code, write_choice
+from partition.versions.plugin_set import Choice, Version, read_choice, read_code, write_choice
 from tests.support.bank import Bank
 from tests.support.memberships import Evening
 from tests.unit.partition.worlds import Kept

@@ -24,7 +24,7 @@ from partition.group.system_objects import SystemObjects
 from partition.group.turn import TurnBuilder
 from partition.objects.masking import MASK, Masking
 from partition.objects.store import Store
-from partition.versions.choice import read_code
+from partition.versions.plugin_set import read_code
 from partition.versions.version_manager import PluginChange, VersionManager, new_version_manager
 from tests.unit.partition.plugin_folders import DOWN, UP, pets, plugin_folder
 

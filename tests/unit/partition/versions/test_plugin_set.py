@@ -10,7 +10,7 @@ from connserver.limits import PLUGIN_PART_BYTES
 from partition.group.system_objects import SystemObjects
 from partition.group.turn import TurnBuilder
 from partition.objects.store import Store
-from partition.versions.choice import CODE, Choice, Version, read_choice, read_code, write_choice
+from partition.versions.plugin_set import CODE, Choice, Version, read_choice, read_code, write_choice
 
 ONE, TWO, THREE = (Version(f"{number}.0", str(number) * 32, f"/world-{number}") for number in (1, 2, 3))
 CHAT = Version("1.0", "c" * 32, "/chat")
