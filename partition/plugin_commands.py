@@ -85,17 +85,17 @@ class PluginCommands:
 
     def follow(self, store: Store) -> None:
         """Load the plugins of the group's new choice on a backup, before it may become primary."""
-        choice, code = self._versions.stored_choice(store)
-        self._start(self._load(choice, code))
+        plugin_set, code = self._versions.stored_plugin_set(store)
+        self._start(self._load(plugin_set, code))
 
     def _start(self, work: Any) -> None:
         task = self._loop.create_task(work)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
-    async def _load(self, choice: Any, code: dict[str, bytes]) -> None:
+    async def _load(self, plugin_set: Any, code: dict[str, bytes]) -> None:
         try:
-            await asyncio.to_thread(self._versions.load, choice, code)
+            await asyncio.to_thread(self._versions.load, plugin_set, code)
         except PluginLoadError as error:
             log.error("plugin.refused", error=str(error))
             self._refused(str(error))
@@ -105,7 +105,7 @@ class PluginCommands:
         backup = self._backup()
         if backup is not None and self._active() is None:
             backup.store.bind(kinds)
-        self._log_choice("plugins.followed")
+        self._log_plugin_set("plugins.followed")
         self._changed()
 
     async def _carry_out(self, request: AdminRequest, change: PluginChange) -> None:
@@ -137,13 +137,13 @@ class PluginCommands:
         backup = self._backup()
         if backup is None:
             raise Retryable(f"the worker is loading the group's state: {TRY_AGAIN}")
-        basis = self._versions.basis(backup.store)
+        plan_input = self._versions.plan_input(backup.store)
         last, self._last_plan = self._last_plan, None
         key = replace(change, revision=None)
         # A check never reuses a plan: objects may have been created since an earlier `plugin check`.
-        if not only_check and last is not None and last[0] == key and last[1].before == basis[0]:
+        if not only_check and last is not None and last[0] == key and last[1].before == plan_input[0]:
             return last[1]  # a PLUGIN_CHECK right before has tried the same
-        plan = await asyncio.to_thread(self._versions.plan, change, basis)
+        plan = await asyncio.to_thread(self._versions.plan, change, plan_input)
         self._last_plan = key, plan
         return plan
 
@@ -156,7 +156,7 @@ class PluginCommands:
 
     def _between_calls(self, active: ActivePrimary, plan: PlannedChange, new: LoadedPlugins) -> object:
         group = active.primary.group
-        if self._versions.current.choice.revision != plan.before.revision:
+        if self._versions.current.plugin_set.revision != plan.before.revision:
             raise ClusterError(
                 "the group's plugins were changed meanwhile; look at `cs-cluster plugin list` and try again"
             )
@@ -170,16 +170,17 @@ class PluginCommands:
         # between them, the old plugins could not read the converted objects.
         result = self._versions.switch(plan, new, group.store, group.system_objects)
         active.use(new)
-        self._log_choice("plugins.switched")
+        self._log_plugin_set("plugins.switched")
         self._loop.call_soon(self._changed)
         return result
 
-    def _log_choice(self, event: str) -> None:
-        choice = self._versions.current.choice
+    def _log_plugin_set(self, event: str) -> None:
+        plugin_set = self._versions.current.plugin_set
         names = [
-            f"{plugin.name} {plugin.chosen.version} {plugin.chosen.digest[:8]}" for plugin in choice.plugins
+            f"{plugin.name} {plugin.chosen.version} {plugin.chosen.digest[:8]}"
+            for plugin in plugin_set.plugins
         ]
-        log.info(event, revision=choice.revision, plugins=", ".join(names))
+        log.info(event, revision=plugin_set.revision, plugins=", ".join(names))
 
     def _refuse(self, request: AdminRequest, error: ClusterError) -> None:
         log.warning("plugins.refused", command=request.command, error=str(error))

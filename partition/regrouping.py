@@ -28,10 +28,17 @@ from partition.objects.groups import GROUPS, GROUPS_LOCAL, NEXT
 from partition.objects.rounds import ROUND, ROUND_LOCAL
 from partition.objects.store import COUNTER, Store
 from partition.objects.stored_form import readable
-from partition.versions.plugin_set import CHOICE, CODE, Choice, read_choice, read_code, write_choice
+from partition.versions.plugin_set import (
+    CODE,
+    PLUGIN_SET_KIND,
+    PluginSet,
+    read_code,
+    read_plugin_set,
+    write_plugin_set,
+)
 
 CALLS: Final = (OUTBOX_MESSAGE, OUTBOX, CURSOR, ROUND, MISSED, StoredTime.KIND, GROUPS, NEXT)
-PLUGINS: Final = (CHOICE, CODE)
+PLUGINS: Final = (PLUGIN_SET_KIND, CODE)
 KINDS: Final = (*CALLS, *PLUGINS, StoredSecrets.KIND, SUSPECT, COUNTER)
 """The objects that `regrouped` needs."""
 
@@ -73,9 +80,9 @@ def regrouped(
             objects.place(suspect)
         if (secrets := store.image(object_id(before.firsts[min(former)], SECRETS_LOCAL))) is not None:
             objects.place(replace(secrets, oid=object_id(first, SECRETS_LOCAL)))
-        choice = None if is_same else _common_plugins(store, before, code, former)
-        if choice is not None:
-            write_choice(objects, first, choice, code)
+        plugin_set = None if is_same else _common_plugins(store, before, code, former)
+        if plugin_set is not None:
+            write_plugin_set(objects, first, plugin_set, code)
         outbox = Outbox(objects, first)
         for body in calls.get(group, ()):
             outbox.send(group, body)
@@ -96,10 +103,10 @@ def _overlapping(groups: Groups, first: int, last: int) -> set[int]:
 
 def _common_plugins(
     store: Store, groups: Groups, code: Mapping[str, bytes], former: set[int]
-) -> Choice | None:
+) -> PluginSet | None:
     """The plugins that all the `former` groups run; None if they have not chosen any."""
-    chosen, *others = (read_choice(store, groups.firsts[group]) for group in sorted(former))
-    if any((choice and choice.plugins) != (chosen and chosen.plugins) for choice in others):
+    chosen, *others = (read_plugin_set(store, groups.firsts[group]) for group in sorted(former))
+    if any((plugin_set and plugin_set.plugins) != (chosen and chosen.plugins) for plugin_set in others):
         raise ClusterError(f"its groups run different plugins, so there must be {len(groups)} of them again")
     if chosen is not None and chosen.digests - code.keys():
         raise ClusterError(f"the code of a plugin is damaged, so there must be {len(groups)} groups again")

@@ -373,7 +373,7 @@ class Worker:
         self._state.promoted(role.view, primary.take_snapshot, primary.enter_round, primary.wake_archivers)
         self._watchdog.start()
         primary.when_active(
-            lambda: self._plugins.store_choice(primary.group.store, primary.group.system_objects)
+            lambda: self._plugins.store_plugin_set(primary.group.store, primary.group.system_objects)
         )
         self._listener.open_early_streams(active)
         self._gossip.report_now()
@@ -427,7 +427,7 @@ class Worker:
                 self._attach_again()
             if self._state.follow_split():
                 self._gossip.report_now()
-            if self._plugins.choice_changed(backup.store):
+            if self._plugins.plugin_set_changed(backup.store):
                 self._plugin_commands.follow(backup.store)
         elif isinstance(message, Rebase):
             if message.era != backup.era or message.op > backup.applied:

@@ -58,11 +58,11 @@ def _refuse_extension(code: int, data: bytes) -> Any:
 
 def get(context: RunContext, oid: int) -> tuple[bytes, bytes, bytes] | None:
     """(kind, name, fields) of an object of this partition."""
-    found = _context(context).transaction.get(oid)
-    if found is None:
+    target = _context(context).transaction.get(oid)
+    if target is None:
         return None
-    kind = context.plugins.kinds.by_class.get(type(found))
-    return kind.name.encode() if kind is not None else b"", found._named.encode(), pack(found.__dict__)
+    kind = context.plugins.kinds.by_class.get(type(target))
+    return kind.name.encode() if kind is not None else b"", target._named.encode(), pack(target.__dict__)
 
 
 def put(context: RunContext, oid: int, fields: bytes) -> None:
@@ -83,10 +83,10 @@ def put_many(context: RunContext, objects: bytes) -> None:
 
 
 def _put(context: RunContext, oid: int, fields: dict[str, Any]) -> None:
-    found = context.transaction.get(oid)
-    if found is None:
+    target = context.transaction.get(oid)
+    if target is None:
         raise ValueError(f"put: there is no object {oid:016x}")
-    kind = context.plugins.kinds.by_class.get(type(found))
+    kind = context.plugins.kinds.by_class.get(type(target))
     if kind is None:
         raise ValueError(f"put: no attached plugin declares the kind of object {oid:016x}")
     known = kind.fields
@@ -94,17 +94,17 @@ def _put(context: RunContext, oid: int, fields: dict[str, Any]) -> None:
         field = known.get(name)
         if field is None:
             raise ValueError(f"kind {kind.name} has no field {name!r}")
-        setattr(found, name, field.type.from_stored(value))
+        setattr(target, name, field.type.from_stored(value))
 
 
 def create(context: RunContext, kind: str, name: str, fields: bytes) -> int:
     """Create an object; returns its id."""
-    of = _kind(_context(context), kind)
-    values = field_values(of, unpack_map(fields, "create: `fields`"))
+    declared_kind = _kind(_context(context), kind)
+    values = field_values(declared_kind, unpack_map(fields, "create: `fields`"))
     objects = context.objects
     if name:
-        return objects.create_named(of.cls, name, **values).oid
-    return objects.create(of.cls, **values).oid
+        return objects.create_named(declared_kind.cls, name, **values).oid
+    return objects.create(declared_kind.cls, **values).oid
 
 
 def remove(context: RunContext, oid: int) -> None:
@@ -114,16 +114,16 @@ def remove(context: RunContext, oid: int) -> None:
 
 def where(context: RunContext, kind: str, match: bytes) -> bytes:
     """[[oid, name, fields], …] of the objects that have these values in their fields."""
-    of = _kind(_context(context), kind)
-    values = field_values(of, unpack_map(match, "where: `match`"))
-    found = context.objects.where(of.cls, **values)
-    return pack([[object_._oid, object_._named, object_.__dict__] for object_ in found])
+    declared_kind = _kind(_context(context), kind)
+    values = field_values(declared_kind, unpack_map(match, "where: `match`"))
+    matches = context.objects.where(declared_kind.cls, **values)
+    return pack([[object_._oid, object_._named, object_.__dict__] for object_ in matches])
 
 
 def named(context: RunContext, kind: str, name: str) -> int:
     """The id of the object with this kind and name."""
-    of = _kind(_context(context), kind)
-    return context.objects.named(of.cls, name).oid
+    declared_kind = _kind(_context(context), kind)
+    return context.objects.named(declared_kind.cls, name).oid
 
 
 def user(context: RunContext, name: str) -> int:
@@ -143,8 +143,8 @@ def _kind(context: RunContext, name: str) -> Kind:
 
 def call(context: RunContext, target: int, name: str, method: str, arguments: bytes, then: str) -> int:
     """Call an internal method on another object; returns the number of the call, from 0."""
-    given = unpack_map(arguments, f"the arguments of {method}")
-    reply = _context(context).call(Ref(target, name), method, then=then or None, **given)
+    keywords = unpack_map(arguments, f"the arguments of {method}")
+    reply = _context(context).call(Ref(target, name), method, then=then or None, **keywords)
     return reply.call
 
 
@@ -180,8 +180,8 @@ def timer_set(
     context: RunContext, oid: int, name: str, method: str, after_s: float, arguments: bytes
 ) -> None:
     """Set a durable timer."""
-    given = unpack_map(arguments, f"the arguments of {method}")
-    _context(context).timer(name, oid).set(method, after_s=after_s, **given)
+    keywords = unpack_map(arguments, f"the arguments of {method}")
+    _context(context).timer(name, oid).set(method, after_s=after_s, **keywords)
 
 
 def timer_cancel(context: RunContext, oid: int, name: str) -> None:

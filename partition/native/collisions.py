@@ -24,7 +24,7 @@ from msgspec import Struct, field
 from partition.native.elf import Elf
 
 ENTRY: Final = "connserver_plugin"
-SHOWN: Final = 8
+MAX_LISTED_SYMBOLS: Final = 8
 """Most symbol names in one message."""
 
 ADVICE: Final = (
@@ -35,14 +35,14 @@ LINKER_SYMBOLS: Final = frozenset({"_init", "_fini", "_edata", "_end", "__bss_st
 """Symbols that some linkers export from every library; no other library uses them."""
 
 
-class File(Struct, frozen=True):
+class LibraryFile(Struct, frozen=True):
     """The file of a library. `identity`: (device, inode), which a new file under the same path changes."""
 
     path: str
     identity: tuple[int, int]
 
 
-class Loaded(Struct, frozen=True):
+class LoadedLibrary(Struct, frozen=True):
     """A plugin's library in this process. `title`: for messages, like "world 2.0.0 (…/libworld.so)"."""
 
     title: str
@@ -58,53 +58,53 @@ class Report(Struct):
 
 def compare(
     elf: Elf,
-    loaded: Iterable[Loaded],
+    loaded: Iterable[LoadedLibrary],
     *,
-    needed: Mapping[str, File | None],
-    mapped: Mapping[str, File],
-    brought: Iterable[str],
+    needed: Mapping[str, LibraryFile | None],
+    mapped: Mapping[str, LibraryFile],
+    bundled: Iterable[str],
     in_program: Callable[[str], bool],
 ) -> Report:
     """Check a library before it is loaded.
 
     `loaded`: the libraries of plugins in this process. `needed`: soname → file of each dependency, None for
-    those of the system. `mapped`: soname → file of what the process has loaded. `brought`: sonames of the
+    those of the system. `mapped`: soname → file of what the process has loaded. `bundled`: sonames of the
     dependencies that earlier plugins brought along. `in_program`: whether the program has a global symbol of
     this name.
     """
     report = Report()
     if elf.unique:
         report.refusals.append(
-            f"the symbols {_listed(elf.unique)} are unique in the whole process, so all plugins would share "
+            f"the symbols {_format_symbols(elf.unique)} are unique in the whole process, so all plugins would share "
             f"them; {ADVICE}"
         )
     if elf.makes_global:
         report.refusals.append(
             "the library makes its symbols global (DF_1_GLOBAL); link it without -z global"
         )
-    others = elf.exports - {ENTRY} - elf.unique - LINKER_SYMBOLS
-    taken = {name for name in others if in_program(name)}
-    if taken:
+    ordinary_exports = elf.exports - {ENTRY} - elf.unique - LINKER_SYMBOLS
+    clashes = {name for name in ordinary_exports if in_program(name)}
+    if clashes:
         report.refusals.append(
-            f"the exported symbols {_listed(taken)} exist in the server too, and the library would use the "
+            f"the exported symbols {_format_symbols(clashes)} exist in the server too, and the library would use the "
             f"server's; {ADVICE}"
         )
     for soname, own in needed.items():
-        _compare_needed(soname, own, mapped.get(soname), soname in brought, report)
+        _compare_needed(soname, own, mapped.get(soname), soname in bundled, report)
     for other in loaded:
-        shared = others & other.elf.exports
+        shared = ordinary_exports & other.elf.exports
         if shared:
             report.notes.append(
-                f"the symbols {_listed(shared)} are exported by {other.title} too; they are separate unless "
+                f"the symbols {_format_symbols(shared)} are exported by {other.title} too; they are separate unless "
                 f"a plugin loads one of the libraries with RTLD_GLOBAL; {ADVICE}"
             )
     return report
 
 
 def _compare_needed(
-    soname: str, own: File | None, present: File | None, brought: bool, report: Report
+    soname: str, own: LibraryFile | None, present: LibraryFile | None, bundled: bool, report: Report
 ) -> None:
-    if present is None or (own is None and not brought):
+    if present is None or (own is None and not bundled):
         return
     if own is not None and own.identity == present.identity:
         return
@@ -115,7 +115,7 @@ def _compare_needed(
     )
 
 
-def _listed(names: Iterable[str]) -> str:
+def _format_symbols(names: Iterable[str]) -> str:
     ordered = sorted(names)
-    rest = f" and {len(ordered) - SHOWN} more" if len(ordered) > SHOWN else ""
-    return ", ".join(ordered[:SHOWN]) + rest
+    rest = f" and {len(ordered) - MAX_LISTED_SYMBOLS} more" if len(ordered) > MAX_LISTED_SYMBOLS else ""
+    return ", ".join(ordered[:MAX_LISTED_SYMBOLS]) + rest

@@ -15,15 +15,15 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
-from partition.native.collisions import File
+from partition.native.collisions import LibraryFile
 from partition.native.elf import Elf, read_elf
 
 MAPS: Final = Path("/proc/self/maps")
-MAX_OWN: Final = 256
+MAX_BUNDLED_LIBRARIES: Final = 256
 """Most dependencies that one plugin can bring along."""
 
 
-def read_file(path: Path) -> tuple[Elf, File]:
+def read_file(path: Path) -> tuple[Elf, LibraryFile]:
     """Read a library's dynamic section and identity; ValueError or OSError if it cannot be read."""
     with path.open("rb") as file:
         status = os.fstat(file.fileno())
@@ -31,52 +31,52 @@ def read_file(path: Path) -> tuple[Elf, File]:
             raise ValueError("the file is empty")
         with mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as memory:
             elf = read_elf(memory, platform.machine())
-    return elf, File(os.path.realpath(path), (status.st_dev, status.st_ino))
+    return elf, LibraryFile(os.path.realpath(path), (status.st_dev, status.st_ino))
 
 
-def needed_files(elf: Elf, folder: Path) -> dict[str, File | None]:
+def needed_files(elf: Elf, folder: Path) -> dict[str, LibraryFile | None]:
     """Soname → file of all dependencies, also indirect ones; None for those of the system.
 
     They are in loading order: each comes after its own dependencies.
     """
-    found: dict[str, File | None] = {}
-    _add_needed(elf, folder, found)
-    return found
+    files: dict[str, LibraryFile | None] = {}
+    _add_needed(elf, folder, files)
+    return files
 
 
-def _add_needed(elf: Elf, folder: Path, found: dict[str, File | None]) -> None:
+def _add_needed(elf: Elf, folder: Path, files: dict[str, LibraryFile | None]) -> None:
     for soname in elf.needed:
-        if soname in found:
+        if soname in files:
             continue
         own = _search(soname, elf.search, folder)
-        found[soname] = None
+        files[soname] = None
         if own is None:
             continue
-        if len(found) > MAX_OWN:
-            raise ValueError(f"the library brings more than {MAX_OWN} dependencies along")
+        if len(files) > MAX_BUNDLED_LIBRARIES:
+            raise ValueError(f"the library brings more than {MAX_BUNDLED_LIBRARIES} dependencies along")
         inner, file = read_file(own)
-        _add_needed(inner, own.parent, found)
-        del found[soname]
-        found[soname] = file
+        _add_needed(inner, own.parent, files)
+        del files[soname]
+        files[soname] = file
 
 
 def _search(soname: str, search: tuple[str, ...], folder: Path) -> Path | None:
-    for place in search:
-        place = place.replace("${ORIGIN}", "$ORIGIN").replace("$ORIGIN", os.fspath(folder))
-        path = Path(place) / soname
-        if Path(place).is_absolute() and path.is_file():
+    for directory in search:
+        directory = directory.replace("${ORIGIN}", "$ORIGIN").replace("$ORIGIN", os.fspath(folder))
+        path = Path(directory) / soname
+        if Path(directory).is_absolute() and path.is_file():
             return path
     return None
 
 
-def mapped_files() -> dict[str, File]:
+def mapped_files() -> dict[str, LibraryFile]:
     """Soname → file of every library that this process has loaded."""
-    found: dict[str, File] = {}
+    files: dict[str, LibraryFile] = {}
     for path in sorted(_mapped_paths()):
         with contextlib.suppress(OSError, ValueError):
             elf, file = read_file(path)
-            found.setdefault(elf.soname or path.name, file)
-    return found
+            files.setdefault(elf.soname or path.name, file)
+    return files
 
 
 def _mapped_paths() -> Iterator[Path]:

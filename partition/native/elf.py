@@ -29,8 +29,8 @@ _DF_1_GLOBAL, _DF_1_PIE = 0x2, 0x08000000
 _GLOBAL, _WEAK, _UNIQUE = 1, 2, 10
 _BINDINGS: Final = frozenset({_GLOBAL, _WEAK, _UNIQUE})
 _VISIBLE: Final = frozenset({0, 3})
-_MAX_DYNAMIC: Final = 4096
-_MAX_TEXT: Final = 65_536
+_MAX_DYNAMIC_ENTRIES: Final = 4096
+_MAX_NAME_BYTES: Final = 65_536
 
 
 class Elf(Struct, frozen=True):
@@ -62,25 +62,25 @@ class _Reader:
         self._data = data
         self._machine = machine
         self._loads: list[tuple[int, int, int]] = []
-        self._text_at = 0
-        self._text_size = 0
+        self._strings_offset = 0
+        self._strings_size = 0
 
     def read(self) -> Elf:
         dynamic = self._dynamic()
-        single = dict(reversed(dynamic))
+        tags = dict(reversed(dynamic))
         for tag, what in ((_STRTAB, "names"), (_SYMTAB, "symbols"), (_STRSZ, "names")):
-            if tag not in single:
+            if tag not in tags:
                 raise ValueError(f"the library's dynamic section has no table of {what}")
-        self._text_at, self._text_size = self._offset(single[_STRTAB]), single[_STRSZ]
-        flags = single.get(_FLAGS_1, 0)
+        self._strings_offset, self._strings_size = self._offset(tags[_STRTAB]), tags[_STRSZ]
+        flags = tags.get(_FLAGS_1, 0)
         if flags & _DF_1_PIE:
             raise ValueError("the file is a program, not a shared library; link it with -shared")
-        search = single.get(_RUNPATH, single.get(_RPATH))
-        exports, unique = self._symbols(single)
+        search = tags.get(_RUNPATH, tags.get(_RPATH))
+        exports, unique = self._symbols(tags)
         return Elf(
-            soname=self._text(single[_SONAME]) if _SONAME in single else "",
-            needed=tuple(self._text(value) for tag, value in dynamic if tag == _NEEDED),
-            search=tuple(part for part in self._text(search).split(":") if part)
+            soname=self._string(tags[_SONAME]) if _SONAME in tags else "",
+            needed=tuple(self._string(value) for tag, value in dynamic if tag == _NEEDED),
+            search=tuple(part for part in self._string(search).split(":") if part)
             if search is not None
             else (),
             exports=exports,
@@ -89,7 +89,9 @@ class _Reader:
         )
 
     def _dynamic(self) -> list[tuple[int, int]]:
-        ident, kind, machine, _, _, segments_at, *_, size, count, _, _, _ = _HEADER.unpack_from(self._data)
+        ident, kind, machine, _, _, segments_offset, *_, size, count, _, _, _ = _HEADER.unpack_from(
+            self._data
+        )
         if ident[:4] != b"\x7fELF":
             raise ValueError("the file is not a shared library (ELF)")
         if ident[4] != 2 or ident[5] != 1 or sys.byteorder != "little":
@@ -105,22 +107,22 @@ class _Reader:
             raise ValueError("the file is damaged: its program headers have a wrong size")
         dynamic: tuple[int, int] | None = None
         for number in range(count):
-            sort, _, offset, address, _, in_file, _, _ = _SEGMENT.unpack_from(
-                self._data, segments_at + number * size
+            segment_type, _, offset, address, _, in_file, _, _ = _SEGMENT.unpack_from(
+                self._data, segments_offset + number * size
             )
-            if sort == _PT_LOAD:
+            if segment_type == _PT_LOAD:
                 self._loads.append((address, offset, in_file))
-            elif sort == _PT_DYNAMIC:
+            elif segment_type == _PT_DYNAMIC:
                 dynamic = offset, in_file
         if dynamic is None:
             raise ValueError("the file has no dynamic section; link it with -shared")
-        found = []
-        for number in range(min(dynamic[1] // _DYNAMIC.size, _MAX_DYNAMIC)):
+        entries = []
+        for number in range(min(dynamic[1] // _DYNAMIC.size, _MAX_DYNAMIC_ENTRIES)):
             tag, value = _DYNAMIC.unpack_from(self._data, dynamic[0] + number * _DYNAMIC.size)
             if tag == 0:
                 break
-            found.append((tag, value))
-        return found
+            entries.append((tag, value))
+        return entries
 
     def _offset(self, address: int) -> int:
         for start, offset, size in self._loads:
@@ -128,47 +130,51 @@ class _Reader:
                 return offset + address - start
         raise ValueError(f"the file is damaged: no segment contains the address {address:#x}")
 
-    def _text(self, at: int) -> str:
-        if not 0 <= at < self._text_size:
+    def _string(self, position: int) -> str:
+        if not 0 <= position < self._strings_size:
             raise ValueError("the file is damaged: a name is outside of the table of names")
-        begin = self._text_at + at
-        end = self._data.find(b"\0", begin, min(self._text_at + self._text_size, begin + _MAX_TEXT))
+        begin = self._strings_offset + position
+        end = self._data.find(
+            b"\0", begin, min(self._strings_offset + self._strings_size, begin + _MAX_NAME_BYTES)
+        )
         if end < 0:
             raise ValueError("the file is damaged: a name has no end")
         return self._data[begin:end].decode("utf-8", "backslashreplace")
 
-    def _symbols(self, single: dict[int, int]) -> tuple[frozenset[str], frozenset[str]]:
-        at = self._offset(single[_SYMTAB])
+    def _symbols(self, tags: dict[int, int]) -> tuple[frozenset[str], frozenset[str]]:
+        position = self._offset(tags[_SYMTAB])
         exports, unique = set(), set()
-        for number in self._exported(single):
-            name, info, other, section, _, _ = _SYMBOL.unpack_from(self._data, at + number * _SYMBOL.size)
+        for number in self._exported(tags):
+            name, info, other, section, _, _ = _SYMBOL.unpack_from(
+                self._data, position + number * _SYMBOL.size
+            )
             binding, visibility = info >> 4, other & 3
             if section == 0 or binding not in _BINDINGS or visibility not in _VISIBLE:
                 continue
-            exports.add(self._text(name))
+            exports.add(self._string(name))
             if binding == _UNIQUE:
-                unique.add(self._text(name))
+                unique.add(self._string(name))
         return frozenset(exports), frozenset(unique)
 
-    def _exported(self, single: dict[int, int]) -> range:
+    def _exported(self, tags: dict[int, int]) -> range:
         """The indexes of the symbols that the hash table contains, which the dynamic linker can find."""
-        if _GNU_HASH in single:
-            return self._gnu_hash(self._offset(single[_GNU_HASH]))
-        if _HASH in single:
-            _, count = struct.unpack_from("<II", self._data, self._offset(single[_HASH]))
+        if _GNU_HASH in tags:
+            return self._gnu_hash(self._offset(tags[_GNU_HASH]))
+        if _HASH in tags:
+            _, count = struct.unpack_from("<II", self._data, self._offset(tags[_HASH]))
             return _bounded(range(count))
         return range(0)
 
-    def _gnu_hash(self, at: int) -> range:
-        buckets, first, bloom, _ = struct.unpack_from("<IIII", self._data, at)
+    def _gnu_hash(self, position: int) -> range:
+        buckets, first, bloom, _ = struct.unpack_from("<IIII", self._data, position)
         if buckets > NATIVE_SYMBOLS or bloom > NATIVE_SYMBOLS:
             raise ValueError("the file is damaged: the size of its hash table is impossible")
-        buckets_at = at + 16 + 8 * bloom
-        last = max(struct.unpack_from(f"<{buckets}I", self._data, buckets_at), default=0)
+        buckets_offset = position + 16 + 8 * bloom
+        last = max(struct.unpack_from(f"<{buckets}I", self._data, buckets_offset), default=0)
         if last < first:
             return range(0)
-        chain_at = buckets_at + 4 * buckets
-        while not struct.unpack_from("<I", self._data, chain_at + 4 * (last - first))[0] & 1:
+        chain_offset = buckets_offset + 4 * buckets
+        while not struct.unpack_from("<I", self._data, chain_offset + 4 * (last - first))[0] & 1:
             last += 1
             _bounded(range(first, last))
         return _bounded(range(first, last + 1))

@@ -21,7 +21,7 @@ from connserver.native.build import host_library
 from connserver.plugin.registry import Plugin
 from connserver.telemetry import get_logger
 from partition.native.bridge import OPERATIONS
-from partition.native.collisions import Loaded, compare
+from partition.native.collisions import LoadedLibrary, compare
 from partition.native.dependencies import mapped_files, needed_files
 from partition.native.elf import Elf, read_elf
 from partition.native.table import Table, make_plugin
@@ -33,9 +33,9 @@ log = get_logger(__name__)
 
 Open = Callable[[bytes, tuple[Callable[..., Any], ...]], Table]
 
-_loaded: list[Loaded] = []
+_loaded: list[LoadedLibrary] = []
 """The libraries of plugins in this process."""
-_brought: set[str] = set()
+_bundled: set[str] = set()
 """Sonames of the dependencies that they brought along."""
 _keep_alive: list[Any] = []
 """Must not be released while libraries use them: the host, the copies in memory, the dependencies."""
@@ -57,7 +57,7 @@ def load_library(manifest: Manifest) -> Plugin:
     except OSError as error:
         # the dynamic linker's message names the missing library or symbol
         raise PluginLoadError(f"plugin {manifest.name}: {path}: {error.strerror or error}") from None
-    _loaded.append(Loaded(title, elf))
+    _loaded.append(LoadedLibrary(title, elf))
     return make_plugin(table, path)
 
 
@@ -85,14 +85,14 @@ def _refuse_collisions(elf: Elf, title: str, folder: Path) -> None:
     needed = needed_files(elf, folder)
     own = [file for file in needed.values() if file is not None]
     # reading all libraries of the process takes time, and most plugins bring no dependencies
-    mapped = mapped_files() if own or _brought.intersection(needed) else {}
+    mapped = mapped_files() if own or _bundled.intersection(needed) else {}
     program = ctypes.CDLL(None)
     report = compare(
         elf,
         _loaded,
         needed=needed,
         mapped=mapped,
-        brought=_brought,
+        bundled=_bundled,
         in_program=lambda name: hasattr(program, name),
     )
     for note in report.notes:
@@ -103,7 +103,7 @@ def _refuse_collisions(elf: Elf, title: str, folder: Path) -> None:
         if file is not None:
             # loaded from its own path, so that $ORIGIN is right in it; the library finds it by its soname
             _keep_alive.append(ctypes.CDLL(file.path, mode=os.RTLD_NOW | os.RTLD_LOCAL))
-            _brought.add(soname)
+            _bundled.add(soname)
 
 
 def _copy(name: str, data: bytes) -> bytes:

@@ -59,7 +59,7 @@ TYPES: Final[dict[str, Any]] = {
 def make_plugin(table: Table, path: Path) -> Plugin:
     """The plugin that a library's table declares; PluginLoadError if the table is wrong."""
     name, version, kinds, methods, migrations, rooms = table
-    with _errors_name(path):
+    with _errors_with_path(path):
         plugin = Plugin(_text(name, "the plugin's name"), version=_text(version, "the plugin's version"))
         plugin.source = SourceLine(file=str(path), line=0)
         classes: dict[str, type[Object]] = {}
@@ -75,7 +75,7 @@ def make_plugin(table: Table, path: Path) -> Plugin:
 
 
 @contextmanager
-def _errors_name(path: Path) -> Iterator[None]:
+def _errors_with_path(path: Path) -> Iterator[None]:
     """Errors of this module and of the decorators of `Plugin` name the library."""
     try:
         yield

@@ -125,25 +125,25 @@ class FieldType:
 
 def field_type(annotation: Any) -> FieldType:
     """Prepare an annotation; TypeError if such values cannot be stored, with what to write instead."""
-    return _prepared(read_annotation(annotation))
+    return _prepare(read_annotation(annotation))
 
 
-def _prepared(type_: Type) -> FieldType:
+def _prepare(type_: Type) -> FieldType:
     match type_:
         case Word("id"):
             raise TypeError("ObjectId cannot be stored; write Ref")
         case Word(name):
             return _WORDS[name]
         case OneOf(options):
-            return _union([_prepared(option) for option in options])
+            return _union([_prepare(option) for option in options])
         case Choice(values):
             return _literal(values)
         case ListOf(item):
-            return _list_of(_prepared(item))
+            return _list_of(_prepare(item))
         case TupleOf():
             raise TypeError("a tuple cannot be stored; write list[…]")
         case MapOf(item):
-            return _map_of(_prepared(item))
+            return _map_of(_prepare(item))
         case Record():
             return _record(type_)
         case Unknown():
@@ -267,20 +267,20 @@ def _list_of(item: FieldType) -> FieldType:
             raise _mismatch(f"a list of {item.name}", value)
         if len(value) > LARGE and prepared.fits_schema(value):
             return
-        for position, one in enumerate(value):
+        for position, element in enumerate(value):
             try:
-                check_item(one)
+                check_item(element)
             except ValueError as error:
                 raise ValueError(f"item {position}: {error}") from None
 
     def convert(value: Any) -> Any:
         assert convert_item is not None
-        return [convert_item(one) for one in value]
+        return [convert_item(element) for element in value]
 
     def adapt(value: Any, reading: Reading) -> Any:
         if type(value) is not list:
             return value
-        return [item.adapted(one, reading.item(at, len(value))) for at, one in enumerate(value)]
+        return [item.adapted(element, reading.item(index, len(value))) for index, element in enumerate(value)]
 
     schema = item.schema and GenericAlias(list, item.schema)
     prepared = FieldType(
@@ -290,18 +290,18 @@ def _list_of(item: FieldType) -> FieldType:
         schema=schema,
         decode=typed_decoder(schema),
         is_list=True,
-        **_around(item, adapt),
+        **_container_options(item, adapt),
     )
     return prepared
 
 
-def _around(item: FieldType, adapt: Adapt) -> dict[str, Any]:
+def _container_options(item: FieldType, adapt: Adapt) -> dict[str, Any]:
     """What the type of a list or map has from that of its entries."""
     return {
         "container": True,
         "nested": item.container,
         "levels": item.levels + 1,
-        "members": tuple((f"*.{path}", of) for path, of in item.members),
+        "members": tuple((f"*.{path}", type_name) for path, type_name in item.members),
         "adapt": adapt if item.adapt else None,
         "has_defaults": item.has_defaults,
     }
@@ -315,21 +315,21 @@ def _map_of(item: FieldType) -> FieldType:
             raise _mismatch(f"a map of {item.name}", value)
         if len(value) > LARGE and prepared.fits_schema(value):
             return
-        for name, one in value.items():
+        for name, element in value.items():
             _check_key(name)
             try:
-                check_item(one)
+                check_item(element)
             except ValueError as error:
                 raise ValueError(f"{name!r}: {error}") from None
 
     def convert(value: Any) -> Any:
         assert convert_item is not None
-        return {name: convert_item(one) for name, one in value.items()}
+        return {name: convert_item(element) for name, element in value.items()}
 
     def adapt(value: Any, reading: Reading) -> Any:
         if type(value) is not dict:
             return value
-        return {name: item.adapted(one, reading.entry(name)) for name, one in value.items()}
+        return {name: item.adapted(element, reading.entry(name)) for name, element in value.items()}
 
     prepared = FieldType(
         f"map of {item.name}",
@@ -338,7 +338,7 @@ def _map_of(item: FieldType) -> FieldType:
         schema=item.schema and GenericAlias(dict, (_KEY, item.schema)),
         decode=typed_decoder(item.schema and GenericAlias(dict, (_OUTER_KEY, item.schema))),
         values=_list_of(item),
-        **_around(item, adapt),
+        **_container_options(item, adapt),
     )
     return prepared
 
@@ -351,7 +351,7 @@ def _check_key(key: Any) -> None:
 
 
 def _record(record: Record) -> FieldType:
-    members = {member.name: _prepared(member.type) for member in record.members}
+    members = {member.name: _prepare(member.type) for member in record.members}
     required = {member.name for member in record.members if member.is_required}
     defaults = {member.name: member.default for member in record.members if member.default is not NO_DEFAULT}
     converted = {name: member.convert for name, member in members.items() if member.convert}
@@ -362,18 +362,18 @@ def _record(record: Record) -> FieldType:
             raise _mismatch(f"a {record.name}", value)
         if value.keys() == checks.keys():
             try:
-                for name, one in value.items():
-                    checks[name](one)
+                for name, element in value.items():
+                    checks[name](element)
                 return
             except ValueError:
                 pass  # what follows names the member
         for name in sorted(required.difference(value)):
             raise ValueError(f"{name!r} is missing in the {record.name}")
-        for name, one in value.items():
+        for name, element in value.items():
             if name not in members:
                 raise ValueError(f"{record.name} has no member {name!r}")
             try:
-                members[name].check(one)
+                members[name].check(element)
             except ValueError as error:
                 raise ValueError(f"{name!r}: {error}") from None
         add_defaults(value)
@@ -384,19 +384,22 @@ def _record(record: Record) -> FieldType:
                 value[name] = copied(default)
 
     def convert(value: Any) -> Any:
-        return {name: converted[name](one) if name in converted else one for name, one in value.items()}
+        return {
+            name: converted[name](element) if name in converted else element
+            for name, element in value.items()
+        }
 
     def adapt(value: Any, reading: Reading) -> Any:
         if type(value) is not dict:
             return value
         visible = {
-            name: members[name].adapted(one, reading.member(name))
-            for name, one in value.items()
+            name: members[name].adapted(element, reading.member(name))
+            for name, element in value.items()
             if name in members
         }
         add_defaults(visible)
         if not value.keys() <= members.keys():
-            reading.keep(visible, {name: one for name, one in value.items() if name not in members})
+            reading.keep(visible, {name: element for name, element in value.items() if name not in members})
         return visible
 
     for name in members:
@@ -412,7 +415,7 @@ def _record(record: Record) -> FieldType:
     levels = 1 + max((member.levels for member in members.values()), default=0)
     paths = {name: member.name for name, member in members.items()}
     for name, member in members.items():
-        paths.update((f"{name}.{path}", of) for path, of in member.members)
+        paths.update((f"{name}.{path}", type_name) for path, type_name in member.members)
     return FieldType(
         record.name,
         check,
@@ -434,7 +437,7 @@ def _record_schema(name: str, members: dict[str, FieldType], required: set[str])
         return None
     optional: Any = NotRequired
     schemas = {
-        key: each.schema if key in required else optional[each.schema] for key, each in members.items()
+        key: member.schema if key in required else optional[member.schema] for key, member in members.items()
     }
     return TypedDict(name, schemas)  # type: ignore[operator]
 
@@ -474,7 +477,7 @@ def _union(options: list[FieldType]) -> FieldType:
             fitting.append((adapted, trial))
         if not fitting:
             return value
-        adapted, trial = min(fitting, key=lambda one: one[1].invisible)
+        adapted, trial = min(fitting, key=lambda element: element[1].invisible)
         reading.parts.extend(trial.parts)
         return adapted
 

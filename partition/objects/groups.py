@@ -25,7 +25,7 @@ def groups_in(image: Image) -> Groups:
     return Groups(tuple(read_fields(image)["firsts"]))
 
 
-def known_groups(store: Store, begun: Groups) -> Groups:
-    """What the group with these objects knows. `begun`: the groups with which the cluster began."""
+def known_groups(store: Store, initial: Groups) -> Groups:
+    """What the group with these objects knows. `initial`: the groups with which the cluster began."""
     image = next(store.images(GROUPS), None)
-    return begun if image is None else groups_in(image)
+    return initial if image is None else groups_in(image)

@@ -109,17 +109,17 @@ class KindIndex:
     def holders(self, name: str, value: Any, partition: int) -> set[int]:
         """The ids of the objects in a partition whose field has this value."""
         self.read(len(self._marked))
-        found = self._holders[name].get(value, {})
-        if isinstance(found, int):
-            found = {partition_of(found): found}
-        ids = found.get(partition, set())
+        entry = self._holders[name].get(value, {})
+        if isinstance(entry, int):
+            entry = {partition_of(entry): entry}
+        ids = entry.get(partition, set())
         return {ids} if isinstance(ids, int) else ids
 
     def partitions(self, name: str, value: Any) -> list[int]:
         """The partitions with an object whose field has this value."""
         self.read(len(self._marked))
-        found = self._holders[name].get(value, {})
-        return [partition_of(found)] if isinstance(found, int) else list(found)
+        entry = self._holders[name].get(value, {})
+        return [partition_of(entry)] if isinstance(entry, int) else list(entry)
 
     def check_invariants(self, oids: Iterable[int]) -> None:
         """The index is the same as a new one of these objects."""
@@ -132,36 +132,38 @@ class KindIndex:
             for value in self._holders[name]:
                 partitions = sorted(self.partitions(name, value))
                 assert partitions == sorted(fresh.partitions(name, value)), (self.kind.name, value)
-                for each in partitions:
-                    assert self.holders(name, value, each) == fresh.holders(name, value, each) != set()
+                for partition in partitions:
+                    assert (
+                        self.holders(name, value, partition) == fresh.holders(name, value, partition) != set()
+                    )
 
 
 # Both can be interrupted at any point and repeated.
 
 
 def _add(holders: Holders, value: Any, oid: int) -> None:
-    found = holders.get(value)
-    if found is None:
+    entry = holders.get(value)
+    if entry is None:
         holders[value] = oid
-    if found is None or found == oid:
+    if entry is None or entry == oid:
         return
-    if type(found) is int:
-        found = holders[value] = {partition_of(found): found}
-    assert type(found) is dict
-    ids = found.get(partition_of(oid))
+    if type(entry) is int:
+        entry = holders[value] = {partition_of(entry): entry}
+    assert type(entry) is dict
+    ids = entry.get(partition_of(oid))
     if type(ids) is set:
         ids.add(oid)
     else:
-        found[partition_of(oid)] = oid if type(ids) is not int or ids == oid else {ids, oid}
+        entry[partition_of(oid)] = oid if type(ids) is not int or ids == oid else {ids, oid}
 
 
 def _remove(holders: Holders, value: Any, oid: int) -> None:
-    found = holders.get(value)
-    if type(found) is dict:
-        ids = found.get(partition_of(oid))
+    entry = holders.get(value)
+    if type(entry) is dict:
+        ids = entry.get(partition_of(oid))
         if type(ids) is set:
             ids.discard(oid)
         if not ids or ids == oid:
-            found.pop(partition_of(oid), None)
-    if not found or found == oid:
+            entry.pop(partition_of(oid), None)
+    if not entry or entry == oid:
         holders.pop(value, None)

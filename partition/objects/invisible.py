@@ -37,9 +37,9 @@ class Reading(Struct, frozen=True):
     path: str = ""
     parts: list[Part] = field(default_factory=list)
 
-    def item(self, at: int, length: int) -> Reading:
+    def item(self, index: int, length: int) -> Reading:
         """Inside an item of a list."""
-        return Reading((*self.steps, (at, length)), f"{self.path}*.", self.parts)
+        return Reading((*self.steps, (index, length)), f"{self.path}*.", self.parts)
 
     def entry(self, name: str) -> Reading:
         """Inside an entry of a map."""
@@ -71,7 +71,7 @@ class Invisible(Struct, eq=False):
 
     def with_parts(self, name: str, parts: list[Part]) -> Invisible | None:
         """The same with other parts in a field; None if nothing is invisible any more."""
-        others = {other: found for other, found in self.parts.items() if other != name}
+        others = {other: field_parts for other, field_parts in self.parts.items() if other != name}
         if parts:
             others[name] = parts
         return Invisible(self.fields, others) if self.fields or others else None
@@ -84,7 +84,11 @@ class Invisible(Struct, eq=False):
 
     def values(self) -> dict[str, Any]:
         """All of it by steps, to compare it."""
-        parts = {(name, part.steps): part.members for name, found in self.parts.items() for part in found}
+        parts = {
+            (name, part.steps): part.members
+            for name, field_parts in self.parts.items()
+            for part in field_parts
+        }
         return {"fields": self.fields, "parts": parts}
 
 
@@ -96,9 +100,9 @@ def parts_of(invisible: Iterable[Invisible | None]) -> Parts:
     """The parts of these objects."""
     return {
         id(part.visible): part
-        for one in invisible
-        if one is not None
-        for parts in one.parts.values()
+        for hidden in invisible
+        if hidden is not None
+        for parts in hidden.parts.values()
         for part in parts
     }
 
@@ -109,37 +113,37 @@ def stored_value(value: Any, own: Iterable[Part], known: Parts) -> Any:
     `own`: the parts that were in this field; `known`: all, because a plugin can move a map to another field
     or object.
     """
-    found: dict[Steps, Part] = {}
+    placed: dict[Steps, Part] = {}
     new: dict[Steps, dict[str, Any]] = {}
-    for steps, one in _maps(value, ()):
-        part = known.get(id(one))
+    for steps, child in _maps(value, ()):
+        part = known.get(id(child))
         if part is None:
-            new[steps] = one
+            new[steps] = child
         else:
-            found[steps] = part
-    taken = set(map(id, found.values()))
-    left = {part.steps: part for part in own if id(part) not in taken}
-    for steps in left.keys() & new.keys():
-        found[steps] = left.pop(steps)
+            placed[steps] = part
+    taken = set(map(id, placed.values()))
+    unplaced = {part.steps: part for part in own if id(part) not in taken}
+    for steps in unplaced.keys() & new.keys():
+        placed[steps] = unplaced.pop(steps)
         del new[steps]
-    if left and new:
+    if unplaced and new:
         equal: dict[bytes, list[Part]] = {}
-        for part in left.values():
+        for part in unplaced.values():
             equal.setdefault(_packed(part.visible), []).append(part)
-        for steps, one in new.items():
-            if parts := equal.get(_packed(one)):
-                found[steps] = parts.pop(0)
-    return _merged(value, (), found) if found else value
+        for steps, child in new.items():
+            if parts := equal.get(_packed(child)):
+                placed[steps] = parts.pop(0)
+    return _merged(value, (), placed) if placed else value
 
 
 def _maps(value: Any, steps: Steps) -> Iterator[tuple[Steps, dict[str, Any]]]:
     if type(value) is dict:
         yield steps, value
-        for name, one in value.items():
-            yield from _maps(one, (*steps, name))
+        for name, child in value.items():
+            yield from _maps(child, (*steps, name))
     elif type(value) is list:
-        for at, one in enumerate(value):
-            yield from _maps(one, (*steps, (at, len(value))))
+        for index, child in enumerate(value):
+            yield from _maps(child, (*steps, (index, len(value))))
 
 
 def _packed(value: dict[str, Any]) -> bytes:
@@ -147,12 +151,12 @@ def _packed(value: dict[str, Any]) -> bytes:
     return data
 
 
-def _merged(value: Any, steps: Steps, found: Mapping[Steps, Part]) -> Any:
+def _merged(value: Any, steps: Steps, placed: Mapping[Steps, Part]) -> Any:
     if type(value) is list:
-        return [_merged(one, (*steps, (at, len(value))), found) for at, one in enumerate(value)]
+        return [_merged(child, (*steps, (index, len(value))), placed) for index, child in enumerate(value)]
     if type(value) is not dict:
         return value
-    merged = {name: _merged(one, (*steps, name), found) for name, one in value.items()}
-    if steps in found:
-        merged.update((name, one) for name, one in found[steps].members.items() if name not in merged)
+    merged = {name: _merged(child, (*steps, name), placed) for name, child in value.items()}
+    if steps in placed:
+        merged.update((name, child) for name, child in placed[steps].members.items() if name not in merged)
     return merged

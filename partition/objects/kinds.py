@@ -12,7 +12,8 @@ from contextlib import suppress
 from typing import Any
 
 import msgpack
-from msgspec import Struct, field
+import msgspec
+from msgspec import Struct
 
 from connserver.cluster.messages import Image
 from connserver.errors import PluginLoadError
@@ -106,10 +107,10 @@ class Kind(Struct, eq=False):
     fields: dict[str, Field]
     index: tuple[str, ...] = ()
     unique: tuple[str, ...] = ()
-    up: Mapping[int, Migration] = field(default_factory=dict)
-    down: Mapping[int, Migration] = field(default_factory=dict)
+    up: Mapping[int, Migration] = msgspec.field(default_factory=dict)
+    down: Mapping[int, Migration] = msgspec.field(default_factory=dict)
     undo: UndoPolicy = "reverse"
-    fixed: Mapping[str, Any] = field(default_factory=dict)
+    fixed: Mapping[str, Any] = msgspec.field(default_factory=dict)
     """Options on which the stored objects depend; see `Plugin.kind`."""
     stored: tuple[str, ...] = ()
     """Names of the fields that are not transient."""
@@ -122,20 +123,22 @@ class Kind(Struct, eq=False):
     """Transient fields that clients see."""
     deadlines: tuple[str, ...] = ()
     """Names of the fields with times that wait while the group stands still."""
-    rewinds: Mapping[str, float] = field(default_factory=dict)
+    rewinds: Mapping[str, float] = msgspec.field(default_factory=dict)
     """The `rewind_s` of the fast fields that have one."""
     differs: bool = False
     """Whether a shared field can be stored in another form than clients see: some object that was read has
     invisible members, or lacks members that have a default."""
 
     def __post_init__(self) -> None:
-        everything = self.fields.values()
-        self.stored = tuple(one.name for one in everything if not one.transient)
-        self.transients = tuple(one.name for one in everything if one.transient)
-        self.containers = tuple(one.name for one in everything if one.type.container and not one.transient)
-        self.shared = tuple(one for one in everything if one.shared and not one.transient)
-        self.fast = tuple(one for one in everything if one.shared and one.transient)
-        self.deadlines = tuple(one.name for one in self.shared if one.shared and one.shared.deadline)
+        fields = self.fields.values()
+        self.stored = tuple(field.name for field in fields if not field.transient)
+        self.transients = tuple(field.name for field in fields if field.transient)
+        self.containers = tuple(
+            field.name for field in fields if field.type.container and not field.transient
+        )
+        self.shared = tuple(field for field in fields if field.shared and not field.transient)
+        self.fast = tuple(field for field in fields if field.shared and field.transient)
+        self.deadlines = tuple(field.name for field in self.shared if field.shared and field.shared.deadline)
         self.rewinds = {
             fast.name: fast.shared.rewind_s for fast in self.fast if fast.shared and fast.shared.rewind_s
         }
@@ -143,52 +146,52 @@ class Kind(Struct, eq=False):
     # --- new objects ---
 
     def _blank(self, oid: int, named: str) -> Any:
-        made: Any = object.__new__(self.cls)
-        made._oid = oid
-        made._named = named
-        made._draft = None
-        made._baselines = {}
-        made._invisible = None
-        return made
+        instance: Any = object.__new__(self.cls)
+        instance._oid = oid
+        instance._named = named
+        instance._draft = None
+        instance._baselines = {}
+        instance._invisible = None
+        return instance
 
     def make(self, oid: int, named: str, values: Mapping[str, Any]) -> Object:
         """A new object; TypeError for fields that are missing or unknown."""
-        made = self._blank(oid, named)
-        attributes = made.__dict__
-        for one in self.fields.values():
-            value = values.get(one.name, REQUIRED)
+        instance = self._blank(oid, named)
+        attributes = instance.__dict__
+        for field in self.fields.values():
+            value = values.get(field.name, REQUIRED)
             if value is REQUIRED:
-                value = one.make_default()
+                value = field.make_default()
                 if value is REQUIRED:
-                    raise TypeError(f"a new {self.name} needs the field {one.name!r}")
-            attributes[one.name] = value
+                    raise TypeError(f"a new {self.name} needs the field {field.name!r}")
+            attributes[field.name] = value
         if len(attributes) < len(self.fields) or not self.fields.keys() >= values.keys():
             unknown = min(set(values) - set(self.fields))
             raise TypeError(f"kind {self.name} has no field {unknown!r}")
-        return made  # type: ignore[no-any-return]
+        return instance  # type: ignore[no-any-return]
 
     def defaults(self) -> dict[str, Any]:
         """The stored fields that have a default, in their stored form."""
-        found = {name: self.fields[name].make_default() for name in self.stored}
+        values = {name: self.fields[name].make_default() for name in self.stored}
         fields: dict[str, Any] = msgpack.unpackb(
-            _pack({name: value for name, value in found.items() if value is not REQUIRED}),
+            _pack({name: value for name, value in values.items() if value is not REQUIRED}),
             strict_map_key=False,
         )
         return fields
 
     # --- stored form ---
 
-    def pack(self, one: Object, known: Parts | None = None) -> bytes:
+    def pack(self, instance: Object, known: Parts | None = None) -> bytes:
         """The stored form of an object; TypeError or ValueError if it cannot be stored.
 
         `known`: the invisible parts of all objects from which a plugin may have moved something to this one.
         """
-        attributes = one.__dict__
+        attributes = instance.__dict__
         fields = {name: attributes[name] for name in self.stored}
-        if one._named:
-            fields[NAME] = one._named
-        if known or one._invisible is not None:
-            self._add_invisible(one, fields, known)
+        if instance._named:
+            fields[NAME] = instance._named
+        if known or instance._invisible is not None:
+            self._add_invisible(instance, fields, known)
         data = _pack(fields)
         if len(data) > OBJECT_BYTES:
             raise self.too_large(data)
@@ -200,9 +203,9 @@ class Kind(Struct, eq=False):
             f"kind {self.name}: an object has {len(data)} bytes; at most {OBJECT_BYTES} are possible"
         )
 
-    def _add_invisible(self, one: Object, fields: dict[str, Any], known: Parts | None) -> None:
+    def _add_invisible(self, instance: Object, fields: dict[str, Any], known: Parts | None) -> None:
         """Add the data that the kind does not declare to the fields that are stored."""
-        hidden: Invisible = one._invisible or Invisible()
+        hidden: Invisible = instance._invisible or Invisible()
         known = known or parts_of([hidden])
         for name in self.containers if known else ():
             value = stored_value(fields[name], hidden.parts.get(name, ()), known)
@@ -212,7 +215,7 @@ class Kind(Struct, eq=False):
                 self.differs = True
         fields.update(hidden.fields)
         if hidden.parts:
-            one._invisible = hidden
+            instance._invisible = hidden
 
     def read(self, image: Image) -> dict[str, Any]:
         """The stored fields, migrated to this schema and not converted; PluginLoadError if that fails."""
@@ -228,61 +231,64 @@ class Kind(Struct, eq=False):
     def load(self, image: Image) -> Object:
         """The object of an image; PluginLoadError if its fields do not fit the kind."""
         fields = self.read(image)
-        made = self._blank(image.oid, fields.get(NAME, ""))
-        attributes = made.__dict__
+        instance = self._blank(image.oid, fields.get(NAME, ""))
+        attributes = instance.__dict__
         visible = int(NAME in fields)
-        for one in self.fields.values():
-            value = REQUIRED if one.transient else fields.get(one.name, REQUIRED)
+        for field in self.fields.values():
+            value = REQUIRED if field.transient else fields.get(field.name, REQUIRED)
             if value is REQUIRED:
-                value = one.make_default()
+                value = field.make_default()
                 if value is REQUIRED:
-                    raise self._unreadable(image, f"has no field {one.name!r}, which has no default")
+                    raise self._unreadable(image, f"has no field {field.name!r}, which has no default")
             else:
                 visible += 1
-                value = self._from_stored(one, value, image, made)
-            attributes[one.name] = value
+                value = self._from_stored(field, value, image, instance)
+            attributes[field.name] = value
         if visible != len(fields):
-            self._keep_invisible(made, fields, image)
-        return made  # type: ignore[no-any-return]
+            self._keep_invisible(instance, fields, image)
+        return instance  # type: ignore[no-any-return]
 
-    def _keep_invisible(self, made: Object, fields: dict[str, Any], image: Image) -> None:
+    def _keep_invisible(self, instance: Object, fields: dict[str, Any], image: Image) -> None:
         """Keep the fields that the kind does not store.
 
         A field that has become transient starts with its stored value, which stays until a snapshot has it.
         """
-        found = {name: value for name, value in fields.items() if name not in self.stored and name != NAME}
+        undeclared = {
+            name: value for name, value in fields.items() if name not in self.stored and name != NAME
+        }
         if image.schema != self.schema:
             try:
-                found = msgpack.unpackb(_pack(found))
+                undeclared = msgpack.unpackb(_pack(undeclared))
             except (ValueError, TypeError, OverflowError) as error:
                 raise self._unreadable(
-                    image, f"got fields from a migration that cannot be stored: {', '.join(found)} ({error})"
+                    image,
+                    f"got fields from a migration that cannot be stored: {', '.join(undeclared)} ({error})",
                 ) from None
-        for name in found.keys() & self.transients:
+        for name in undeclared.keys() & self.transients:
             with suppress(*MISFIT_ERRORS):
-                made.__dict__[name] = self.fields[name].adapted(copied(found[name]))[0]
-        made._invisible = made._invisible or Invisible()
-        made._invisible.fields = found
+                instance.__dict__[name] = self.fields[name].adapted(copied(undeclared[name]))[0]
+        instance._invisible = instance._invisible or Invisible()
+        instance._invisible.fields = undeclared
 
-    def _from_stored(self, one: Field, value: Any, image: Image, made: Object) -> Any:
+    def _from_stored(self, field: Field, value: Any, image: Image, instance: Object) -> Any:
         try:
-            if self.differs or not one.type.has_defaults:
-                return one.from_stored(value)
+            if self.differs or not field.type.has_defaults:
+                return field.from_stored(value)
             stored = _pack(value)
-            found = one.from_stored(value)
-            self.differs = _pack(found) != stored
-            return found
+            converted = field.from_stored(value)
+            self.differs = _pack(converted) != stored
+            return converted
         except MISFIT_ERRORS:
             pass
         try:
-            found, parts = one.adapted(value)
+            converted, parts = field.adapted(value)
         except MISFIT_ERRORS as error:
-            raise self._unreadable(image, f"has a wrong value in {one.name!r}: {error}") from None
+            raise self._unreadable(image, f"has a wrong value in {field.name!r}: {error}") from None
         if parts:
-            made._invisible = made._invisible or Invisible()
-            made._invisible.parts[one.name] = parts
+            instance._invisible = instance._invisible or Invisible()
+            instance._invisible.parts[field.name] = parts
             self.differs = True
-        return found
+        return converted
 
     def _unreadable(self, image: Image, what: str) -> PluginLoadError:
         return PluginLoadError(
@@ -336,8 +342,8 @@ class Kind(Struct, eq=False):
 class Kinds(Struct, eq=False):
     """The kinds of the attached plugins. `user`: the kind of user objects."""
 
-    by_name: dict[str, Kind] = field(default_factory=dict)
-    by_class: dict[type[Object], Kind] = field(default_factory=dict)
+    by_name: dict[str, Kind] = msgspec.field(default_factory=dict)
+    by_class: dict[type[Object], Kind] = msgspec.field(default_factory=dict)
     user: str = USER
     once_sensitive: frozenset[tuple[str, str]] = frozenset()
     """The kinds and names of fields that earlier plugins of the group declared sensitive."""

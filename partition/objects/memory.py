@@ -36,7 +36,7 @@ class MemoryLimit:
         self.limit = limit
         self._reserve = limit // RESERVE_SHARE
         self._measure = used
-        self._what = what
+        self._worker_name = what
         self._used = used()
         self._changed = 0
         """Memory for changes since it was measured."""
@@ -90,7 +90,7 @@ class MemoryLimit:
         """MemoryLimitReached unless `has_room`. `what`: what the server would store."""
         if not self.has_room(stored):
             self._has_refused = True
-            raise MemoryLimitReached(f"{self._what} has no memory for {what}; nothing was changed")
+            raise MemoryLimitReached(f"{self._worker_name} has no memory for {what}; nothing was changed")
 
     def check(self, written: int, growth: int, stored: int, *, begun: bool) -> None:
         """MemoryLimitReached if a call needs more than there is.
@@ -115,5 +115,5 @@ class MemoryLimit:
             return
         self._has_refused = True
         raise MemoryLimitReached(
-            f"{self._what} has no memory for the {written} bytes that this call writes; nothing was changed"
+            f"{self._worker_name} has no memory for the {written} bytes that this call writes; nothing was changed"
         )

@@ -15,7 +15,7 @@ ANCHOR_BYTES = 16
 """So many equal bytes show that both forms agree again after a change."""
 SLACK_BYTES = 64
 """Agreeing parts are looked for so much further away than they would be if nothing was inserted."""
-MAX_CHANGES = 64
+MAX_REPLACEMENTS = 64
 """With more replaced parts the whole object is as good, and finding them takes longer than writing it."""
 
 
@@ -24,19 +24,19 @@ def make_patch(old: Image, new: Image) -> Patch | None:
     before, after = old.data, new.data
     if before is None or after is None or (old.kind, old.schema) != (new.kind, new.schema):
         return None
-    at, there, size = 0, 0, 0
+    old_at, new_at, size = 0, 0, 0
     patch = Patch(new.oid, len(before), crc32(after), [], [], [])
     while True:
-        same = _equal_bytes(before, at, after, there)
-        at, there = at + same, there + same
-        if at == len(before) and there == len(after):
+        same = _matching_length(before, old_at, after, new_at)
+        old_at, new_at = old_at + same, new_at + same
+        if old_at == len(before) and new_at == len(after):
             return patch
-        dropped, inserted = _next_agreement(before, at, after, there)
+        dropped, inserted = _next_match(before, old_at, after, new_at)
         patch.keep.append(same)
         patch.drop.append(dropped)
-        patch.insert.append(after[there : there + inserted])
-        at, there, size = at + dropped, there + inserted, size + inserted
-        if len(patch.keep) > MAX_CHANGES or 2 * size > len(after):
+        patch.insert.append(after[new_at : new_at + inserted])
+        old_at, new_at, size = old_at + dropped, new_at + inserted, size + inserted
+        if len(patch.keep) > MAX_REPLACEMENTS or 2 * size > len(after):
             return None
 
 
@@ -47,18 +47,18 @@ def make_short_patch(old: Image, new: Image) -> Patch | None:
     if before is None or after is None or (old.kind, old.schema) != (new.kind, new.schema):
         return None
     size = min(len(before), len(after))
-    keep = _equal_begin(before, after, size, "big")
+    keep = _common_prefix(before, after, size, "big")
     size -= keep
-    end = _equal_begin(before[len(before) - size :], after[len(after) - size :], size, "little")
+    end = _common_prefix(before[len(before) - size :], after[len(after) - size :], size, "little")
     insert = after[keep : len(after) - end]
     if 4 * len(insert) > 3 * len(after):
         return None
     return Patch(new.oid, len(before), crc32(after), [keep], [len(before) - end - keep], [insert])
 
 
-def _equal_begin(one: bytes, other: bytes, size: int, order: Literal["big", "little"]) -> int:
+def _common_prefix(old: bytes, new: bytes, size: int, order: Literal["big", "little"]) -> int:
     """How many of `size` bytes are equal from the beginning on, or from the end with the order "little"."""
-    difference = int.from_bytes(one[:size], order) ^ int.from_bytes(other[:size], order)
+    difference = int.from_bytes(old[:size], order) ^ int.from_bytes(new[:size], order)
     return size - (difference.bit_length() + 7) // 8
 
 
@@ -67,39 +67,39 @@ def apply_patch(old: Image | None, patch: Patch) -> Image:
     if old is None or old.data is None or len(old.data) != patch.length:
         raise ValueError(f"a patch of object {patch.oid:016x} is not for its present image")
     parts: list[bytes] = []
-    at = 0
+    old_at = 0
     for keep, drop, insert in zip(patch.keep, patch.drop, patch.insert, strict=True):
-        parts += old.data[at : at + keep], insert
-        at += keep + drop
-    data = b"".join((*parts, old.data[at:]))
+        parts += old.data[old_at : old_at + keep], insert
+        old_at += keep + drop
+    data = b"".join((*parts, old.data[old_at:]))
     if crc32(data) != patch.crc:
         raise ValueError(f"a patch of object {patch.oid:016x} does not give the image that was written")
     return Image(old.oid, old.kind, old.schema, data)
 
 
-def _equal_bytes(one: bytes, at: int, other: bytes, there: int) -> int:
+def _matching_length(old: bytes, old_at: int, new: bytes, new_at: int) -> int:
     """How many bytes are equal from these positions on. Compares growing, then shrinking parts."""
-    begin, most = at, min(len(one) - at, len(other) - there)
-    view = memoryview(one)
+    begin, limit = old_at, min(len(old) - old_at, len(new) - new_at)
+    view = memoryview(old)
     size = 64
-    while at - begin + size <= most and other.startswith(view[at : at + size], there):
-        at, there, size = at + size, there + size, 2 * size
+    while old_at - begin + size <= limit and new.startswith(view[old_at : old_at + size], new_at):
+        old_at, new_at, size = old_at + size, new_at + size, 2 * size
     while size:
-        if at - begin + size <= most and other.startswith(view[at : at + size], there):
-            at, there = at + size, there + size
+        if old_at - begin + size <= limit and new.startswith(view[old_at : old_at + size], new_at):
+            old_at, new_at = old_at + size, new_at + size
         size //= 2
-    return at - begin
+    return old_at - begin
 
 
-def _next_agreement(old: bytes, at: int, new: bytes, there: int) -> tuple[int, int]:
+def _next_match(old: bytes, old_at: int, new: bytes, new_at: int) -> tuple[int, int]:
     """How many bytes of each are to be skipped until both agree again, or end."""
     skip = 1
-    while there + skip + ANCHOR_BYTES <= len(new):
-        anchor = new[there + skip : there + skip + ANCHOR_BYTES]
-        found = at + skip
-        if old[found : found + ANCHOR_BYTES] != anchor:
-            found = old.find(anchor, at, at + 2 * skip + SLACK_BYTES)
-        if found >= 0:
-            return found - at, skip
+    while new_at + skip + ANCHOR_BYTES <= len(new):
+        anchor = new[new_at + skip : new_at + skip + ANCHOR_BYTES]
+        match_at = old_at + skip
+        if old[match_at : match_at + ANCHOR_BYTES] != anchor:
+            match_at = old.find(anchor, old_at, old_at + 2 * skip + SLACK_BYTES)
+        if match_at >= 0:
+            return match_at - old_at, skip
         skip *= 2
-    return len(old) - at, len(new) - there
+    return len(old) - old_at, len(new) - new_at

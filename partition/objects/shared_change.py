@@ -55,18 +55,18 @@ class SharedChange(Struct, frozen=True, eq=False):
                 break  # lists, of which this is perhaps another part
         else:
             if self.parts is not None:
-                return self._placed(shared_changes.difference(before, after))
+                return self._with_absolute_indexes(shared_changes.difference(before, after))
         return shared_changes.difference(shared_state(kind, self.former), shared_state(kind, self.image))
 
-    def _placed(self, found: Message) -> Message:
+    def _with_absolute_indexes(self, difference: Message) -> Message:
         """A difference of parts as one of the whole."""
         skipped = {part.name: part.skipped for part in self.parts or ()}
-        splices: Any = found.get("splice", ())
+        splices: Any = difference.get("splice", ())
         for splice in splices:
             path, at, *_ = splice
             if len(path) == 1:
                 splice[1] = at + skipped[path[0]]
-        return found
+        return difference
 
 
 def _add_entries(before: Message, after: Message, old: Message, new: Message) -> None:
@@ -101,5 +101,5 @@ def shared_state(kind: Kind, image: Image | None) -> Message:
     except PluginLoadError:
         return {}
     if kind.differs:
-        return {one.name: one.shown(fields.get(one.name, one.default)) for one in kind.shared}
-    return {one.name: fields.get(one.name, one.default) for one in kind.shared}
+        return {field.name: field.shown(fields.get(field.name, field.default)) for field in kind.shared}
+    return {field.name: fields.get(field.name, field.default) for field in kind.shared}

@@ -8,8 +8,7 @@ objects (kinds `cs.…`) never become live.
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections import Counter as Counts
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping
 from heapq import nsmallest
 from itertools import chain
@@ -38,14 +37,14 @@ COUNTER = "cs.ids"
 _WITH_BOOKKEEPING = frozenset({COUNTER, TIMER})
 """The system kinds of which the store keeps more than the image."""
 
-PORTION = 1_000
+BATCH_OBJECTS = 1_000
 """About how many objects `portions` returns at once."""
 
 FIRST_LOCAL = 1 << 20
 """The first local id that is allocated; those below have fixed uses in the system."""
 
 
-class Counter(Struct):
+class IdRange(Struct):
     """Ids of a partition: `next` is the first free one, and those below `end` are reserved in the log."""
 
     next: int
@@ -58,12 +57,12 @@ class Store:
     def __init__(self) -> None:
         self._images: dict[int, Image] = {}
         self._of_kind: dict[str, dict[int, set[int]]] = {}
-        self._schemas: dict[str, Counts[int]] = {}
+        self._schemas: dict[str, Counter[int]] = {}
         """How many objects of each plugin kind are stored in each schema."""
         self.size = 0
         """Bytes in all images."""
         self._live: dict[int, Object] = {}
-        self._counters: dict[int, Counter] = {}
+        self._id_ranges: dict[int, IdRange] = {}
         self._indexes: dict[type[Object], KindIndex] = {}
         self._kinds = Kinds()
         self._unread_transients: dict[int, TransientValues] = {}
@@ -80,9 +79,9 @@ class Store:
         """Changes of objects whose kind has shared fields, since the group last sent them."""
         self.formers: dict[int, Image | None] | None = None
         """What plugins' objects and timers were before they changed; None if no history is kept."""
-        self._rest: tuple[str, int, Iterator[list[Image]]] | None = None
+        self._scan: tuple[str, int, Iterator[list[Image]]] | None = None
         """What `portions` has not returned yet: of which kind, and after which id."""
-        self._not_whole: dict[int, bool | None] = {}
+        self._suspect_images: dict[int, bool | None] = {}
         """Objects whose images are not just one map, and whether they are damaged, once that is known."""
 
     def __len__(self) -> int:
@@ -134,19 +133,19 @@ class Store:
         """All images, or those of a kind, in the order of their ids."""
         if not kind:
             return iter([self._images[oid] for oid in sorted(self._images)])
-        found = self._of_kind.get(kind, {}).values()
-        return iter([self._images[oid] for oid in sorted(oid for ids in found for oid in ids)])
+        id_sets = self._of_kind.get(kind, {}).values()
+        return iter([self._images[oid] for oid in sorted(oid for ids in id_sets for oid in ids)])
 
     def page(self, kind: str, after: int, count: int) -> list[Image]:
         """The first images of a kind ("": of all plugins) with ids above `after`, in order."""
-        lists = self._lists(kind)
-        found: list[int] = []
-        for partition in _partitions(lists, after):
-            ids = (oid for partitions in lists for oid in partitions.get(partition, ()) if oid > after)
-            found += nsmallest(count - len(found), ids)
-            if len(found) == count:
+        tables = self._id_tables(kind)
+        page_ids: list[int] = []
+        for partition in _partitions(tables, after):
+            ids = (oid for partitions in tables for oid in partitions.get(partition, ()) if oid > after)
+            page_ids += nsmallest(count - len(page_ids), ids)
+            if len(page_ids) == count:
                 break
-        return [self._images[oid] for oid in found]
+        return [self._images[oid] for oid in page_ids]
 
     def portions(self, kind: str, after: int) -> Iterator[list[Image]]:
         """All such images, for looking at many.
@@ -154,74 +153,74 @@ class Store:
         The caller can stop, and continue later after the last id that it got. That costs nothing, because the
         rest is kept. So objects that were created since then may be left out.
         """
-        if self._rest is None or self._rest[:2] != (kind, after):
-            self._rest = kind, after, self._in_portions(self._lists(kind), after)
-        rest = self._rest[2]
-        for images in rest:
-            self._rest = kind, images[-1].oid, rest
+        if self._scan is None or self._scan[:2] != (kind, after):
+            self._scan = kind, after, self._batches(self._id_tables(kind), after)
+        batches = self._scan[2]
+        for images in batches:
+            self._scan = kind, images[-1].oid, batches
             yield images
-        self._rest = None
+        self._scan = None
 
-    def _in_portions(self, lists: list[dict[int, set[int]]], after: int) -> Iterator[list[Image]]:
-        found: list[Image] = []
-        for partition in _partitions(lists, after):
-            ids = sorted(chain.from_iterable(partitions.get(partition, ()) for partitions in lists))
-            for first in range(bisect_right(ids, after), len(ids), PORTION):
-                images = map(self._images.get, ids[first : first + PORTION])
-                found += [image for image in images if image is not None]
-                if len(found) >= PORTION:
-                    yield found
-                    found = []
-        if found:
-            yield found
+    def _batches(self, tables: list[dict[int, set[int]]], after: int) -> Iterator[list[Image]]:
+        batch: list[Image] = []
+        for partition in _partitions(tables, after):
+            ids = sorted(chain.from_iterable(partitions.get(partition, ()) for partitions in tables))
+            for first in range(bisect_right(ids, after), len(ids), BATCH_OBJECTS):
+                images = map(self._images.get, ids[first : first + BATCH_OBJECTS])
+                batch += [image for image in images if image is not None]
+                if len(batch) >= BATCH_OBJECTS:
+                    yield batch
+                    batch = []
+        if batch:
+            yield batch
 
-    def _lists(self, kind: str) -> list[dict[int, set[int]]]:
+    def _id_tables(self, kind: str) -> list[dict[int, set[int]]]:
         """The ids of the objects of a kind ("": of all plugins), by partition."""
         kinds = [kind] if kind else [name for name in self._of_kind if not name.startswith(SYSTEM)]
         return [partitions for name in kinds if (partitions := self._of_kind.get(name))]
 
     def fixed(self, partition: int) -> list[Image]:
         """The objects of a partition whose ids were not allocated, but have a fixed use."""
-        found = (oid for partitions in self._of_kind.values() for oid in partitions.get(partition, ()))
-        return [self._images[oid] for oid in found if 0 < local_of(oid) < FIRST_LOCAL]
+        oids = (oid for partitions in self._of_kind.values() for oid in partitions.get(partition, ()))
+        return [self._images[oid] for oid in oids if 0 < local_of(oid) < FIRST_LOCAL]
 
     def keep(self, first: int, last: int) -> list[Image]:
         """Forget all objects outside of these partitions, which belong to another group now; returns them."""
-        given = []
+        removed = []
         for partitions in list(self._of_kind.values()):
-            for partition in [each for each in partitions if not first <= each <= last]:
+            for partition in [number for number in partitions if not first <= number <= last]:
                 for oid in list(partitions[partition]):
                     image = self._images[oid]
-                    given.append(image)
+                    removed.append(image)
                     self.update(Image(oid, image.kind, image.schema, None))
-                self._counters.pop(partition, None)
-        return given
+                self._id_ranges.pop(partition, None)
+        return removed
 
     def receive(self, image: Image) -> None:
         """Set an image that another process has made: it is checked, and kept as it is if it is damaged."""
         self.put(image)
         if image.data is not None and not is_whole(image.data):
-            self._not_whole[image.oid] = None
+            self._suspect_images[image.oid] = None
 
     def is_damaged(self, oid: int) -> bool:
         """Whether an object cannot be used because its image is damaged."""
-        if oid not in self._not_whole:
+        if oid not in self._suspect_images:
             return False
-        known = self._not_whole[oid]
-        if known is None:
+        is_damaged = self._suspect_images[oid]
+        if is_damaged is None:
             image = self._images[oid]
             kind = self._kinds.of_image(image)
             try:
                 read_fields(image, kind.stored if kind is not None and kind.schema == image.schema else ())
-                known = False
+                is_damaged = False
             except DamagedObject:
-                known = True
-            self._not_whole[oid] = known
-        return known
+                is_damaged = True
+            self._suspect_images[oid] = is_damaged
+        return is_damaged
 
     def damaged(self) -> list[Image]:
         """The images of all such objects."""
-        return [self._images[oid] for oid in self._not_whole if self.is_damaged(oid)]
+        return [self._images[oid] for oid in self._suspect_images if self.is_damaged(oid)]
 
     def put(self, image: Image) -> None:
         """Set an object's image and drop its live object."""
@@ -231,19 +230,19 @@ class Store:
             # The most frequent case, also on backups: snapshots, views and parcel counters.
             assert former is not None
             self._images[image.oid] = image
-            self._not_whole.pop(image.oid, None)
+            self._suspect_images.pop(image.oid, None)
             self.size += len(image.data) - len(former.data or b"")
             return
         self._live.pop(image.oid, None)
         self.update(image)
         if image.kind == COUNTER:
-            self._counters.pop(partition_of(image.oid), None)
+            self._id_ranges.pop(partition_of(image.oid), None)
 
     def update(self, image: Image, live: Object | None = None) -> None:
         """Set an object's image that was made of its live object."""
         oid = image.oid
-        if self._not_whole:
-            self._not_whole.pop(oid, None)
+        if self._suspect_images:
+            self._suspect_images.pop(oid, None)
         former = self._images.get(oid)
         if self.formers is not None and (image.kind == TIMER or not image.kind.startswith(SYSTEM)):
             self.formers.setdefault(oid, former)
@@ -263,7 +262,7 @@ class Store:
             if former is None:
                 self._of_kind.setdefault(image.kind, {}).setdefault(partition_of(oid), set()).add(oid)
                 if not image.kind.startswith(SYSTEM):
-                    self._schemas.setdefault(image.kind, Counts())[image.schema] += 1
+                    self._schemas.setdefault(image.kind, Counter())[image.schema] += 1
             if live is not None:
                 self._live[oid] = live
         if self._indexes and (is_relisted or not image.kind.startswith(SYSTEM)):
@@ -295,18 +294,18 @@ class Store:
         """
         if kinds is self._kinds:
             return []
-        kept = dict(self._transients_to_keep(kinds))
-        was_live = sorted(kept.keys() & self._live.keys())
+        carried_over = dict(self._transients_to_keep(kinds))
+        was_live = sorted(carried_over.keys() & self._live.keys())
         self._kinds = kinds
-        self._not_whole = dict.fromkeys(self._not_whole)
+        self._suspect_images = dict.fromkeys(self._suspect_images)
         self._live.clear()
         self.drop_unused_indexes()
-        self._unread_transients = kept
+        self._unread_transients = carried_over
         reset: dict[tuple[str, str], str] = {}
         for oid in was_live:
             kind = kinds.of_image(self._images[oid])
-            if kind is not None and not kept[oid].need_conversion(kind):
-                for name, reason in self.restore_transients(oid, kept.pop(oid).values).items():
+            if kind is not None and not carried_over[oid].need_conversion(kind):
+                for name, reason in self.restore_transients(oid, carried_over.pop(oid).values).items():
                     reset[kind.name, name] = reason
         return [describe_reset(kind, name, reason) for (kind, name), reason in reset.items()]
 
@@ -359,19 +358,19 @@ class Store:
 
         Those with transient fields stay. Not during a callback.
         """
-        for oid in [oid for oid, one in self._live.items() if not self._has_transients(one)]:
+        for oid in [oid for oid, live in self._live.items() if not self._has_transients(live)]:
             del self._live[oid]
 
-    def _has_transients(self, one: Object) -> bool:
-        kind = self._kinds.by_class.get(type(one))
+    def _has_transients(self, live: Object) -> bool:
+        kind = self._kinds.by_class.get(type(live))
         return kind is not None and bool(kind.transients)
 
     def transients(self) -> Iterator[tuple[int, dict[str, Any]]]:
         """The transient fields of each live object, by id."""
-        for oid, one in self._live.items():
-            kind = self._kinds.by_class.get(type(one))
+        for oid, live in self._live.items():
+            kind = self._kinds.by_class.get(type(live))
             if kind is not None and kind.transients:
-                yield oid, {name: copied(one.__dict__[name]) for name in kind.transients}
+                yield oid, {name: copied(live.__dict__[name]) for name in kind.transients}
 
     def transients_of(self, oid: int) -> tuple[Object, dict[str, Any]] | None:
         """A live object and its transient fields, which are not copied; None if it has none."""
@@ -412,17 +411,17 @@ class Store:
         """Set an object's transient fields. Returns those that no longer fit its kind, with the reason."""
         misfits: dict[str, str] = {}
         try:
-            one = self.live(oid)
+            live = self.live(oid)
         except Exception:  # a migration may raise anything; the next callback that gets the object fails
             return misfits
-        kind = self._kinds.by_class.get(type(one)) if one is not None else None
-        if one is None or kind is None:
+        kind = self._kinds.by_class.get(type(live)) if live is not None else None
+        if live is None or kind is None:
             return misfits
         for name in kind.transients:
             if name in values:
                 try:
-                    one.__dict__[name] = kind.fields[name].adapted(copied(values[name]))[0]
-                    one._baselines.pop(name, None)
+                    live.__dict__[name] = kind.fields[name].adapted(copied(values[name]))[0]
+                    live._baselines.pop(name, None)
                 except MISFIT_ERRORS as error:
                     misfits[name] = str(error)
         return misfits
@@ -432,27 +431,27 @@ class Store:
 
         An object of a plugin that is not attached is a plain `Object` without fields.
         """
-        found = self._live.get(oid)
-        if found is not None:
-            return found
+        live = self._live.get(oid)
+        if live is not None:
+            return live
         image = self._images.get(oid)
         if image is None or image.kind.startswith(SYSTEM):
             return None
         kind = self._kinds.of_image(image) or _unknown_kind(image)
-        found = kind.load(image)
-        self._live[oid] = found
+        live = kind.load(image)
+        self._live[oid] = live
         if self._unread_transients and oid in self._unread_transients and kind.plugin:
             self.restore_transients(oid, self._unread_transients.pop(oid).values)
-        return found
+        return live
 
     # --- finding ---
 
     def of_kind(self, kind: Kind, partition: int) -> set[int]:
         """The ids of a partition's objects of a kind."""
-        found = self._of_kind.get(kind.name, {}).get(partition, set())
+        oids = self._of_kind.get(kind.name, {}).get(partition, set())
         if kind.name != self._kinds.user or kind.name == "user":
-            return found
-        return found | self._of_kind.get("user", {}).get(partition, set())
+            return oids
+        return oids | self._of_kind.get("user", {}).get(partition, set())
 
     def partitions(self, kind: str) -> list[int]:
         """The partitions that have objects of a kind, in order."""
@@ -466,11 +465,11 @@ class Store:
         """How many objects of each plugin kind are stored in each schema."""
         return {kind: dict(counts) for kind, counts in sorted(self._schemas.items()) if counts}
 
-    def samples(self, most: int | None) -> Iterator[Image]:
-        """Up to `most` objects of each plugin kind and schema; None: all."""
+    def samples(self, limit: int | None) -> Iterator[Image]:
+        """Up to `limit` objects of each plugin kind and schema; None: all."""
         for kind, counts in self._schemas.items():
             missing = {
-                schema: count if most is None else min(count, most) for schema, count in counts.items()
+                schema: count if limit is None else min(count, limit) for schema, count in counts.items()
             }
             for image in map(self._images.__getitem__, self._ids((kind,))):
                 if not missing:
@@ -504,11 +503,11 @@ class Store:
 
     def _index_of(self, kind: Kind, kinds: Kinds) -> KindIndex:
         stored_as = (kind.name, USER) if kind.name == kinds.user else (kind.name,)
-        found = self._indexes.get(kind.cls)
-        if found is None or found.stored_as != stored_as:
+        index = self._indexes.get(kind.cls)
+        if index is None or index.stored_as != stored_as:
             return KindIndex(kind, stored_as, self._images.get, self._ids(stored_as))
-        found.kind = kind
-        return found
+        index.kind = kind
+        return index
 
     def _ids(self, kinds: Iterable[str]) -> Iterator[int]:
         for name in kinds:
@@ -522,26 +521,26 @@ class Store:
 
         Returns the first, and the images (none or one) that must be written to the log before it is used.
         """
-        counter = self._counters.get(partition)
-        if counter is None:
-            counter = self._counters[partition] = self._counter(partition)
-        first = -(-counter.next // align) * align
+        id_range = self._id_ranges.get(partition)
+        if id_range is None:
+            id_range = self._id_ranges[partition] = self._read_id_range(partition)
+        first = -(-id_range.next // align) * align
         images = []
-        if first + count > counter.end:
-            end = max(counter.end + ID_RANGE, first + count)
+        if first + count > id_range.end:
+            end = max(id_range.end + ID_RANGE, first + count)
             if end > FIRST_NAMED_LOCAL:
                 raise OverflowError(f"partition {partition} has no free ids")
             image = Image(object_id(partition, 0), COUNTER, 1, msgpack.packb({"end": end}))
             self.update(image)
-            counter.end = end
+            id_range.end = end
             images.append(image)
-        counter.next = first + count
+        id_range.next = first + count
         return first, images
 
-    def _counter(self, partition: int) -> Counter:
+    def _read_id_range(self, partition: int) -> IdRange:
         image = self._images.get(object_id(partition, 0))
         if image is None or image.data is None:
-            return Counter(FIRST_LOCAL, FIRST_LOCAL)
+            return IdRange(FIRST_LOCAL, FIRST_LOCAL)
         # skip the rest of the range: it is unknown how much of it was used
         try:
             end = int(read_fields(image)["end"])
@@ -550,21 +549,21 @@ class Store:
             used = (ids for partitions in self._of_kind.values() for ids in partitions.get(partition, ()))
             last = max(local for local in map(local_of, used) if local < FIRST_NAMED_LOCAL)
             end = (max(last, FIRST_LOCAL) + FIRST_NAMED_LOCAL) // 2
-        return Counter(end, end)
+        return IdRange(end, end)
 
-    def mark_ids(self, partition: int) -> tuple[Counter | None, Image | None]:
+    def mark_ids(self, partition: int) -> tuple[IdRange | None, Image | None]:
         """The state of a partition's ids, for `reset_ids`."""
-        counter = self._counters.get(partition)
-        kept = Counter(counter.next, counter.end) if counter else None
-        return kept, self._images.get(object_id(partition, 0))
+        id_range = self._id_ranges.get(partition)
+        saved = IdRange(id_range.next, id_range.end) if id_range else None
+        return saved, self._images.get(object_id(partition, 0))
 
-    def reset_ids(self, partition: int, mark: tuple[Counter | None, Image | None]) -> None:
+    def reset_ids(self, partition: int, mark: tuple[IdRange | None, Image | None]) -> None:
         """Free the ids that were allocated since the mark; none of them may have been used."""
-        counter, image = mark
-        if counter is None:
-            self._counters.pop(partition, None)
+        id_range, image = mark
+        if id_range is None:
+            self._id_ranges.pop(partition, None)
         else:
-            self._counters[partition] = counter
+            self._id_ranges[partition] = id_range
         if image is not None:
             self.update(image)
             return
@@ -581,8 +580,8 @@ class Store:
         assert self.size == sum(map(self.size_of, self._images))
         listed = {oid for partitions in self._of_kind.values() for ids in partitions.values() for oid in ids}
         assert listed == set(self._images)
-        stored = Counts((image.kind, image.schema) for image in self if not image.kind.startswith(SYSTEM))
-        assert stored == Counts({(k, s): n for k, counts in self._schemas.items() for s, n in counts.items()})
+        stored = Counter((image.kind, image.schema) for image in self if not image.kind.startswith(SYSTEM))
+        assert stored == Counter({(k, s): n for k, counts in self._schemas.items() for s, n in counts.items()})
         for kind, partitions in self._of_kind.items():
             for partition, ids in partitions.items():
                 assert ids, (kind, partition)
@@ -590,23 +589,27 @@ class Store:
                     assert self._images[oid].kind == kind and partition_of(oid) == partition
         for index in self._indexes.values():
             index.check_invariants(self._ids(index.stored_as))
-        for partition, counter in self._counters.items():
-            assert FIRST_LOCAL <= counter.next <= counter.end, partition
-        for oid, one in self._live.items():
-            self._check_live(one, self._images[oid])
+        for partition, id_range in self._id_ranges.items():
+            assert FIRST_LOCAL <= id_range.next <= id_range.end, partition
+        for oid, live in self._live.items():
+            self._check_live(live, self._images[oid])
 
-    def _check_live(self, one: Object, image: Image) -> None:
+    def _check_live(self, live: Object, image: Image) -> None:
         kind = self._kinds.of_image(image) or _unknown_kind(image)
-        assert image.data is not None and local_of(one.oid) == local_of(image.oid)
+        assert image.data is not None and local_of(live.oid) == local_of(image.oid)
         fresh = kind.load(image)
         for name in kind.stored:
-            now, stored = one.__dict__[name], fresh.__dict__[name]
-            assert now == stored and (not isinstance(now, dict) or list(now) == list(stored)), (
-                f"{kind.name} {one.oid:016x} was changed outside a callback: {name} is {now!r}, stored is "
+            value, stored = live.__dict__[name], fresh.__dict__[name]
+            assert value == stored and (not isinstance(value, dict) or list(value) == list(stored)), (
+                f"{kind.name} {live.oid:016x} was changed outside a callback: {name} is {value!r}, stored is "
                 f"{stored!r}; keep a Ref between callbacks, not the object"
             )
-        kept, found = (each._invisible.values() if each._invisible else None for each in (one, fresh))
-        assert kept == found, f"{kind.name} {one.oid:016x}: invisible is {kept!r}, stored is {found!r}"
+        actual, expected = (
+            state._invisible.values() if state._invisible else None for state in (live, fresh)
+        )
+        assert actual == expected, (
+            f"{kind.name} {live.oid:016x}: invisible is {actual!r}, stored is {expected!r}"
+        )
 
 
 def describe_reset(kind: str, field: str, reason: str) -> str:
@@ -621,10 +624,10 @@ def _unknown_kind(image: Image) -> Kind:
     return Kind(name=image.kind, cls=Object, schema=image.schema, plugin="", fields={})
 
 
-def _partitions(lists: list[dict[int, set[int]]], after: int) -> list[int]:
+def _partitions(tables: list[dict[int, set[int]]], after: int) -> list[int]:
     """The partitions in these lists that can have ids above `after`, in order."""
     first = partition_of(max(after, 0))
-    return sorted({each for partitions in lists for each in partitions if each >= first})
+    return sorted({number for partitions in tables for number in partitions if number >= first})
 
 
 def add_entries(known: Entries, more: Entries) -> None:

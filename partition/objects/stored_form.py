@@ -78,7 +78,7 @@ def read_fields(image: Image, names: Collection[str] = ()) -> dict[str, Any]:
     try:
         fields = msgpack.unpackb(image.data, strict_map_key=False)
     except _INVALID:
-        fields = _behind_stale_bytes(image.data, names)
+        fields = _recover_after_stale_bytes(image.data, names)
     if type(fields) is not dict:
         raise DamagedObject(image)
     return fields
@@ -98,18 +98,18 @@ def values_in(data: bytes) -> list[bytes]:
     """The packed values that these bytes consist of; ValueError if there is anything else."""
     reader = msgpack.Unpacker(max_buffer_size=len(data))
     reader.feed(data)
-    found, at = [], 0
+    values, offset = [], 0
     try:
-        while at < len(data):
+        while offset < len(data):
             reader.skip()
-            found.append(data[at : reader.tell()])
-            at = reader.tell()
+            values.append(data[offset : reader.tell()])
+            offset = reader.tell()
     except _INVALID as error:
-        raise ValueError(f"the bytes from {at} on are not a MessagePack value") from error
-    return found
+        raise ValueError(f"the bytes from {offset} on are not a MessagePack value") from error
+    return values
 
 
-def _behind_stale_bytes(data: bytes, names: Collection[str]) -> dict[str, Any] | None:
+def _recover_after_stale_bytes(data: bytes, names: Collection[str]) -> dict[str, Any] | None:
     """The last of several values, if that is certainly the object.
 
     The stale bytes were whole results of the packer, so the object is the last value. There is one exception:

@@ -69,12 +69,12 @@ def _pack_whole(kind: Kind, live: Object, known: Parts | None) -> bytes:
 
 
 def _join(kind: Kind, live: Object, containers: Mapping[str, bytes]) -> bytes:
-    pieces = [map_header(len(kind.stored) + bool(live._named))]
+    chunks = [map_header(len(kind.stored) + bool(live._named))]
     for name in kind.stored:
-        pieces += _pack(name), containers.get(name) or _pack(live.__dict__[name])
+        chunks += _pack(name), containers.get(name) or _pack(live.__dict__[name])
     if live._named:
-        pieces += _pack(NAME), _pack(live._named)
-    data = b"".join(pieces)
+        chunks += _pack(NAME), _pack(live._named)
+    data = b"".join(chunks)
     if len(data) > OBJECT_BYTES:
         raise kind.too_large(data)
     return data

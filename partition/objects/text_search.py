@@ -35,22 +35,24 @@ class TextSearch:
         self._text = text.lower()
         self._only_names = only_names
         part = max(_ASCII.findall(self._text), key=len, default="")
-        self._part = part.encode()
+        self._ascii_run = part.encode()
         forms = (text, text.lower(), text.upper(), text.title())
         self._forms = () if part else tuple(dict.fromkeys(form.encode() for form in forms))
 
     def among(self, images: Sequence[Image], masking: Masking) -> list[Image]:
         """Those of these objects that have the text."""
         self.cost += len(images)
-        if not self._is_possible(NO_VALUE.join([image.data or b"" for image in images])):
+        if not self._may_contain(NO_VALUE.join([image.data or b"" for image in images])):
             return []
-        return [image for image in images if self._is_in(image, masking)]
+        return [image for image in images if self._matches(image, masking)]
 
-    def _is_possible(self, data: bytes) -> bool:
-        return self._part in data.lower() if self._part else any(form in data for form in self._forms)
+    def _may_contain(self, data: bytes) -> bool:
+        return (
+            self._ascii_run in data.lower() if self._ascii_run else any(form in data for form in self._forms)
+        )
 
-    def _is_in(self, image: Image, masking: Masking) -> bool:
-        if not self._is_possible(image.data or b""):
+    def _matches(self, image: Image, masking: Masking) -> bool:
+        if not self._may_contain(image.data or b""):
             return False
         try:
             fields = masking.apply(image.kind, read_fields(image))
@@ -58,20 +60,20 @@ class TextSearch:
             self.cost += READ_COST
             return False
         # The cost decides where a page ends, so a match in a masked value must not add to it.
-        if self._is_possible(msgpack.packb(fields).replace(MASK.encode(), b"")):
+        if self._may_contain(msgpack.packb(fields).replace(MASK.encode(), b"")):
             self.cost += READ_COST
         searched = fields.get(NAME) if self._only_names else list(fields.values())
-        return any(self._text in text.lower() for text in _texts(searched) if text != MASK)
+        return any(self._text in text.lower() for text in _strings(searched) if text != MASK)
 
 
-def _texts(value: Any) -> Iterator[str]:
+def _strings(value: Any) -> Iterator[str]:
     """All texts in a value, also the keys of maps."""
     if isinstance(value, str):
         yield value
     elif isinstance(value, dict):
         for key, item in value.items():
-            yield from _texts(key)
-            yield from _texts(item)
+            yield from _strings(key)
+            yield from _strings(item)
     elif isinstance(value, list):
         for item in value:
-            yield from _texts(item)
+            yield from _strings(item)

@@ -21,7 +21,7 @@ from partition.objects.invisible import Parts, parts_of
 from partition.objects.kinds import REQUIRED, USER, Kind, Kinds
 from partition.objects.memory import MemoryLimit
 from partition.objects.shared_change import SharedChange
-from partition.objects.store import Counter, Entries, Store
+from partition.objects.store import Entries, IdRange, Store
 from partition.objects.storing import Change
 
 _NONE_CREATED: dict[int, tuple[Kind, Object]] = {}
@@ -55,7 +55,7 @@ class Transaction:
         self._created: dict[int, tuple[Kind, Object]] = _NONE_CREATED
         self._deleted: dict[int, Draft] = _NONE_DELETED
         self._id_images: list[Image] = []
-        self._id_mark: tuple[Counter | None, Image | None] | None = None
+        self._id_mark: tuple[IdRange | None, Image | None] | None = None
         self._unchanged = ""
         """Why the callback must not have changed anything, or ""."""
 

@@ -101,7 +101,9 @@ def with_timers(fields: Fields | None, timers: Mapping[str, Any]) -> Fields | No
 
 def other_differences(old: Fields, new: Fields, rules: MergeRules) -> list[Difference]:
     """List what differs between two states, apart from counters."""
-    return [each for each in _differences(old, new, (), rules) if not rules.is_counter(*each)]
+    return [
+        difference for difference in _differences(old, new, (), rules) if not rules.is_counter(*difference)
+    ]
 
 
 def _differences(old: Fields, new: Fields, path: Path, rules: MergeRules) -> Iterator[Difference]:
@@ -121,7 +123,9 @@ def only_moves_items(differences: list[Difference], rules: MergeRules) -> bool:
     Lists that grow or shrink in step are taken for parallel lists, not for inventories.
     """
     growths = [len(new) - len(old) for _, old, new in differences if _are(list, old, new)]
-    return len(set(growths)) == len(growths) and all(_moves_items(each, rules) for each in differences)
+    return len(set(growths)) == len(growths) and all(
+        _moves_items(difference, rules) for difference in differences
+    )
 
 
 def _moves_items(difference: Difference, rules: MergeRules) -> bool:
@@ -146,9 +150,9 @@ def _is_inventory(difference: Difference, rules: MergeRules) -> bool:
 
 def _unmergeable(own: list[Difference], later: list[Difference], rules: MergeRules) -> Conflict:
     """Explain why a change cannot be merged, and name the numbers that prevent it."""
-    blocking = [each for each in own if not _moves_items(each, rules)]
+    blocking = [difference for difference in own if not _moves_items(difference, rules)]
     candidates = _integer_names(later, rules) or (() if rules.has_timer else _integer_names(blocking, rules))
-    later_paths = {each.path for each in later}
+    later_paths = {difference.path for difference in later}
     for path, _, _ in blocking or own:
         if path in later_paths:
             names = _integer_names(blocking, rules) or candidates

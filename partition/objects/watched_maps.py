@@ -115,5 +115,5 @@ def without_watched(value: Any) -> Any:
     if isinstance(value, WatchedMap):
         value = value.plain()
     if type(value) is dict:
-        return {name: without_watched(one) for name, one in value.items()}
-    return [without_watched(one) for one in value] if type(value) is list else value
+        return {name: without_watched(item) for name, item in value.items()}
+    return [without_watched(item) for item in value] if type(value) is list else value

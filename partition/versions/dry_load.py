@@ -35,11 +35,11 @@ from partition.callbacks.loader import load_plugin
 from partition.callbacks.stored_data import Declared, StoredData, examine, find_resets
 from partition.versions.staging import StagedPlugin, with_source_paths
 
-STDERR_CHARS = 600
+MAX_STDERR_CHARS = 600
 """Longest part of a crashed process's standard error in a message."""
 
 
-class Trial(Struct, frozen=True):
+class DryRunResult(Struct, frozen=True):
     """`invisible`: the stored fields that the plugins do not show. `kept_s`: how long they keep the empty
     rooms of each kind. `resets`: the fields that would lose their values."""
 
@@ -54,7 +54,7 @@ def dry_load(
     *,
     needs_login: bool = False,
     running: Sequence[str] = (),
-) -> Trial:
+) -> DryRunResult:
     """Load these plugins, each with its newer version, in a separate process.
 
     PluginLoadError if they cannot be used. Blocks for PLUGIN_CHECK_S at most. `running`: as for `assemble`.
@@ -73,7 +73,7 @@ def dry_load(
         "running": list(running),
     }
     try:
-        done = subprocess.run(
+        process = subprocess.run(
             [sys.executable, "-P", "-m", "partition.versions.dry_load"],
             input=msgpack.packb(request),
             capture_output=True,
@@ -89,10 +89,10 @@ def dry_load(
         raise PluginLoadError(
             f"the plugin could not be tried, because no process could be started: {error.strerror}"
         ) from None
-    result = _read_result(done)
+    result = _read_result(process)
     if result["error"]:
         raise PluginLoadError(with_source_paths(result["error"], copies))
-    return Trial(
+    return DryRunResult(
         tuple(map(InvisibleField.of, result.get("invisible", []))),
         result.get("kept_s", {}),
         tuple(ResetField(**row) for row in result.get("resets", [])),
@@ -103,18 +103,18 @@ def _row(image: Image) -> list[Any]:
     return [image.oid, image.kind, image.schema, image.data]
 
 
-def _read_result(done: subprocess.CompletedProcess[bytes]) -> dict[str, Any]:
-    lines = done.stdout.decode("utf-8", "replace").splitlines()
+def _read_result(process: subprocess.CompletedProcess[bytes]) -> dict[str, Any]:
+    lines = process.stdout.decode("utf-8", "replace").splitlines()
     try:
-        reply = json.loads(lines[-1]) if done.returncode == 0 and lines else None
+        reply = json.loads(lines[-1]) if process.returncode == 0 and lines else None
     except ValueError:
         reply = None
     if isinstance(reply, dict) and isinstance(reply.get("error"), str):
         return reply
-    stderr = done.stderr.decode("utf-8", "replace").strip()[-STDERR_CHARS:]
+    stderr = process.stderr.decode("utf-8", "replace").strip()[-MAX_STDERR_CHARS:]
     output = f"; its last output: {stderr}" if stderr else ""
-    how = describe_exit(done.returncode)
-    return {"error": f"the plugin ended the process in which it was loaded: {how}{output}"}
+    exit_reason = describe_exit(process.returncode)
+    return {"error": f"the plugin ended the process in which it was loaded: {exit_reason}{output}"}
 
 
 # --- in the separate process ------------------------------------------------------------------------------
@@ -137,12 +137,17 @@ def check(request: dict[str, Any]) -> dict[str, Any]:
             key_scopes=request["key_scopes"],
             live=[LiveSample(Image(*row), schema, values) for row, schema, values in request["live"]],
         )
-        found = examine(table, stored)
+        invisible = examine(table, stored)
         resets = [asdict(reset) for reset in find_resets(table, stored)]
     except PluginLoadError as error:
         return {"error": str(error)}
     kept_s = {name: kind.declared.kept_s for name, kind in table.rooms.items()}
-    return {"error": "", "invisible": [one.row() for one in found], "kept_s": kept_s, "resets": resets}
+    return {
+        "error": "",
+        "invisible": [field.row() for field in invisible],
+        "kept_s": kept_s,
+        "resets": resets,
+    }
 
 
 def main() -> None:

@@ -1,4 +1,4 @@
-"""Loads the plugins of a `Choice`: copies their code to this node, imports it and builds the `PluginTable`.
+"""Loads the plugins of a `PluginSet`: copies their code to this node, imports it and builds the `PluginTable`.
 
 Loading does not change what runs, and gives either all plugins or an error. Each version is imported only
 once, so a change of one plugin leaves the classes of all others as they are.
@@ -19,7 +19,7 @@ from partition.callbacks.deadline import TimeLimits
 from partition.callbacks.loader import PACKAGE, load_manifest
 from partition.callbacks.manifest import check_needs
 from partition.callbacks.plugin_table import PluginTable
-from partition.versions.plugin_set import AttachedPlugin, Choice, Version
+from partition.versions.plugin_set import AttachedPlugin, PluginSet, Version
 from partition.versions.staging import StagedPlugin, StagingFolder, with_source_path, with_source_paths
 
 DEFAULT_HANDLER_TIMEOUT_MS = 250
@@ -28,21 +28,21 @@ DEFAULT_HANDLER_TIMEOUT_MS = 250
 class LoadedPlugins(Struct, frozen=True):
     """A choice, with the table and the time limits of its plugins."""
 
-    choice: Choice
+    plugin_set: PluginSet
     table: PluginTable
     time_limits: TimeLimits
 
 
 def no_plugins() -> LoadedPlugins:
     """What a worker has before it knows its choice."""
-    return LoadedPlugins(Choice(), PluginTable(), time_limits_of(Choice(), {}))
+    return LoadedPlugins(PluginSet(), PluginTable(), time_limits_of(PluginSet(), {}))
 
 
-def time_limits_of(choice: Choice, configured_ms: Mapping[str, int]) -> TimeLimits:
+def time_limits_of(plugin_set: PluginSet, configured_ms: Mapping[str, int]) -> TimeLimits:
     """The time limits of the attached plugins. Those of cluster.toml, by folder, take precedence."""
     limits = {
         plugin.name: configured_ms.get(plugin.chosen.folder, plugin.timeout_ms) / 1000
-        for plugin in choice.plugins
+        for plugin in plugin_set.plugins
     }
     return TimeLimits(limits, DEFAULT_HANDLER_TIMEOUT_MS / 1000)
 
@@ -64,10 +64,10 @@ class PluginLoader:
 
     def stage(self, data: bytes, source: str) -> StagedPlugin:
         """Copy a package to this node; PluginLoadError if it is wrong."""
-        return self._staging_folder.take(data, source)
+        return self._staging_folder.add(data, source)
 
     def staged(
-        self, choice: Choice, code: Mapping[str, bytes]
+        self, plugin_set: PluginSet, code: Mapping[str, bytes]
     ) -> list[tuple[StagedPlugin, StagedPlugin | None]]:
         """The local copies of a choice's plugins, each with that of its `newer` version, if it has one.
 
@@ -78,13 +78,13 @@ class PluginLoader:
                 self._copy(plugin, plugin.chosen, code),
                 None if plugin.newer is None else self._copy(plugin, plugin.newer, code),
             )
-            for plugin in choice.plugins
+            for plugin in plugin_set.plugins
         ]
 
     def _copy(self, plugin: AttachedPlugin, version: Version, code: Mapping[str, bytes]) -> StagedPlugin:
-        found = self._staging_folder.find(plugin.name, version.digest, version.folder)
-        if found is not None:
-            return found
+        existing = self._staging_folder.find(plugin.name, version.digest, version.folder)
+        if existing is not None:
+            return existing
         data = code.get(version.digest)
         if data is None:
             raise PluginLoadError(
@@ -92,14 +92,16 @@ class PluginLoader:
                 f"node nor in the group's state; load it again with `cs-cluster plugin reload {plugin.name} "
                 "PATH`"
             )
-        return self._staging_folder.take(data, version.folder)
+        return self._staging_folder.add(data, version.folder)
 
-    def load(self, choice: Choice, code: Mapping[str, bytes], *, running: bool = True) -> LoadedPlugins:
+    def load(
+        self, plugin_set: PluginSet, code: Mapping[str, bytes], *, running: bool = True
+    ) -> LoadedPlugins:
         """Load all plugins of a choice; PluginLoadError if one cannot be loaded.
 
         `running`: a group has run them already, or they were tried by `dry_load`.
         """
-        copies = self.staged(choice, code)
+        copies = self.staged(plugin_set, code)
         check_needs(copy.manifest for copy, _ in copies)
         plugins = [self._load(copy) for copy, _ in copies]
         newer = [self._load(newer) for _, newer in copies if newer is not None]
@@ -109,8 +111,8 @@ class PluginLoader:
                 table.require_login()
         except PluginLoadError as error:
             raise PluginLoadError(with_source_paths(str(error), copies)) from None
-        table.kinds.once_sensitive = choice.once_sensitive
-        return LoadedPlugins(choice, table, time_limits_of(choice, self._configured_ms))
+        table.kinds.once_sensitive = plugin_set.once_sensitive
+        return LoadedPlugins(plugin_set, table, time_limits_of(plugin_set, self._configured_ms))
 
     def _load(self, copy: StagedPlugin) -> Plugin:
         loaded = self._plugins.get(copy.digest)
@@ -129,13 +131,13 @@ class PluginLoader:
         for digest in set(self._plugins) - digests:
             copy, _ = self._plugins.pop(digest)
             forget_modules(copy.manifest.folder)
-        self._staging_folder.keep(digests)
+        self._staging_folder.retain(digests)
 
 
 def forget_modules(folder: Path) -> None:
     """Remove the modules that were imported from this folder from `sys.modules`."""
     for name, module in list(sys.modules.items()):
         if name.startswith(PACKAGE):
-            places = [*getattr(module, "__path__", ()), getattr(module, "__file__", "") or ""]
-            if any(Path(place).is_relative_to(folder) for place in places if place):
+            paths = [*getattr(module, "__path__", ()), getattr(module, "__file__", "") or ""]
+            if any(Path(path).is_relative_to(folder) for path in paths if path):
                 del sys.modules[name]

@@ -1,7 +1,7 @@
-"""`Choice`: which version of which plugins a group runs, as part of its replicated state.
+"""`PluginSet`: which version of which plugins a group runs, as part of its replicated state.
 
 The choice and the code of the plugins are system objects of the group. A change is written in the log entry
-from which it applies, so every replica, restarted worker and later primary runs the same. A `Choice` is
+from which it applies, so every replica, restarted worker and later primary runs the same. A `PluginSet` is
 immutable: each change returns a new one.
 """
 
@@ -20,10 +20,10 @@ from partition.callbacks.fixed_options import FixedOptions
 from partition.group.system_objects import Fields, SystemObjects
 from partition.objects.stored_form import readable
 
-CHOICE = "cs.plugins"
+PLUGIN_SET_KIND = "cs.plugins"
 CODE = "cs.plugin-code"
 
-CHOICE_LOCAL = 0x4_0000
+PLUGIN_SET_LOCAL = 0x4_0000
 CODE_LOCAL = 0x5_0000
 """The ids of the choice and of the first part of code, in a group's first partition."""
 
@@ -70,7 +70,7 @@ class AttachedPlugin(Struct, frozen=True):
         }
 
 
-class Choice(Struct, frozen=True):
+class PluginSet(Struct, frozen=True):
     """All attached plugins, in order. `revision`: raised by each change; 0 before the first is stored.
 
     `once_sensitive`: the kinds and names of the fields that earlier choices declared sensitive. Their values
@@ -94,7 +94,7 @@ class Choice(Struct, frozen=True):
 
     # --- changes: each returns a new choice, or raises PluginLoadError ---
 
-    def attached(self, name: str, version: Version, timeout_ms: int) -> Choice:
+    def attached(self, name: str, version: Version, timeout_ms: int) -> PluginSet:
         """With one more plugin."""
         existing = self.find(name)
         if existing is not None:
@@ -104,12 +104,12 @@ class Choice(Struct, frozen=True):
             )
         return self._with((*self.plugins, AttachedPlugin(name, version, timeout_ms)))
 
-    def detached(self, name: str) -> Choice:
+    def detached(self, name: str) -> PluginSet:
         """Without this plugin; its objects stay."""
         self._attached(name)
         return self._with(tuple(plugin for plugin in self.plugins if plugin.name != name))
 
-    def reloaded(self, name: str, version: Version, timeout_ms: int | None = None) -> Choice:
+    def reloaded(self, name: str, version: Version, timeout_ms: int | None = None) -> PluginSet:
         """With another version of an attached plugin; the present one is kept for `rollback`.
 
         The same code from another folder only changes the folder from which the next reload reads.
@@ -123,7 +123,7 @@ class Choice(Struct, frozen=True):
         new = replace(plugin, chosen=version, previous=previous, timeout_ms=timeout_ms or plugin.timeout_ms)
         return self._replaced(new)
 
-    def rolled_back(self, name: str) -> Choice:
+    def rolled_back(self, name: str) -> PluginSet:
         """With the previous version. The present one is kept: for a rollback back to it, and for its
         migrations down."""
         plugin = self._attached(name)
@@ -139,10 +139,10 @@ class Choice(Struct, frozen=True):
             raise PluginLoadError(f"plugin {name} is not attached; attached: {names}")
         return plugin
 
-    def _replaced(self, new: AttachedPlugin) -> Choice:
+    def _replaced(self, new: AttachedPlugin) -> PluginSet:
         return self._with(tuple(new if plugin.name == new.name else plugin for plugin in self.plugins))
 
-    def _with(self, plugins: tuple[AttachedPlugin, ...]) -> Choice:
+    def _with(self, plugins: tuple[AttachedPlugin, ...]) -> PluginSet:
         return replace(self, revision=self.revision + 1, plugins=plugins)
 
     # --- the stored form ---
@@ -155,7 +155,7 @@ class Choice(Struct, frozen=True):
         return {**fields, "sensitive": sorted(self.once_sensitive)} if self.once_sensitive else fields
 
     @classmethod
-    def of(cls, fields: Mapping[str, Any]) -> Choice:
+    def of(cls, fields: Mapping[str, Any]) -> PluginSet:
         """The choice with these stored fields."""
         plugins = tuple(_attached_plugin(plugin) for plugin in fields["rows"])
         once_sensitive = frozenset(map(tuple, fields.get("sensitive", ())))
@@ -191,16 +191,16 @@ class Objects(Protocol):
     def images(self, kind: str = "") -> Any: ...
 
 
-def choice_oid(first_partition: int) -> ObjectId:
+def plugin_set_oid(first_partition: int) -> ObjectId:
     """The id of the object that holds a group's choice."""
-    return object_id(first_partition, CHOICE_LOCAL)
+    return object_id(first_partition, PLUGIN_SET_LOCAL)
 
 
-def read_choice(store: Objects, first_partition: int) -> Choice | None:
+def read_plugin_set(store: Objects, first_partition: int) -> PluginSet | None:
     """The stored choice of a group; None if there is none yet, or it is damaged."""
-    image = store.image(choice_oid(first_partition))
-    found = [] if image is None or image.kind != CHOICE else list(readable([image]))
-    return Choice.of(found[0][1]) if found else None
+    image = store.image(plugin_set_oid(first_partition))
+    records = [] if image is None or image.kind != PLUGIN_SET_KIND else list(readable([image]))
+    return PluginSet.of(records[0][1]) if records else None
 
 
 def read_code(store: Objects) -> dict[str, bytes]:
@@ -211,28 +211,28 @@ def read_code(store: Objects) -> dict[str, bytes]:
         counts[fields["digest"]] = fields["parts"]
         parts.setdefault(fields["digest"], {})[fields["part"]] = fields["data"]
     return {
-        digest: b"".join(found[number] for number in range(counts[digest]))
-        for digest, found in parts.items()
-        if len(found) == counts[digest]
+        digest: b"".join(received[number] for number in range(counts[digest]))
+        for digest, received in parts.items()
+        if len(received) == counts[digest]
     }
 
 
-def write_choice(
-    objects: SystemObjects, first_partition: int, choice: Choice, code: Mapping[str, bytes]
+def write_plugin_set(
+    objects: SystemObjects, first_partition: int, plugin_set: PluginSet, code: Mapping[str, bytes]
 ) -> None:
     """Store a choice and its new code in this turn, and delete the code that it does not use."""
-    kept: dict[int, str] = {}
+    kept_digests: dict[int, str] = {}
     for oid, fields in list(objects.of_kind(CODE)):
-        if fields["digest"] in choice.digests:
-            kept[oid] = fields["digest"]
+        if fields["digest"] in plugin_set.digests:
+            kept_digests[oid] = fields["digest"]
         else:
             objects.delete(oid, CODE)
     slots = (object_id(first_partition, CODE_LOCAL + slot) for slot in range(PLUGIN_CODE_SLOTS))
-    free = (oid for oid in slots if oid not in kept)
-    for digest in sorted(choice.digests - set(kept.values())):
+    free = (oid for oid in slots if oid not in kept_digests)
+    for digest in sorted(plugin_set.digests - set(kept_digests.values())):
         data = code[digest]
-        parts = [data[at : at + PLUGIN_PART_BYTES] for at in range(0, len(data), PLUGIN_PART_BYTES)]
+        parts = [data[start : start + PLUGIN_PART_BYTES] for start in range(0, len(data), PLUGIN_PART_BYTES)]
         for number, part in enumerate(parts):
             fields = {"digest": digest, "part": number, "parts": len(parts), "data": part}
             objects.write(next(free), CODE, fields)
-    objects.write(choice_oid(first_partition), CHOICE, choice.fields())
+    objects.write(plugin_set_oid(first_partition), PLUGIN_SET_KIND, plugin_set.fields())

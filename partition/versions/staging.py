@@ -18,7 +18,7 @@ from connserver.errors import PluginLoadError
 from connserver.plugin.package import digest_of, pack, unpack
 from partition.callbacks.manifest import Manifest, read_manifest
 
-TEMPORARY = ".new-"
+TEMPORARY_PREFIX = ".new-"
 """Prefix of a folder that is being written; a worker that crashes can leave one behind."""
 
 
@@ -36,12 +36,12 @@ class StagingFolder:
     def __init__(self, root: Path) -> None:
         self._root = root
 
-    def take(self, data: bytes, source: str) -> StagedPlugin:
+    def add(self, data: bytes, source: str) -> StagedPlugin:
         """Unpack a package into a copy; PluginLoadError if the package or its plugin.toml is wrong."""
         files = unpack(data)
         digest = digest_of(files)
         self._root.mkdir(parents=True, exist_ok=True, mode=0o700)
-        temporary = Path(tempfile.mkdtemp(prefix=TEMPORARY, dir=self._root))
+        temporary = Path(tempfile.mkdtemp(prefix=TEMPORARY_PREFIX, dir=self._root))
         try:
             for name, content in files.items():
                 path = temporary / name
@@ -68,10 +68,10 @@ class StagingFolder:
             return None
         return StagedPlugin(self._manifest(folder, source), digest, source)
 
-    def keep(self, digests: Set[str]) -> None:
+    def retain(self, digests: Set[str]) -> None:
         """Delete all other copies and temporary folders."""
         for folder in self._root.glob("*"):
-            if folder.name.startswith(TEMPORARY):
+            if folder.name.startswith(TEMPORARY_PREFIX):
                 shutil.rmtree(folder, ignore_errors=True)
                 continue
             for copy in folder.glob("*"):

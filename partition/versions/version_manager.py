@@ -40,18 +40,18 @@ from partition.versions.loading import (
 )
 from partition.versions.plugin_set import (
     AttachedPlugin,
-    Choice,
+    PluginSet,
     Version,
-    choice_oid,
-    read_choice,
+    plugin_set_oid,
     read_code,
-    write_choice,
+    read_plugin_set,
+    write_plugin_set,
 )
 from partition.versions.staging import StagingFolder
 
 ACTIONS = ("attach", "detach", "reload", "rollback")
-FOLDER_CHARS = 1_000
-LONGEST_TIMEOUT_MS = 60_000
+MAX_FOLDER_CHARS = 1_000
+MAX_TIMEOUT_MS = 60_000
 
 
 class PluginChange(Struct, frozen=True):
@@ -81,20 +81,22 @@ class PluginChange(Struct, frozen=True):
             raise ValueError(f"`action` must be one of {', '.join(ACTIONS)}")
         if not isinstance(name, str) or len(name) > 32 or (not name and action != "attach"):
             raise ValueError("`name` must be the name of a plugin")
-        if not isinstance(folder, str) or len(folder) > FOLDER_CHARS:
+        if not isinstance(folder, str) or len(folder) > MAX_FOLDER_CHARS:
             raise ValueError("`folder` must be the path from which the plugin was read")
         if not isinstance(code, bytes) or len(code) > PLUGIN_PACKED_BYTES:
             raise ValueError(f"`code` must be a package of at most {PLUGIN_PACKED_BYTES} bytes")
         if bool(code) != (action in ("attach", "reload")):
             raise ValueError("`code` is required for attach and reload, and not possible for other actions")
-        timeout_ms = _number(arguments, "timeout_ms", 10, LONGEST_TIMEOUT_MS)
-        return cls(str(action), name, code, folder, timeout_ms, _number(arguments, "revision", 0, 1 << 53))
+        timeout_ms = _integer_argument(arguments, "timeout_ms", 10, MAX_TIMEOUT_MS)
+        return cls(
+            str(action), name, code, folder, timeout_ms, _integer_argument(arguments, "revision", 0, 1 << 53)
+        )
 
 
-def _number(arguments: Mapping[str, Any], name: str, least: int, most: int) -> int | None:
+def _integer_argument(arguments: Mapping[str, Any], name: str, minimum: int, maximum: int) -> int | None:
     value = arguments.get(name)
-    if value is not None and not (type(value) is int and least <= value <= most):
-        raise ValueError(f"`{name}` must be an integer from {least} to {most}")
+    if value is not None and not (type(value) is int and minimum <= value <= maximum):
+        raise ValueError(f"`{name}` must be an integer from {minimum} to {maximum}")
     return value
 
 
@@ -105,8 +107,8 @@ class PlannedChange(Struct, frozen=True):
     whose empty rooms they delete sooner, with the old and the new time. `resets`: fields that lose values.
     """
 
-    before: Choice
-    choice: Choice
+    before: PluginSet
+    plugin_set: PluginSet
     code: dict[str, bytes]
     name: str
     invisible: tuple[InvisibleField, ...] = ()
@@ -115,14 +117,14 @@ class PlannedChange(Struct, frozen=True):
 
     def describe(self) -> dict[str, Any]:
         """The result of the operator's command."""
-        before, after = self.before.find(self.name), self.choice.find(self.name)
+        before, after = self.before.find(self.name), self.plugin_set.find(self.name)
         return {
             "name": self.name,
             "revision": self.before.revision,
             "was": before.chosen.version if before else "",
             "now": after.chosen.version if after else "",
             "digest": after.chosen.digest if after else "",
-            "invisible": [one.row() for one in self.invisible],
+            "invisible": [field.row() for field in self.invisible],
             "shorter_kept_s": [list(row) for row in self.shorter_kept_s],
             "resets": [asdict(reset) for reset in self.resets],
         }
@@ -136,21 +138,21 @@ class VersionManager:
     """
 
     def __init__(
-        self, group: int, begun: Groups, loader: PluginLoader, configured: Sequence[tuple[Path, int]]
+        self, group: int, initial_groups: Groups, loader: PluginLoader, configured: Sequence[tuple[Path, int]]
     ) -> None:
         self.current: LoadedPlugins = no_plugins()
         self.problem = ""
         self._group = group
-        self._begun = begun
+        self._initial_groups = initial_groups
         self._loader = loader
         self._configured = configured
-        self._configured_choice = Choice()
+        self._configured_set = PluginSet()
         self._configured_code: dict[str, bytes] = {}
         self._configured_error: PluginLoadError | None = None
-        self._requested: Choice | None = None
+        self._requested: PluginSet | None = None
         """What `load` was called with last."""
         self._last_image: Image | None = None
-        self._unloadable: Choice | None = None
+        self._unloadable: PluginSet | None = None
         """The group's choice, if no node can load it and the plugins in their folders are used instead."""
         self._repaired_code: dict[str, bytes] = {}
         self._planned_digests: frozenset[str] = frozenset()
@@ -165,21 +167,21 @@ class VersionManager:
         An error is kept, and raised by `load` if the group has no choice.
         """
         try:
-            choice = Choice()
+            plugin_set = PluginSet()
             for path, timeout_ms in self._configured:
                 folder = path.resolve()
                 package = pack(folder)
                 copy = self._loader.stage(package.data, str(folder))
                 version = Version(copy.manifest.version, package.digest, str(folder))
-                choice = choice.attached(copy.manifest.name, version, timeout_ms)
+                plugin_set = plugin_set.attached(copy.manifest.name, version, timeout_ms)
                 self._configured_code[package.digest] = package.data
-            self._configured_choice = Choice(0, choice.plugins)
-            self.current = self._load_new()
+            self._configured_set = PluginSet(0, plugin_set.plugins)
+            self.current = self._load_configured_set()
         except (PluginLoadError, OSError) as error:
             self._configured_error = PluginLoadError(str(error))
 
-    def _load_new(self) -> LoadedPlugins:
-        return self._loader.load(self._configured_choice, self._configured_code, running=False)
+    def _load_configured_set(self) -> LoadedPlugins:
+        return self._loader.load(self._configured_set, self._configured_code, running=False)
 
     @property
     def configuration_failed(self) -> bool:
@@ -188,9 +190,9 @@ class VersionManager:
 
     # --- the group's choice ---
 
-    def choice_changed(self, store: Store) -> bool:
+    def plugin_set_changed(self, store: Store) -> bool:
         """Whether the stored choice has changed since the last call."""
-        image = self._choice_image(store)
+        image = self._plugin_set_image(store)
         if image is self._last_image:
             return False
         self._last_image = image
@@ -198,16 +200,16 @@ class VersionManager:
 
     def _first_partition(self, store: Store) -> int:
         """Where the group keeps its choice."""
-        return known_groups(store, self._begun).firsts[self._group]
+        return known_groups(store, self._initial_groups).firsts[self._group]
 
-    def _choice_image(self, store: Store) -> Image | None:
-        return store.image(choice_oid(self._first_partition(store)))
+    def _plugin_set_image(self, store: Store) -> Image | None:
+        return store.image(plugin_set_oid(self._first_partition(store)))
 
-    def stored_choice(self, store: Store) -> tuple[Choice | None, dict[str, bytes]]:
+    def stored_plugin_set(self, store: Store) -> tuple[PluginSet | None, dict[str, bytes]]:
         """The group's choice and, unless it is loaded already, its code: the arguments of `load`."""
-        choice = read_choice(store, self._first_partition(store))
-        loaded = choice is None or choice.plugins == self.current.choice.plugins
-        return choice, {} if loaded else read_code(store)
+        plugin_set = read_plugin_set(store, self._first_partition(store))
+        loaded = plugin_set is None or plugin_set.plugins == self.current.plugin_set.plugins
+        return plugin_set, {} if loaded else read_code(store)
 
     def load_from(self, store: Store, *, last_resort: bool = False) -> None:
         """Load the group's choice; PluginLoadError, and then `problem` is set. Blocks: call it in a thread.
@@ -215,22 +217,22 @@ class VersionManager:
         `last_resort`: no node can load the choice, so the group has no primary, and no command can change the
         choice. Then the present content of the plugins' folders is loaded, in case it was repaired.
         """
-        self._last_image = self._choice_image(store)
-        choice, code = self.stored_choice(store)
-        if choice is not None and choice == self._unloadable:
+        self._last_image = self._plugin_set_image(store)
+        plugin_set, code = self.stored_plugin_set(store)
+        if plugin_set is not None and plugin_set == self._unloadable:
             return
         try:
-            self.load(choice, code)
+            self.load(plugin_set, code)
         except PluginLoadError:
-            if choice is None or not last_resort:
+            if plugin_set is None or not last_resort:
                 raise
-            repaired, self._repaired_code = self._read_folders(choice)
+            repaired, self._repaired_code = self._read_folders(plugin_set)
             code = {**read_code(store), **self._repaired_code}
             self._check_repaired(repaired, code, store)
             self.load(repaired, code)
-            self._unloadable = choice
+            self._unloadable = plugin_set
 
-    def _check_repaired(self, repaired: Choice, code: Mapping[str, bytes], store: Store) -> None:
+    def _check_repaired(self, repaired: PluginSet, code: Mapping[str, bytes], store: Store) -> None:
         """Refuse edited files that change a fixed option, because no reload has checked them."""
         with self._lock:
             try:
@@ -240,9 +242,9 @@ class VersionManager:
                 self.problem = str(error)
                 raise
 
-    def _read_folders(self, choice: Choice) -> tuple[Choice, dict[str, bytes]]:
+    def _read_folders(self, plugin_set: PluginSet) -> tuple[PluginSet, dict[str, bytes]]:
         code: dict[str, bytes] = {}
-        for plugin in choice.plugins:
+        for plugin in plugin_set.plugins:
             folder = plugin.chosen.folder
             try:
                 package = pack(Path(folder))
@@ -251,76 +253,78 @@ class VersionManager:
                 continue  # the chosen version stays
             if copy.manifest.name == plugin.name and package.digest != plugin.chosen.digest:
                 version = Version(copy.manifest.version, package.digest, folder)
-                choice = choice.reloaded(plugin.name, version)
+                plugin_set = plugin_set.reloaded(plugin.name, version)
                 code[package.digest] = package.data
-        return choice, code
+        return plugin_set, code
 
-    def load(self, choice: Choice | None, code: Mapping[str, bytes]) -> None:
+    def load(self, plugin_set: PluginSet | None, code: Mapping[str, bytes]) -> None:
         """Make `current` the plugins of this choice, or those of cluster.toml if it is None.
 
         PluginLoadError, and then `problem` is set. Blocks: call it in a thread.
         """
         with self._lock:
-            self._requested = choice
+            self._requested = plugin_set
             try:
-                if choice is None:
+                if plugin_set is None:
                     if self._configured_error is not None:
                         raise self._configured_error
-                    if self.current.choice.plugins != self._configured_choice.plugins:
-                        self.current = self._load_new()
-                elif choice.plugins != self.current.choice.plugins:
-                    self.current = self._loader.load(choice, code)
-                    self._loader.drop_unused(choice.digests | self._planned_digests)
+                    if self.current.plugin_set.plugins != self._configured_set.plugins:
+                        self.current = self._load_configured_set()
+                elif plugin_set.plugins != self.current.plugin_set.plugins:
+                    self.current = self._loader.load(plugin_set, code)
+                    self._loader.drop_unused(plugin_set.digests | self._planned_digests)
                 else:
-                    self.current = replace(self.current, choice=choice)
-                    self.current.table.kinds.once_sensitive = choice.once_sensitive
+                    self.current = replace(self.current, plugin_set=plugin_set)
+                    self.current.table.kinds.once_sensitive = plugin_set.once_sensitive
             except PluginLoadError as error:
                 self.problem = str(error)
                 raise
             self.problem = ""
 
-    def store_choice(self, store: Store, objects: SystemObjects) -> None:
+    def store_plugin_set(self, store: Store, objects: SystemObjects) -> None:
         """Store the loaded plugins as the group's choice in this turn, if it has none or an unloadable
         one."""
-        stored = read_choice(store, self._first_partition(store))
+        stored = read_plugin_set(store, self._first_partition(store))
         if stored is not None and stored == self._unloadable:
-            self._write_choice(self.current, self._repaired_code, store, objects)
+            self._write_plugin_set(self.current, self._repaired_code, store, objects)
         if stored is None:
-            first = replace(self.current, choice=Choice(1, self.current.choice.plugins))
-            self._write_choice(first, self._configured_code, store, objects)
+            first = replace(self.current, plugin_set=PluginSet(1, self.current.plugin_set.plugins))
+            self._write_plugin_set(first, self._configured_code, store, objects)
 
-    def _write_choice(
+    def _write_plugin_set(
         self, loaded: LoadedPlugins, code: Mapping[str, bytes], store: Store, objects: SystemObjects
     ) -> None:
         """Make these plugins the current ones, and store their choice with their fixed options."""
         # A choice that an earlier release wrote lacks the options of the plugins that ran until now.
-        remembered = remember_options(loaded.choice.fixed, self.current.table)
-        choice = replace(loaded.choice, fixed=remember_options(remembered, loaded.table))
-        write_choice(objects, self._first_partition(store), choice, code)
-        self.current = replace(loaded, choice=choice)
-        self._last_image = self._choice_image(store)
+        remembered = remember_options(loaded.plugin_set.fixed, self.current.table)
+        plugin_set = replace(loaded.plugin_set, fixed=remember_options(remembered, loaded.table))
+        write_plugin_set(objects, self._first_partition(store), plugin_set, code)
+        self.current = replace(loaded, plugin_set=plugin_set)
+        self._last_image = self._plugin_set_image(store)
 
     # --- changes by operators ---
 
-    def basis(self, store: Store) -> tuple[Choice, dict[str, bytes], StoredData]:
+    def plan_input(self, store: Store) -> tuple[PluginSet, dict[str, bytes], StoredData]:
         """What `plan` needs of the group's state: the choice, its code, and samples of stored objects."""
-        choice = read_choice(store, self._first_partition(store))
+        plugin_set = read_plugin_set(store, self._first_partition(store))
         stored = stored_data(
             store,
             self.current.table,
             PLUGIN_SAMPLE_OBJECTS,
             PLUGIN_SAMPLE_BYTES,
-            remembered=choice.fixed if choice else {},
+            remembered=plugin_set.fixed if plugin_set else {},
             now=time.time(),
         )
-        if choice is None:
-            return self.current.choice, dict(self._configured_code), stored
-        return choice, read_code(store), stored
+        if plugin_set is None:
+            return self.current.plugin_set, dict(self._configured_code), stored
+        return plugin_set, read_code(store), stored
 
-    def plan(self, change: PluginChange, basis: tuple[Choice, dict[str, bytes], StoredData]) -> PlannedChange:
+    def plan(
+        self, change: PluginChange, plan_input: tuple[PluginSet, dict[str, bytes], StoredData]
+    ) -> PlannedChange:
         """Work out a change and try it in a separate process; PluginLoadError. Blocks: call it in a
         thread."""
-        before, code, stored = basis
+        before, code, stored = plan_input
         if change.revision is not None and change.revision > before.revision:
             raise Retryable(f"this replica has not applied the last change of plugins yet: {TRY_AGAIN}")
         if change.revision is not None and change.revision != before.revision:
@@ -335,17 +339,19 @@ class VersionManager:
             self._planned_digests = frozenset(after.digests)
             copies = self._loader.staged(after, code)
         check_needs(copy.manifest for copy, _ in copies)
-        running = [one.name for one in after.plugins if one.chosen.digest in before.digests]
+        running = [plugin.name for plugin in after.plugins if plugin.chosen.digest in before.digests]
         if change.action == "rollback":  # the previous version cannot be edited, and finds its own keys again
             stored = replace(stored, key_scopes=())
-        trial = dry_load(copies, stored, needs_login=self._loader.needs_login, running=running)
+        dry_run = dry_load(copies, stored, needs_login=self._loader.needs_login, running=running)
         kept_s = {kind: room.declared.kept_s for kind, room in self.current.table.rooms.items()}
         shorter = [
-            (kind, kept_s[kind], new) for kind, new in trial.kept_s.items() if new < kept_s.get(kind, 0)
+            (kind, kept_s[kind], new) for kind, new in dry_run.kept_s.items() if new < kept_s.get(kind, 0)
         ]
-        return PlannedChange(before, after, code, name, trial.invisible, tuple(shorter), trial.resets)
+        return PlannedChange(before, after, code, name, dry_run.invisible, tuple(shorter), dry_run.resets)
 
-    def _apply(self, change: PluginChange, before: Choice, code: dict[str, bytes]) -> tuple[str, Choice]:
+    def _apply(
+        self, change: PluginChange, before: PluginSet, code: dict[str, bytes]
+    ) -> tuple[str, PluginSet]:
         """The name of the changed plugin and the new choice; adds new code to `code`."""
         if change.action == "detach":
             return change.name, before.detached(change.name)
@@ -365,7 +371,7 @@ class VersionManager:
     def prepare(self, plan: PlannedChange) -> LoadedPlugins:
         """Load the new plugins beside those that run; PluginLoadError. Blocks: call it in a thread."""
         with self._lock:
-            return self._loader.load(plan.choice, plan.code)
+            return self._loader.load(plan.plugin_set, plan.code)
 
     def switch(
         self, plan: PlannedChange, new: LoadedPlugins, store: Store, objects: SystemObjects
@@ -374,13 +380,13 @@ class VersionManager:
 
         Returns the result of the operator's command.
         """
-        https = new.table.https.items()
+        routes = new.table.https.items()
         result = {
             **plan.describe(),
             "way_back": missing_migration(self.current.table, new.table, plan.name),
-            "paths": [" ".join(place) for place, route in https if route.run.plugin == plan.name],
+            "paths": [" ".join(place) for place, route in routes if route.run.plugin == plan.name],
         }
-        self._write_choice(new, plan.code, store, objects)
+        self._write_plugin_set(new, plan.code, store, objects)
         self.problem = ""
         return result
 
@@ -388,13 +394,13 @@ class VersionManager:
         """Unload the versions that the choice does not use. Call it when no change is being planned."""
         self._planned_digests = frozenset()
         with self._lock:
-            self._loader.drop_unused(self.current.choice.digests)
+            self._loader.drop_unused(self.current.plugin_set.digests)
 
     # --- for operators ---
 
     def describe(self) -> dict[str, Any]:
         """The revision of the choice, and its plugins."""
-        return {"revision": self.current.choice.revision, "plugins": self.describe_plugins()}
+        return {"revision": self.current.plugin_set.revision, "plugins": self.describe_plugins()}
 
     def fixed_kinds(self, store: Store) -> list[str]:
         """The kinds with fixed options of which the group has objects."""
@@ -404,9 +410,9 @@ class VersionManager:
     def describe_plugins(self) -> list[dict[str, Any]]:
         """The plugins as `cs-cluster plugin list` shows them; those that cannot be loaded say why."""
         requested = self._requested if self.problem and self._requested is not None else None
-        choice = requested or self.current.choice
-        state = f"cannot be loaded: {self.problem}"[:FOLDER_CHARS] if self.problem else "attached"
-        return [_describe(plugin, state) for plugin in choice.plugins]
+        plugin_set = requested or self.current.plugin_set
+        state = f"cannot be loaded: {self.problem}"[:MAX_FOLDER_CHARS] if self.problem else "attached"
+        return [_describe(plugin, state) for plugin in plugin_set.plugins]
 
 
 def new_version_manager(config: ClusterConfig, node_dir: Path, group: int) -> VersionManager:

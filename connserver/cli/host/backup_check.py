@@ -83,7 +83,7 @@ def _images(table: Table) -> Iterator[tuple[Image, int]]:
 
 def _add(found: _Found, image: Image, round_: int) -> None:
     from partition.objects.stored_form import DamagedObject, read_fields
-    from partition.versions.plugin_set import CHOICE, Choice
+    from partition.versions.plugin_set import PLUGIN_SET_KIND, PluginSet
 
     if round_:  # this table comes before the other one
         if round_ > found.later.get(image.oid, (0, ""))[0]:
@@ -97,5 +97,5 @@ def _add(found: _Found, image: Image, round_: int) -> None:
     except DamagedObject:
         found.damaged += 1
         return
-    if image.kind == CHOICE:
-        found.plugins |= {one.name: one.chosen.version for one in Choice.of(fields).plugins}
+    if image.kind == PLUGIN_SET_KIND:
+        found.plugins |= {one.name: one.chosen.version for one in PluginSet.of(fields).plugins}

@@ -34,7 +34,7 @@ from partition.callbacks.manifest import read_manifest
 from partition.callbacks.plugin_table import PluginTable
 from partition.versions import version_manager
 from partition.versions.loading import LoadedPlugins, PluginLoader, time_limits_of
-from partition.versions.plugin_set import Choice
+from partition.versions.plugin_set import PluginSet
 from partition.versions.staging import StagedPlugin, StagingFolder
 from partition.versions.version_manager import VersionManager
 from tests.simulation.whole.archiver import SimulatedArchiver, open_snapshot
@@ -129,10 +129,12 @@ class SharedPlugins(PluginLoader):
     def stage(self, data: bytes, source: str) -> StagedPlugin:
         return _staged(data, source)
 
-    def load(self, choice: Choice, code: Mapping[str, bytes], *, running: bool = True) -> LoadedPlugins:
+    def load(
+        self, plugin_set: PluginSet, code: Mapping[str, bytes], *, running: bool = True
+    ) -> LoadedPlugins:
         """As the state says, so that a lost or mixed-up choice is noticed."""
-        table = _table(tuple(Path(row.chosen.folder) for row in choice.plugins))
-        return LoadedPlugins(choice, table, time_limits_of(choice, {}))
+        table = _table(tuple(Path(row.chosen.folder) for row in plugin_set.plugins))
+        return LoadedPlugins(plugin_set, table, time_limits_of(plugin_set, {}))
 
     def drop_unused(self, digests: Set[str]) -> None:
         """Nothing to remove."""

@@ -59,7 +59,7 @@ class Primary:
         self.versions = self.start_versions(Store())
         self.world = TestWorld([folder / "hockey"], partitions=1)
         (self.group,) = self.world._cluster.groups
-        self.versions.store_choice(self.group.store, self.group.system_objects)
+        self.versions.store_plugin_set(self.group.store, self.group.system_objects)
         self.player = self.world.login("ann")
         for rink in RINKS:
             self.player.join(rink)

@@ -15,7 +15,7 @@ from partition.group.messaging.operations import Operation
 from partition.group.messaging.receivers import receiver_of
 from partition.objects.store import Store
 from partition.regrouping import regrouped
-from partition.versions.plugin_set import Choice, Version, read_choice, read_code, write_choice
+from partition.versions.plugin_set import PluginSet, Version, read_code, read_plugin_set, write_plugin_set
 from tests.support.bank import Bank
 from tests.support.memberships import Evening
 from tests.unit.partition.worlds import Kept
@@ -73,8 +73,8 @@ def plugins_of(*versions: str) -> list[Image]:
     images: list[Image] = []
     for group, version in enumerate(versions):
         kept, first = Kept(), even_groups(len(versions)).partitions(group)[0]
-        choice = Choice().attached("game", Version(version, f"digest {version}", "game"), 100)
-        write_choice(kept.objects, first, choice, {f"digest {version}": version.encode()})
+        plugin_set = PluginSet().attached("game", Version(version, f"digest {version}", "game"), 100)
+        write_plugin_set(kept.objects, first, plugin_set, {f"digest {version}": version.encode()})
         images += kept.store.images()
     return images
 
@@ -85,8 +85,8 @@ def test_all_new_groups_get_the_plugins_with_their_code() -> None:
         first = even_groups(3).partitions(group)[0]
         store = Store()
         store.load(image for image in changed if image.data and even_groups(3).of(image.oid) == group)
-        choice = read_choice(store, first)
-        assert choice is not None and choice.plugins[0].chosen.version == "1"
+        plugin_set = read_plugin_set(store, first)
+        assert plugin_set is not None and plugin_set.plugins[0].chosen.version == "1"
         assert read_code(store) == {"digest 1": b"1"}
 
 

@@ -11,7 +11,7 @@ from connserver.errors import PluginLoadError
 from connserver.plugin.registry import Plugin
 from partition.callbacks.loader import load_plugin
 from partition.native import load
-from partition.native.collisions import ENTRY, File, Loaded, Report, compare
+from partition.native.collisions import ENTRY, LibraryFile, LoadedLibrary, Report, compare
 from partition.native.elf import Elf
 from partition.testing import TestWorld
 from tests.support.native import KEPT_APART, compiler, folder, library
@@ -94,7 +94,7 @@ class FakeLog:
 def nothing_loaded(monkeypatch: pytest.MonkeyPatch) -> None:
     """Hides the libraries that other tests have loaded."""
     monkeypatch.setattr(load, "_loaded", [])
-    monkeypatch.setattr(load, "_brought", set())
+    monkeypatch.setattr(load, "_bundled", set())
 
 
 # --- kept apart ---
@@ -226,23 +226,23 @@ def elf(**fields: object) -> Elf:
 
 
 @pytest.mark.parametrize(
-    ("own", "brought", "refused"),
+    ("own", "bundled", "refused"),
     [
         (None, set(), False),
         (None, {"libz.so"}, True),
-        (File("/b/libz.so", (1, 2)), set(), True),
-        (File("/b/libz.so", (1, 1)), set(), False),
+        (LibraryFile("/b/libz.so", (1, 2)), set(), True),
+        (LibraryFile("/b/libz.so", (1, 1)), set(), False),
     ],
 )
 def test_a_dependency_must_be_the_file_that_is_already_loaded(
-    own: File | None, brought: set[str], refused: bool
+    own: LibraryFile | None, bundled: set[str], refused: bool
 ) -> None:
     report = compare(
         elf(),
         [],
         needed={"libz.so": own},
-        mapped={"libz.so": File("/a/libz.so", (1, 1))},
-        brought=brought,
+        mapped={"libz.so": LibraryFile("/a/libz.so", (1, 1))},
+        bundled=bundled,
         in_program=lambda name: False,
     )
     assert bool(report.refusals) == refused
@@ -252,10 +252,10 @@ def test_long_lists_are_cut_and_symbols_of_linkers_ignored() -> None:
     names = frozenset(f"name{number:02}" for number in range(20))
     report = compare(
         elf(exports=names | {"_end", ENTRY}),
-        [Loaded("other 1.0", elf(exports=names | {"_end", ENTRY}))],
+        [LoadedLibrary("other 1.0", elf(exports=names | {"_end", ENTRY}))],
         needed={},
         mapped={},
-        brought=(),
+        bundled=(),
         in_program=lambda name: name == "_end",
     )
     assert not report.refusals

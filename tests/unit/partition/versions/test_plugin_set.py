@@ -10,16 +10,23 @@ from connserver.limits import PLUGIN_PART_BYTES
 from partition.group.system_objects import SystemObjects
 from partition.group.turn import TurnBuilder
 from partition.objects.store import Store
-from partition.versions.plugin_set import CODE, Choice, Version, read_choice, read_code, write_choice
+from partition.versions.plugin_set import (
+    CODE,
+    PluginSet,
+    Version,
+    read_code,
+    read_plugin_set,
+    write_plugin_set,
+)
 
 ONE, TWO, THREE = (Version(f"{number}.0", str(number) * 32, f"/world-{number}") for number in (1, 2, 3))
 CHAT = Version("1.0", "c" * 32, "/chat")
 
 
 def test_attach_reload_rollback_and_detach() -> None:
-    choice = Choice().attached("chat", CHAT, 250).attached("world", ONE, 100)
-    assert [row.name for row in choice.plugins] == ["chat", "world"] and choice.revision == 2
-    newer = choice.reloaded("world", TWO)
+    plugin_set = PluginSet().attached("chat", CHAT, 250).attached("world", ONE, 100)
+    assert [row.name for row in plugin_set.plugins] == ["chat", "world"] and plugin_set.revision == 2
+    newer = plugin_set.reloaded("world", TWO)
     row = newer.find("world")
     assert row is not None and (row.chosen, row.previous, row.newer, row.timeout_ms) == (TWO, ONE, None, 100)
     back = newer.rolled_back("world").find("world")
@@ -29,44 +36,44 @@ def test_attach_reload_rollback_and_detach() -> None:
     third = newer.rolled_back("world").reloaded("world", THREE).find("world")
     assert third is not None and (third.chosen, third.previous, third.newer) == (THREE, ONE, TWO)
     assert [row.name for row in newer.detached("chat").plugins] == ["world"]
-    slower = choice.reloaded("world", ONE, 500).find("world")
+    slower = plugin_set.reloaded("world", ONE, 500).find("world")
     assert slower is not None and (slower.timeout_ms, slower.previous) == (500, None)
     moved = newer.reloaded("world", replace(TWO, folder="/copy")).find("world")
     assert moved is not None and (moved.chosen.folder, moved.previous) == ("/copy", ONE)
     assert newer.digests == {CHAT.digest, ONE.digest, TWO.digest}
-    for one in (choice, newer, newer.rolled_back("world"), choice.reloaded("world", ONE, 500)):
+    for one in (plugin_set, newer, newer.rolled_back("world"), plugin_set.reloaded("world", ONE, 500)):
         one.check_invariants()
-        assert Choice.of(one.fields()) == one
+        assert PluginSet.of(one.fields()) == one
 
 
 def test_impossible_changes_are_refused() -> None:
-    choice = Choice().attached("world", ONE, 250)
+    plugin_set = PluginSet().attached("world", ONE, 250)
     with pytest.raises(PluginLoadError, match=r"world 1\.0 is already attached"):
-        choice.attached("world", TWO, 250)
+        plugin_set.attached("world", TWO, 250)
     with pytest.raises(PluginLoadError, match="chat is not attached; attached: world"):
-        choice.detached("chat")
+        plugin_set.detached("chat")
     with pytest.raises(PluginLoadError, match="never reloaded"):
-        choice.rolled_back("world")
+        plugin_set.rolled_back("world")
     with pytest.raises(PluginLoadError, match="exactly this code"):
-        choice.reloaded("world", ONE)
+        plugin_set.reloaded("world", ONE)
 
 
 def test_choice_and_code_are_stored_and_unused_code_deleted() -> None:
     store, turn = Store(), TurnBuilder()
     objects = SystemObjects(store, turn)
     code = {ONE.digest: b"1" * (PLUGIN_PART_BYTES + 5), TWO.digest: b"2", CHAT.digest: b""}
-    assert read_choice(store, 7) is None and read_code(store) == {}
-    first = Choice().attached("world", ONE, 250)
-    write_choice(objects, 7, first, code)
-    assert read_choice(store, 7) == first and read_code(store) == {ONE.digest: code[ONE.digest]}
+    assert read_plugin_set(store, 7) is None and read_code(store) == {}
+    first = PluginSet().attached("world", ONE, 250)
+    write_plugin_set(objects, 7, first, code)
+    assert read_plugin_set(store, 7) == first and read_code(store) == {ONE.digest: code[ONE.digest]}
     assert len(list(store.images(CODE))) == 2
     turn.finish()
     second = first.reloaded("world", TWO)
-    write_choice(objects, 7, second, code)
+    write_plugin_set(objects, 7, second, code)
     assert read_code(store) == {digest: code[digest] for digest in (ONE.digest, TWO.digest)}
     entry = turn.finish().entry
     assert entry is not None and len(entry.images) == 2  # the new code and the choice, not the old code
-    write_choice(objects, 7, second.detached("world"), code)
+    write_plugin_set(objects, 7, second.detached("world"), code)
     assert read_code(store) == {} and len(store) == 1
     store.check_invariants()
 
@@ -74,8 +81,8 @@ def test_choice_and_code_are_stored_and_unused_code_deleted() -> None:
 def test_incomplete_code_is_ignored() -> None:
     store = Store()
     objects = SystemObjects(store, TurnBuilder())
-    choice = Choice().attached("world", ONE, 250)
-    write_choice(objects, 0, choice, {ONE.digest: b"1" * (PLUGIN_PART_BYTES + 5)})
+    plugin_set = PluginSet().attached("world", ONE, 250)
+    write_plugin_set(objects, 0, plugin_set, {ONE.digest: b"1" * (PLUGIN_PART_BYTES + 5)})
     oid = next(iter(store.images(CODE))).oid
     objects.delete(oid, CODE)
     assert read_code(store) == {}

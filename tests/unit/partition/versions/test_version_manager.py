@@ -60,7 +60,7 @@ class World:
         if folder is not None:
             more |= {"code": pack(folder).data, "folder": str(folder)}
         order = PluginChange.of({"action": action, "name": name, **more})
-        plan = self.manager.plan(order, self.manager.basis(self.store))
+        plan = self.manager.plan(order, self.manager.plan_input(self.store))
         return self.manager.switch(plan, self.manager.prepare(plan), self.store, self.ledger)
 
     def refused(self, action: str, name: str = "", folder: Path | None = None, **more: Any) -> str:
@@ -84,9 +84,9 @@ class World:
 @pytest.fixture
 def world(config: ClusterConfig, tmp_path: Path) -> Iterator[World]:
     made = World(config, tmp_path / "n1")
-    made.manager.store_choice(made.store, made.ledger)
+    made.manager.store_plugin_set(made.store, made.ledger)
     yield made
-    made.manager.current.choice.check_invariants()
+    made.manager.current.plugin_set.check_invariants()
 
 
 def modules() -> int:
@@ -94,7 +94,7 @@ def modules() -> int:
 
 
 def test_a_group_without_a_choice_uses_cluster_toml(world: World, tmp_path: Path) -> None:
-    assert world.versions == {"pets": "1.0"} and world.manager.current.choice.revision == 1
+    assert world.versions == {"pets": "1.0"} and world.manager.current.plugin_set.revision == 1
     plugin_folder(tmp_path / "pets", "pets", pets(1), version="9.0")
     again = world.started()
     assert again.current.table.plugins == {"pets": "1.0"}  # edited files change nothing
@@ -120,7 +120,7 @@ def test_limits_of_cluster_toml_hold_in_groups_that_come_from_others(world: Worl
     config = replace(world.config, plugins=(replace(plugin, groups=(0,), handler_timeout_ms=900),))
     divided = new_version_manager(config, tmp_path / "n9", 4)
     divided.load_configured()
-    divided.load(world.manager.current.choice, read_code(world.store))
+    divided.load(world.manager.current.plugin_set, read_code(world.store))
     assert divided.current.table.plugins == {"pets": "1.0"}
     assert divided.current.time_limits.of("pets") == 0.9
 
@@ -223,7 +223,7 @@ def test_a_rollback_uses_the_migrations_down_of_the_newer_version(world: World, 
     world.manager.drop_unused()
     assert modules() <= before + 2 * 6  # the last versions of this and the other managers, not all
     copies = list((tmp_path / "n1" / "plugins" / "0" / "pets").iterdir())
-    assert {copy.name for copy in copies} == world.manager.current.choice.digests
+    assert {copy.name for copy in copies} == world.manager.current.plugin_set.digests
 
 
 def test_a_stored_object_that_cannot_be_migrated_refuses_the_change(world: World, tmp_path: Path) -> None:
@@ -236,11 +236,11 @@ def test_a_backup_loads_a_new_choice_or_reports_why_not(world: World, tmp_path: 
     backup = new_version_manager(world.config, tmp_path / "n2", 0)
     backup.load_configured()
     backup.load_from(world.store)
-    assert not backup.choice_changed(world.store)
+    assert not backup.plugin_set_changed(world.store)
     newer = plugin_folder(tmp_path / "pets", "pets", pets(1), version="1.1")
     world.change("reload", "pets", newer)
-    assert backup.choice_changed(world.store) and not backup.choice_changed(world.store)
-    backup.load(*backup.stored_choice(world.store))
+    assert backup.plugin_set_changed(world.store) and not backup.plugin_set_changed(world.store)
+    backup.load(*backup.stored_plugin_set(world.store))
     assert backup.current.table.plugins == {"pets": "1.1"}
     flag = tmp_path / "flag"
     here = (
@@ -250,11 +250,11 @@ def test_a_backup_loads_a_new_choice_or_reports_why_not(world: World, tmp_path: 
     world.change("reload", "pets", newer)
     flag.touch()
     with pytest.raises(PluginLoadError, match="not on this node"):
-        backup.load(*backup.stored_choice(world.store))
+        backup.load(*backup.stored_plugin_set(world.store))
     (row,) = backup.describe_plugins()
     assert row["version"] == "1.2" and "cannot be loaded" in row["state"] and not backup.configuration_failed
     flag.unlink()
-    backup.load(*backup.stored_choice(world.store))
+    backup.load(*backup.stored_plugin_set(world.store))
     assert backup.describe_plugins()[0]["state"] == "attached"
 
 
@@ -275,7 +275,7 @@ def test_an_unloadable_choice_is_replaced_by_the_content_of_its_folders(world: W
     starts.load_from(world.store, last_resort=True)
     starts.load_from(world.store)  # as it is promoted
     assert starts.current.table.plugins == {"pets": "1.2"} and starts.problem == ""
-    starts.store_choice(world.store, world.ledger)
+    starts.store_plugin_set(world.store, world.ledger)
     assert world.started().current.table.plugins == {"pets": "1.2"}
 
 
@@ -360,7 +360,9 @@ def test_a_reload_names_stored_fields_that_become_invisible(world: World, tmp_pa
     renamed = pets(1).replace("noise: int", "volume: int")
     newer = plugin_folder(tmp_path / "pets", "pets", renamed, version="2.0")
     plan = PluginChange.of({"action": "reload", "name": "pets", "code": pack(newer).data, "folder": "x"})
-    assert world.manager.plan(plan, world.manager.basis(world.store)).invisible == ()  # nothing is stored
+    assert (
+        world.manager.plan(plan, world.manager.plan_input(world.store)).invisible == ()
+    )  # nothing is stored
     stored(world, 1, name="rex", noise=3)
     (found,) = world.change("reload", "pets", newer)["invisible"]
     assert (found["kind"], found["field"], found["objects"], found["successor"]) == (
@@ -403,7 +405,7 @@ def test_a_backup_that_follows_a_change_keeps_the_code_of_the_next_one(
     backup.load_from(world.store)
     toys = plugin_folder(tmp_path / "toys", "toys", "")
     world.change("attach", folder=toys)
-    backup.load(*backup.stored_choice(world.store))
+    backup.load(*backup.stored_plugin_set(world.store))
     world.change("detach", "toys")
     again = PluginChange.of({"action": "attach", "code": pack(toys).data, "folder": str(toys)})
 
@@ -411,7 +413,7 @@ def test_a_backup_that_follows_a_change_keeps_the_code_of_the_next_one(
     monkeypatch.setattr(backup, "_lock", ReportingLock(reached))
 
     def follow() -> None:
-        backup.load(*backup.stored_choice(world.store))
+        backup.load(*backup.stored_plugin_set(world.store))
         reached.set()
 
     following = threading.Thread(target=follow)
@@ -426,7 +428,7 @@ def test_a_backup_that_follows_a_change_keeps_the_code_of_the_next_one(
         return manifest_of(folder, source)
 
     monkeypatch.setattr(copies, "_manifest", manifest)
-    plan = backup.plan(again, backup.basis(world.store))
+    plan = backup.plan(again, backup.plan_input(world.store))
     following.join(60)
     assert plan.describe()["now"] == "1.0"
 
