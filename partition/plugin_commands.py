@@ -21,6 +21,7 @@ from partition.objects.store import Store
 from partition.promotion import ActivePrimary
 from partition.serving.backup import Backup
 from partition.versions.loading import LoadedPlugins
+from partition.versions.plugin_set import PluginSet
 from partition.versions.version_manager import PlannedChange, PluginChange, VersionManager
 
 PLUGIN_CHECK, PLUGIN_SET = "replica.plugin.check", "worker.plugin.set"
@@ -84,7 +85,7 @@ class PluginCommands:
         self._start(self._carry_out(request, change))
 
     def follow(self, store: Store) -> None:
-        """Load the plugins of the group's new choice on a backup, before it may become primary."""
+        """Load the group's new plugin set on a backup, before it may become primary."""
         plugin_set, code = self._versions.stored_plugin_set(store)
         self._start(self._load(plugin_set, code))
 
@@ -93,7 +94,7 @@ class PluginCommands:
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
-    async def _load(self, plugin_set: Any, code: dict[str, bytes]) -> None:
+    async def _load(self, plugin_set: PluginSet | None, code: dict[str, bytes]) -> None:
         try:
             await asyncio.to_thread(self._versions.load, plugin_set, code)
         except PluginLoadError as error:

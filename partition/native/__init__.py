@@ -1,8 +1,8 @@
-"""Loads plugins in C++, or in another language with a C ABI, from shared libraries.
+"""Loads plugins written in C++, or another language with a C ABI, from shared libraries.
 
-The result is an ordinary `Plugin`: the rest of the server does not know in which language it is written.
-Begin with `load`. `elf`, `dependencies` and `collisions` check a library before it is loaded, `table` reads
-its declarations, and `bridge` has the functions that it can call.
+The result is an ordinary `Plugin`, so the rest of the server is unaware of the language. Start reading at
+`load`. `elf`, `dependencies` and `collisions` check a library before it is loaded, `table` reads its
+declarations, and `bridge` implements the functions that it can call.
 """
 
 from partition.native.load import load_library

@@ -1,9 +1,9 @@
 """The functions that a library can call, as declared in connserver.h.
 
 Each uses the context that a Python callback would have, so the same checks apply. Data from a library is
-untrusted: `unpack` accepts only plain MessagePack values with text as keys.
+untrusted: `unpack` accepts only plain MessagePack values with string keys.
 
-The first argument is the context of the running callback; None in a migration, which has no context.
+The first argument is the context of the running callback. It is None in a migration, which has no context.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from partition.objects.kinds import Kind
 _LEVELS = ("debug", "info", "warning", "error")
 
 pack = reusable_packer()
-"""Encodes a value for a library, with references as text."""
+"""Encodes a value for a library, with references as strings."""
 
 
 def unpack(data: bytes) -> Any:
@@ -37,7 +37,7 @@ def unpack(data: bytes) -> Any:
 
 
 def unpack_map(data: bytes, what: str) -> dict[str, Any]:
-    """Decode a map; no bytes are an empty map. `what` names it in the ValueError."""
+    """Decode a map; empty data is an empty map. `what` names the map in a ValueError."""
     if not data:
         return {}
     value = unpack(data)
@@ -57,7 +57,7 @@ def _refuse_extension(code: int, data: bytes) -> Any:
 
 
 def get(context: RunContext, oid: int) -> tuple[bytes, bytes, bytes] | None:
-    """(kind, name, fields) of an object of this partition."""
+    """Return the kind, name and fields of an object in this partition, or None if it does not exist."""
     target = _context(context).transaction.get(oid)
     if target is None:
         return None
@@ -113,7 +113,7 @@ def remove(context: RunContext, oid: int) -> None:
 
 
 def where(context: RunContext, kind: str, match: bytes) -> bytes:
-    """[[oid, name, fields], …] of the objects that have these values in their fields."""
+    """Return [[oid, name, fields], …] for the objects whose fields have these values."""
     declared_kind = _kind(_context(context), kind)
     values = field_values(declared_kind, unpack_map(match, "where: `match`"))
     matches = context.objects.where(declared_kind.cls, **values)
@@ -159,7 +159,7 @@ def room_send(context: RunContext, room: str, fields: bytes) -> None:
 
 
 def room_update(context: RunContext, room: str, key: str, value: bytes, at: tuple[float, ...]) -> None:
-    """Set a volatile value in a room; `at` empty: it has no place, so all members receive it."""
+    """Set a volatile value in a room. If `at` is empty, it has no position and all members receive it."""
     _context(context).room(room).update(key, unpack(value), at=(at[0], at[1]) if at else None)
 
 
@@ -172,7 +172,7 @@ def room_member(context: RunContext, room: str, user: int, join: bool) -> None:
 
 
 def view_set(context: RunContext, center: tuple[float, ...], radius: float) -> None:
-    """Set the circle in which the calling session receives placed values; `center` empty: everywhere."""
+    """Limit the positioned values that the calling session receives to a circle; no `center`: all."""
     _context(context).view((center[0], center[1]) if center else None, radius)
 
 
@@ -189,7 +189,7 @@ def timer_cancel(context: RunContext, oid: int, name: str) -> None:
     _context(context).timer(name, oid).cancel()
 
 
-# --- the rest -----------------------------------------------------------------------------------------
+# --- utilities ----------------------------------------------------------------------------------------
 
 
 def log(context: RunContext, level: int, text: str, facts: bytes) -> None:
@@ -200,7 +200,7 @@ def log(context: RunContext, level: int, text: str, facts: bytes) -> None:
 
 
 def about(context: RunContext) -> tuple[int, float, float, int, int, bytes, bytes]:
-    """The data of the running callback: partition, now, dt, user, session, user name, roles."""
+    """Describe the running callback: partition, now, dt, user, session, user name and roles."""
     ctx = _context(context)
     user = ctx.user
     return (

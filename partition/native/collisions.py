@@ -25,7 +25,7 @@ from partition.native.elf import Elf
 
 ENTRY: Final = "connserver_plugin"
 MAX_LISTED_SYMBOLS: Final = 8
-"""Most symbol names in one message."""
+"""How many symbol names one message lists."""
 
 ADVICE: Final = (
     "build it with `cs-cluster plugin build`, or add the compiler flags -fvisibility=hidden -fno-gnu-unique"
@@ -36,21 +36,21 @@ LINKER_SYMBOLS: Final = frozenset({"_init", "_fini", "_edata", "_end", "__bss_st
 
 
 class LibraryFile(Struct, frozen=True):
-    """The file of a library. `identity`: (device, inode), which a new file under the same path changes."""
+    """The file of a library. `identity` is (device, inode), which tells apart two files with one path."""
 
     path: str
     identity: tuple[int, int]
 
 
 class LoadedLibrary(Struct, frozen=True):
-    """A plugin's library in this process. `title`: for messages, like "world 2.0.0 (…/libworld.so)"."""
+    """A plugin's library in this process. `title` names it in messages: "world 2.0.0 (…/libworld.so)"."""
 
     title: str
     elf: Elf
 
 
 class Report(Struct):
-    """`refusals`: why the library must not be loaded. `notes`: warnings if it can be loaded."""
+    """`refusals` are reasons not to load the library; `notes` are warnings that do not prevent it."""
 
     refusals: list[str] = field(default_factory=list)
     notes: list[str] = field(default_factory=list)
@@ -65,17 +65,18 @@ def compare(
     bundled: Iterable[str],
     in_program: Callable[[str], bool],
 ) -> Report:
-    """Check a library before it is loaded.
+    """Check a library for collisions before it is loaded.
 
-    `loaded`: the libraries of plugins in this process. `needed`: soname → file of each dependency, None for
-    those of the system. `mapped`: soname → file of what the process has loaded. `bundled`: sonames of the
-    dependencies that earlier plugins brought along. `in_program`: whether the program has a global symbol of
-    this name.
+    * `loaded`: the plugin libraries in this process.
+    * `needed`: the file of each dependency by soname, or None for a system library.
+    * `mapped`: the file of each library that the process has loaded, by soname.
+    * `bundled`: the sonames of the dependencies that earlier plugins have bundled.
+    * `in_program`: whether the program has a global symbol with this name.
     """
     report = Report()
     if elf.unique:
         report.refusals.append(
-            f"the symbols {_format_symbols(elf.unique)} are unique in the whole process, so all plugins would share "
+            f"the symbols {_joined(elf.unique)} are unique in the whole process, so all plugins would share "
             f"them; {ADVICE}"
         )
     if elf.makes_global:
@@ -86,7 +87,7 @@ def compare(
     clashes = {name for name in ordinary_exports if in_program(name)}
     if clashes:
         report.refusals.append(
-            f"the exported symbols {_format_symbols(clashes)} exist in the server too, and the library would use the "
+            f"the exported symbols {_joined(clashes)} exist in the server too, and the library would use the "
             f"server's; {ADVICE}"
         )
     for soname, own in needed.items():
@@ -95,7 +96,7 @@ def compare(
         shared = ordinary_exports & other.elf.exports
         if shared:
             report.notes.append(
-                f"the symbols {_format_symbols(shared)} are exported by {other.title} too; they are separate unless "
+                f"the symbols {_joined(shared)} are exported by {other.title} too; they are separate unless "
                 f"a plugin loads one of the libraries with RTLD_GLOBAL; {ADVICE}"
             )
     return report
@@ -115,7 +116,7 @@ def _compare_needed(
     )
 
 
-def _format_symbols(names: Iterable[str]) -> str:
+def _joined(names: Iterable[str]) -> str:
     ordered = sorted(names)
     rest = f" and {len(ordered) - MAX_LISTED_SYMBOLS} more" if len(ordered) > MAX_LISTED_SYMBOLS else ""
     return ", ".join(ordered[:MAX_LISTED_SYMBOLS]) + rest

@@ -1,8 +1,8 @@
 """Finds the files of a library's dependencies, and of the libraries that the process has loaded.
 
-The dynamic linker uses any loaded library with the right soname, whatever file it came from; so the files are
-compared before a library is loaded. A dependency in the library's own search folders (DT_RUNPATH or DT_RPATH,
-with $ORIGIN) is its own; all others are the system's.
+The dynamic linker reuses any loaded library with the right soname, whichever file it came from, so the files
+are compared before a library is loaded. A dependency in the library's own search path (DT_RUNPATH or
+DT_RPATH, with $ORIGIN) counts as bundled; all others are system libraries.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from partition.native.elf import Elf, read_elf
 
 MAPS: Final = Path("/proc/self/maps")
 MAX_BUNDLED_LIBRARIES: Final = 256
-"""Most dependencies that one plugin can bring along."""
+"""How many dependencies one plugin can bundle."""
 
 
 def read_file(path: Path) -> tuple[Elf, LibraryFile]:
@@ -35,9 +35,9 @@ def read_file(path: Path) -> tuple[Elf, LibraryFile]:
 
 
 def needed_files(elf: Elf, folder: Path) -> dict[str, LibraryFile | None]:
-    """Soname → file of all dependencies, also indirect ones; None for those of the system.
+    """Map the soname of each direct or indirect dependency to its file, or to None for a system library.
 
-    They are in loading order: each comes after its own dependencies.
+    The result is in load order: each library follows its own dependencies.
     """
     files: dict[str, LibraryFile | None] = {}
     _add_needed(elf, folder, files)
@@ -70,7 +70,7 @@ def _search(soname: str, search: tuple[str, ...], folder: Path) -> Path | None:
 
 
 def mapped_files() -> dict[str, LibraryFile]:
-    """Soname → file of every library that this process has loaded."""
+    """Map the soname of every library that this process has loaded to its file."""
     files: dict[str, LibraryFile] = {}
     for path in sorted(_mapped_paths()):
         with contextlib.suppress(OSError, ValueError):

@@ -34,11 +34,13 @@ _MAX_NAME_BYTES: Final = 65_536
 
 
 class Elf(Struct, frozen=True):
-    """What the dynamic linker reads of a shared library.
+    """What the dynamic linker reads from a shared library.
 
-    `exports`: symbols that other libraries can use; `unique`: those of them that exist once in the whole
-    process (STB_GNU_UNIQUE). `needed`: the sonames of its dependencies. `search`: the folders of DT_RUNPATH,
-    else of DT_RPATH, as written. `makes_global`: it makes its symbols available to all libraries.
+    * `needed`: the sonames of its dependencies.
+    * `search`: the directories of DT_RUNPATH, or else of DT_RPATH, unexpanded.
+    * `exports`: the symbols that other libraries can use.
+    * `unique`: the exports that exist only once in the whole process (STB_GNU_UNIQUE).
+    * `makes_global`: whether its symbols become available to all libraries (DF_1_GLOBAL).
     """
 
     soname: str
@@ -50,7 +52,7 @@ class Elf(Struct, frozen=True):
 
 
 def read_elf(data: bytes | mmap, machine: str) -> Elf:
-    """Read a library; ValueError if it is not one for this `machine` (a name of `platform.machine`)."""
+    """Parse a library. Raises ValueError unless it is built for `machine`, a `platform.machine()` name."""
     try:
         return _Reader(data, machine).read()
     except (struct.error, IndexError, OverflowError):

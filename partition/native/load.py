@@ -1,8 +1,8 @@
-"""Loads the library of a plugin: reads it, checks it for collisions, copies it to memory and runs it.
+"""Loads the library of a plugin: reads it, checks it for collisions, copies it to memory and opens it.
 
-The dynamic linker loads the copy. So exactly the checked bytes are loaded, the file can be built again while
-it is in use, and two versions under one path are two libraries. `partition.native.collisions` prevents shared
-symbols. A library stays loaded until its process exits.
+The dynamic linker loads the copy, for three reasons: exactly the checked bytes run, the file can be rebuilt
+while it is in use, and two versions with the same path are separate libraries. `partition.native.collisions`
+prevents shared symbols. A library stays loaded until its process exits.
 """
 
 from __future__ import annotations
@@ -36,9 +36,9 @@ Open = Callable[[bytes, tuple[Callable[..., Any], ...]], Table]
 _loaded: list[LoadedLibrary] = []
 """The libraries of plugins in this process."""
 _bundled: set[str] = set()
-"""Sonames of the dependencies that they brought along."""
+"""The sonames of the dependencies that these libraries have bundled."""
 _keep_alive: list[Any] = []
-"""Must not be released while libraries use them: the host, the copies in memory, the dependencies."""
+"""Objects that must outlive the libraries: the host, the copies in memory and the dependencies."""
 _open: Open | None = None
 
 
@@ -62,7 +62,7 @@ def load_library(manifest: Manifest) -> Plugin:
 
 
 def _host() -> Open:
-    """The host's function that loads a library. The host itself is compiled and loaded at the first call."""
+    """Return the host's function that opens a library. The first call compiles and loads the host."""
     global _open
     if _open is None:
         host = ctypes.PyDLL(os.fspath(host_library()))
@@ -81,10 +81,10 @@ def _read(path: Path) -> bytes:
 
 
 def _refuse_collisions(elf: Elf, title: str, folder: Path) -> None:
-    """ValueError if the library would share symbols; then load the dependencies that it brings along."""
+    """Raise ValueError if the library would share symbols; otherwise load its bundled dependencies."""
     needed = needed_files(elf, folder)
     own = [file for file in needed.values() if file is not None]
-    # reading all libraries of the process takes time, and most plugins bring no dependencies
+    # Reading all libraries of the process is slow, and most plugins bundle no dependencies.
     mapped = mapped_files() if own or _bundled.intersection(needed) else {}
     program = ctypes.CDLL(None)
     report = compare(
@@ -101,7 +101,7 @@ def _refuse_collisions(elf: Elf, title: str, folder: Path) -> None:
         raise ValueError("; ".join(report.refusals))
     for soname, file in needed.items():
         if file is not None:
-            # loaded from its own path, so that $ORIGIN is right in it; the library finds it by its soname
+            # Load it from its own path, so that its $ORIGIN is correct. The plugin finds it by soname.
             _keep_alive.append(ctypes.CDLL(file.path, mode=os.RTLD_NOW | os.RTLD_LOCAL))
             _bundled.add(soname)
 
@@ -109,6 +109,6 @@ def _refuse_collisions(elf: Elf, title: str, folder: Path) -> None:
 def _copy(name: str, data: bytes) -> bytes:
     """Copy the library into sealed memory; returns the path of the copy for the dynamic linker."""
     copy = system.anonymous_file(name, data)
-    # Stays open: if its number were used again, the linker would take the same path for the same library.
+    # Keep it open: if the descriptor were reused, the linker would mistake the next library for this one.
     _keep_alive.append(copy)
     return system.descriptor_path(copy.fileno()).encode()

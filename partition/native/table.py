@@ -1,8 +1,8 @@
 """Turns the table that a library declares into a `Plugin`.
 
-Kinds become classes, and methods become Python functions with a signature, which are declared with the
-decorators of `Plugin`; so they are checked like those of a Python plugin. The host (C) has already checked
-the sizes and bounds of the table. Every error names the library's path.
+Kinds become classes, and methods become Python functions with a signature. Both are declared with the
+decorators of `Plugin`, so they are checked like those of a Python plugin. The C host has already checked the
+sizes and bounds of the table. Every error names the library's path.
 """
 
 from __future__ import annotations
@@ -57,7 +57,7 @@ TYPES: Final[dict[str, Any]] = {
 
 
 def make_plugin(table: Table, path: Path) -> Plugin:
-    """The plugin that a library's table declares; PluginLoadError if the table is wrong."""
+    """Build the plugin that a library's table declares. Raises PluginLoadError if the table is invalid."""
     name, version, kinds, methods, migrations, rooms = table
     with _errors_with_path(path):
         plugin = Plugin(_text(name, "the plugin's name"), version=_text(version, "the plugin's version"))
@@ -76,7 +76,7 @@ def make_plugin(table: Table, path: Path) -> Plugin:
 
 @contextmanager
 def _errors_with_path(path: Path) -> Iterator[None]:
-    """Errors of this module and of the decorators of `Plugin` name the library."""
+    """Prefix the errors of this module and of the `Plugin` decorators with the library's path."""
     try:
         yield
     except PluginLoadError as error:
@@ -181,7 +181,7 @@ def _add_room(plugin: Plugin, row: RoomRow) -> None:
 
 
 class _Method:
-    """Adds one method of a library to its plugin. `_type`: CLIENT, INTERNAL, …"""
+    """Adds one method of a library to its plugin."""
 
     def __init__(self, plugin: Plugin, row: MethodRow, classes: dict[str, type[Object]], path: Path) -> None:
         self._plugin = plugin
@@ -212,7 +212,7 @@ class _Method:
             raise ValueError(f"{self._name}: a method of this type cannot have a rate or `where`")
 
     def add(self) -> None:
-        """Declare it with the decorator that a Python plugin would use."""
+        """Declare the method with the decorator that a Python plugin would use."""
         plugin = self._plugin
         if self._type != CLIENT and not (is_name(self._name) and self._name.isidentifier()):
             raise ValueError(
@@ -312,10 +312,13 @@ def _result_fields(result: Result) -> dict[str, Any]:
 
 
 def _return_value(returned: Any, ctx: RunContext, result: Result | None) -> Any:
-    """Return or raise what a Python callback would.
+    """Translate what a library's method returned into what a Python callback would return or raise.
 
-    `returned`: None; bytes: the fields of the reply; True: `result` itself; a tuple: the arguments of
-    `Refused`; a number: the Reply of the call with this number.
+    * None: no reply fields.
+    * bytes: the packed fields of the reply.
+    * True: `result` itself.
+    * A tuple: the arguments of `Refused`.
+    * An integer: the `Reply` of the call with this number.
     """
     if returned is None:
         return None

@@ -1,8 +1,10 @@
 """The objects of a partition group: in memory, as stored images, and in transactions.
 
-`store` holds them all; `transaction` changes them for one callback. `drafts` finds out what has changed in an
-object, by comparing lists and maps with their `baselines` (`small_values`, `large_maps`, `large_lists`), and
-`storing` makes the new image. `kinds` and `fields` convert between a plugin's classes and stored images;
-`indexes` finds objects by the value of a field; `shared_change` says what a change changes for clients, and
-`patches` for the log.
+* `store` holds all objects, and `indexes` finds them by the value of a field.
+* `kinds` and `fields` convert between a plugin's classes and images. `invisible` preserves data that is no
+  longer declared, and `conversion` carries transient fields over to another version of a plugin.
+* `transaction` changes objects for one callback. `drafts` detects what has changed by comparing lists and
+  maps with their `baselines` (`small_values`, `large_maps`, `large_lists`), and `storing` builds the image.
+* `shared_change` describes a change for clients, and `patches` for the log.
+* `undoing`, `undo_steps` and `undo_links` reverse a past change for `cs-cluster undo`.
 """

@@ -1,7 +1,7 @@
-"""Prepares the annotations of a kind's fields: which values they allow, and how stored values are read.
+"""Compiles the annotations of a kind's fields into functions that check values and read stored ones.
 
 When a callback ends, the fields that it changed are checked against their annotations. Values are not
-converted: text in a field for numbers is an error.
+coerced: a string in a numeric field is an error.
 
 Most types also have a msgspec schema, with which one typed decode checks and copies a value. A schema may
 refuse a valid value, but never accepts an invalid one. If it refuses, the ordinary check decides.
@@ -66,19 +66,19 @@ ANY_MEMBER = "**"
 
 @dataclass(frozen=True, slots=True)
 class FieldType:
-    """A prepared annotation.
+    """A compiled annotation.
 
-    `convert` makes a field's value of a stored one; None if they are the same. `container`: values may be
-    lists or maps, which can change in place; `nested`: these may contain others.
-    `levels`: how deep a value may contain something whose packed form does not show everything about it, such
-    as that a plugin still uses a list. `is_list`: every value is a list. `values`: if every value is a map,
-    the type of a list of its values. `schema`: the msgspec type, if there is one. `decode`: the typed decoder
-    of a container.
-
-    `members`: the paths of the members of TypedDicts in a value, such as `*.name` for those in a list, each
-    with the name of its type.
-    `adapt`: like `convert` for values that were stored when a TypedDict had other members; None if there is
-    none in it. `has_defaults`: a TypedDict in it has members with defaults.
+    * `convert`: turns a stored value into the field's value; None if they are identical.
+    * `container`: values may be lists or maps, which can change in place.
+    * `nested`: these containers may hold other containers.
+    * `schema`, `decode`: the msgspec type, and the typed decoder of a container, if there are any.
+    * `levels`: how deep a value can hold something that packing does not fully capture, such as a list to
+      which the plugin still has a reference.
+    * `is_list`: every value is a list.
+    * `values`: if every value is a map, the type of a list of its values.
+    * `members`: the path and type name of each TypedDict key in a value, such as `*.name` inside a list.
+    * `adapt`: like `convert`, for values stored when a TypedDict had other keys; None without TypedDicts.
+    * `has_defaults`: some TypedDict key in it has a default.
     """
 
     name: str
@@ -115,16 +115,16 @@ class FieldType:
             return False
 
     def from_stored(self, value: Any) -> Any:
-        """The field's value for a stored one."""
+        """Convert a stored value to the field's value."""
         return self.convert(value) if self.convert else value
 
     def adapted(self, value: Any, reading: Reading) -> Any:
-        """The same if TypedDicts in it may have had other members."""
+        """Convert a stored value whose TypedDicts may have had other keys."""
         return self.adapt(value, reading) if self.adapt else self.from_stored(value)
 
 
 def field_type(annotation: Any) -> FieldType:
-    """Prepare an annotation; TypeError if such values cannot be stored, with what to write instead."""
+    """Compile an annotation. Raises TypeError, with advice, if such values cannot be stored."""
     return _prepare(read_annotation(annotation))
 
 
@@ -296,7 +296,7 @@ def _list_of(item: FieldType) -> FieldType:
 
 
 def _container_options(item: FieldType, adapt: Adapt) -> dict[str, Any]:
-    """What the type of a list or map has from that of its entries."""
+    """The `FieldType` arguments that a list or map derives from the type of its items."""
     return {
         "container": True,
         "nested": item.container,
@@ -366,7 +366,7 @@ def _record(record: Record) -> FieldType:
                     checks[name](element)
                 return
             except ValueError:
-                pass  # what follows names the member
+                pass  # the slower check below names the member
         for name in sorted(required.difference(value)):
             raise ValueError(f"{name!r} is missing in the {record.name}")
         for name, element in value.items():
@@ -454,7 +454,7 @@ def _union(options: list[FieldType]) -> FieldType:
         raise _mismatch(name, value)
 
     def convert(value: Any) -> Any:
-        # Text and references are both stored as text: take the first option that fits.
+        # Strings and references are both stored as strings: take the first option that fits.
         for option in options:
             try:
                 converted = option.from_stored(value)
@@ -465,7 +465,7 @@ def _union(options: list[FieldType]) -> FieldType:
         return value
 
     def adapt(value: Any, reading: Reading) -> Any:
-        """As the option that shows most of it."""
+        """Read the value as the option that leaves the fewest members invisible."""
         fitting: list[tuple[Any, Reading]] = []
         for option in options:
             trial = reading.trial()

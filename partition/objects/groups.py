@@ -1,4 +1,4 @@
-"""How a partition group remembers that groups were divided; see `partition.group.administration.split`."""
+"""The system objects in which a partition group records the splits that it knows of."""
 
 from __future__ import annotations
 
@@ -11,21 +11,23 @@ from partition.objects.stored_form import read_fields
 
 GROUPS: Final = "cs.groups"
 GROUPS_LOCAL: Final = 0x9_0000
-"""Kind, and local id in the group's first partition, of the object with the groups that it knows: `firsts`
-has the first partition of each. There is none until a group was divided."""
+"""The kind and local id, in a group's first partition, of its list of groups. The field `firsts` has the
+first partition of each group. The object does not exist until the first split.
+"""
 
 NEXT: Final = "cs.next"
 NEXT_LOCAL: Final = 0x9_0001
-"""The same of the object in which group 0 keeps the list up to the group that is made next, or was made
-last."""
+"""The kind and local id of the object in which group 0 records the list of groups after the pending split, or
+after the latest one.
+"""
 
 
 def groups_in(image: Image) -> Groups:
-    """The groups in such an object. DamagedObject if it cannot be read."""
+    """Decode a `GROUPS` or `NEXT` object. Raises DamagedObject if it cannot be read."""
     return Groups(tuple(read_fields(image)["firsts"]))
 
 
 def known_groups(store: Store, initial: Groups) -> Groups:
-    """What the group with these objects knows. `initial`: the groups with which the cluster began."""
+    """Return the groups that this store knows of, or the cluster's `initial` groups before any split."""
     image = next(store.images(GROUPS), None)
     return initial if image is None else groups_in(image)

@@ -1,9 +1,9 @@
-"""Indexes: which objects of a kind have a certain value in a field, by partition.
+"""Secondary indexes: which objects of a kind have a given value in a field, by partition.
 
-An object that was changed is *marked*, and read when the index is next used. So an index costs little on a
-backup, and is as good as complete when that becomes primary. `read` reads some of the marked objects: a large
-new index is made with it before the first lookup, a portion at a time. A lookup reads what is left; if the
-time limit of its callback interrupts that, the next one continues there.
+Indexes are updated lazily. A changed object is only *marked*, and is read when the index is next used or when
+too many are marked. An index is therefore cheap on a backup, yet nearly complete when the backup becomes
+primary. A large new index is built in batches with `read` before its first lookup. A lookup reads the
+remaining marked objects; if the callback's time limit interrupts it, the next lookup continues there.
 """
 
 from __future__ import annotations
@@ -19,22 +19,23 @@ from connserver.protocol.objects import Object
 from partition.objects.kinds import Kind
 
 Ids = int | set[int]
-"""One id or several: most values are rare, and a set takes as much memory as the object."""
+"""One id or several. Most values occur only once, and a set takes as much memory as the object itself."""
 Holders = dict[Any, int | dict[int, Ids]]
 """Value → the only id, or partition → ids."""
 
 MARKED_OBJECTS = 512
-"""When twice as many have been marked, so many are read: a few milliseconds of work. An object that changes
-all the time is read only then."""
+"""This many objects are read, in a few milliseconds, whenever twice as many are marked. An object that
+changes constantly is read only then.
+"""
 
 limited_log = telemetry.RateLimited(telemetry.get_logger(__name__))
 
 
 class KindIndex:
-    """The indexes of one kind; for each indexed field: value → partition → ids.
+    """The indexes of one kind: value → partition → ids, for each indexed field.
 
-    `stored_as`: the kinds of the images that are read as this one. `image(oid)`: the present image of an
-    object. `oids`: the objects that exist already.
+    `stored_as` lists the image kinds that are read as this kind. `image(oid)` returns an object's current
+    image, and `oids` are the existing objects.
     """
 
     def __init__(
@@ -55,7 +56,7 @@ class KindIndex:
     # --- changes ---
 
     def update(self, image: Image, live: Object | None) -> None:
-        """An object has this image now, or was deleted. `live`: the object of which the image was made."""
+        """Record an object's new image or deletion. `live` is the source of the image, if known."""
         oid = image.oid
         if type(live) is self.kind.cls:
             attributes = live.__dict__
@@ -68,7 +69,7 @@ class KindIndex:
                 self.read(MARKED_OBJECTS)
 
     def read(self, count: int) -> bool:
-        """Read as many of the marked objects; returns whether some are left.
+        """Index up to `count` marked objects. Returns whether any remain.
 
         The time limit of a callback may interrupt this at any point: an object stays marked until it is done.
         """
@@ -81,7 +82,7 @@ class KindIndex:
         return bool(marked)
 
     def _read(self, image: Image | None) -> tuple[Any, ...] | None:
-        """An object that cannot be read is not indexed: only a callback that gets it by its id fails."""
+        """Return the indexed values, or None for an unreadable object, which must not fail lookups."""
         if image is None or image.kind not in self.stored_as:
             return None
         try:
@@ -94,8 +95,11 @@ class KindIndex:
         return values
 
     def _replace(self, oid: int, values: tuple[Any, ...] | None) -> None:
-        """`_values` is changed last when holders are removed, and first when they are added. So it names all
-        holders also after an interruption."""
+        """Replace an object's index entries.
+
+        `_values` is cleared after the old entries are removed and set before the new ones are added, so it
+        covers all entries even if the time limit interrupts this method.
+        """
         for name, value in zip(self.fields, self._values.get(oid, ()), strict=False):
             _remove(self._holders[name], value, oid)
         self._values.pop(oid, None)
@@ -122,7 +126,7 @@ class KindIndex:
         return [partition_of(entry)] if isinstance(entry, int) else list(entry)
 
     def check_invariants(self, oids: Iterable[int]) -> None:
-        """The index is the same as a new one of these objects."""
+        """Assert that the index equals one that is rebuilt from these objects."""
         fresh = KindIndex(self.kind, self.stored_as, self._image, oids)
         for index in (fresh, self):
             index.read(len(index._marked))
@@ -138,7 +142,7 @@ class KindIndex:
                     )
 
 
-# Both can be interrupted at any point and repeated.
+# The time limit can interrupt `_add` and `_remove` at any point, so both are idempotent.
 
 
 def _add(holders: Holders, value: Any, oid: int) -> None:

@@ -1,12 +1,12 @@
-"""What is stored with an object although its kind does not declare it any more: the invisible data.
+"""Invisible data: what is stored with an object although its kind no longer declares it.
 
-Plugins and clients do not see it, and every change of the object keeps it. When the field or member is
-declared again, it is there. Two things can be invisible: fields of the object, and members of TypedDicts in
-its visible fields.
+Plugins and clients do not see it, and every change of the object preserves it. It reappears when it is
+declared again. Two things can be invisible: fields of the object, and members (keys) of the TypedDicts in its
+visible fields.
 
-A TypedDict is a plain map, which plugins change, move and copy. So its invisible members are kept beside it
-(`Part`), and `stored_value` finds out where they belong when the object is stored: to the same map, wherever
-it is now, else to the one that has taken its place, else to an equal one.
+A TypedDict is a plain map, which plugins change, move and copy. Its invisible members are therefore kept
+beside it, in a `Part`. When the object is stored, `stored_value` gives them to the same map, wherever it is
+now; failing that, to the map that has taken its place; and failing that, to an equal map.
 """
 
 from __future__ import annotations
@@ -18,11 +18,11 @@ import msgpack
 from msgspec import Struct, field
 
 Steps: TypeAlias = tuple[str | tuple[int, int], ...]
-"""Where a value is in a field: keys of maps, and (position, length) in lists."""
+"""The location of a value in a field: keys in maps, and (index, length) in lists."""
 
 
 class Part(Struct, frozen=True, eq=False):
-    """The invisible `members` of one map. `path`: of the map for people, such as "*.spot"."""
+    """The invisible `members` of one map. `path` is the map's location in messages, such as "*.spot"."""
 
     visible: dict[str, Any]
     members: dict[str, Any]
@@ -31,30 +31,30 @@ class Part(Struct, frozen=True, eq=False):
 
 
 class Reading(Struct, frozen=True):
-    """Where in a field a stored value is being read, and the invisible `parts` that were found so far."""
+    """A cursor in a stored value that is being read, with the invisible `parts` found so far."""
 
     steps: Steps = ()
     path: str = ""
     parts: list[Part] = field(default_factory=list)
 
     def item(self, index: int, length: int) -> Reading:
-        """Inside an item of a list."""
+        """Descend into an item of a list."""
         return Reading((*self.steps, (index, length)), f"{self.path}*.", self.parts)
 
     def entry(self, name: str) -> Reading:
-        """Inside an entry of a map."""
+        """Descend into an entry of a map."""
         return Reading((*self.steps, name), f"{self.path}*.", self.parts)
 
     def member(self, name: str) -> Reading:
-        """Inside a member of a TypedDict."""
+        """Descend into a member of a TypedDict."""
         return Reading((*self.steps, name), f"{self.path}{name}.", self.parts)
 
     def trial(self) -> Reading:
-        """The same steps, with nothing found yet."""
+        """Return a cursor at the same location that collects its parts separately."""
         return Reading(self.steps, self.path)
 
     def keep(self, visible: dict[str, Any], members: dict[str, Any]) -> None:
-        """The map here has invisible members."""
+        """Record the invisible members of the map at this location."""
         self.parts.append(Part(visible, members, self.steps, self.path))
 
     @property
@@ -70,20 +70,20 @@ class Invisible(Struct, eq=False):
     parts: dict[str, list[Part]] = field(default_factory=dict)
 
     def with_parts(self, name: str, parts: list[Part]) -> Invisible | None:
-        """The same with other parts in a field; None if nothing is invisible any more."""
+        """Return a copy with other parts for one field, or None if no invisible data is left."""
         others = {other: field_parts for other, field_parts in self.parts.items() if other != name}
         if parts:
             others[name] = parts
         return Invisible(self.fields, others) if self.fields or others else None
 
     def paths(self) -> Iterator[str]:
-        """The names of all that is invisible, such as "ships" or "merchants.*.wins"."""
+        """Yield the path of each invisible field and member, such as "ships" or "merchants.*.wins"."""
         yield from self.fields
         for name, parts in self.parts.items():
             yield from (f"{name}.{part.path}{member}" for part in parts for member in part.members)
 
     def values(self) -> dict[str, Any]:
-        """All of it by steps, to compare it."""
+        """Return all invisible data by location, for comparisons."""
         parts = {
             (name, part.steps): part.members
             for name, field_parts in self.parts.items()
@@ -97,7 +97,7 @@ Parts: TypeAlias = Mapping[int, Part]
 
 
 def parts_of(invisible: Iterable[Invisible | None]) -> Parts:
-    """The parts of these objects."""
+    """Index the parts of these objects by the identity of their visible maps."""
     return {
         id(part.visible): part
         for hidden in invisible
@@ -108,10 +108,10 @@ def parts_of(invisible: Iterable[Invisible | None]) -> Parts:
 
 
 def stored_value(value: Any, own: Iterable[Part], known: Parts) -> Any:
-    """A field's value with the invisible members of its maps; the value itself if there are none.
+    """Return a field's value with the invisible members of its maps, or the value itself if it has none.
 
-    `own`: the parts that were in this field; `known`: all, because a plugin can move a map to another field
-    or object.
+    `own` holds the parts that were in this field. `known` holds all parts, because a plugin can move a map to
+    another field or object.
     """
     placed: dict[Steps, Part] = {}
     new: dict[Steps, dict[str, Any]] = {}

@@ -1,8 +1,8 @@
-"""Kinds: convert between the objects of a plugin's class and their stored form.
+"""Converts between the instances of a plugin's class and their stored form.
 
-An object is stored as a map of its fields, without anything of the program, so that an operator, the next
-version of the plugin and other languages can read it. Objects of another schema are migrated when they are
-read, which needs a migration of the plugin for each step, up or down.
+An object is stored as a plain map of its fields, with nothing specific to Python, so that operators, later
+versions of the plugin and other languages can read it. An object in another schema is migrated when it is
+read, which needs one of the plugin's migrations for each step up or down.
 """
 
 from __future__ import annotations
@@ -32,16 +32,16 @@ USER = "user"
 """The kind of user objects unless a plugin declares one."""
 
 SYSTEM = "cs."
-"""System kinds begin with this."""
+"""The prefix of system kinds."""
 
 TIMER = "cs.timer"
-"""The kind of timers: system objects that belong to what plugins have changed."""
+"""The kind of timers. They are system objects, but count as changes made by plugins."""
 
 TRANSIENT, TRANSIENT_PART = "cs.transient", "cs.transient.part"
 """The kinds of snapshots of transient fields: whole ones, and the parts of large ones."""
 
 TIME = "cs.time"
-"""The kind of the object that says when a group was last executed."""
+"""The kind of the object that records when a group last ran."""
 
 NAME = "cs.name"
 """The key of an object's name in its stored form; no field can have this name."""
@@ -61,7 +61,7 @@ _pack = reusable_packer()
 
 
 class Field(Struct, frozen=True):
-    """One field of a kind. `transient`, `shared` and `sensitive` are the declarations of these names."""
+    """One field of a kind, with its `transient`, `shared` and `sensitive` declarations."""
 
     name: str
     type: FieldType
@@ -76,9 +76,9 @@ class Field(Struct, frozen=True):
         return default if type(default) in UNCHANGEABLE else copied(default)
 
     def from_stored(self, value: Any) -> Any:
-        """The field's value for a stored one; ValueError, TypeError or AttributeError if it does not fit.
+        """Convert and check a stored value.
 
-        Then `adapted` may be able to read it.
+        Raises one of MISFIT_ERRORS if it does not fit; `adapted` may still be able to read it.
         """
         if self.type.convert is not None:
             value = self.type.convert(value)
@@ -86,19 +86,22 @@ class Field(Struct, frozen=True):
         return value
 
     def adapted(self, value: Any) -> tuple[Any, list[Part]]:
-        """The same if its TypedDicts may have had other members, and those that are invisible now."""
+        """Convert and check a value whose TypedDicts may have been stored with other keys.
+
+        Returns the value and the keys that are now invisible.
+        """
         reading = Reading()
         value = self.type.adapted(value, reading)
         self.type.check(value)
         return value, reading.parts
 
     def shown(self, value: Any) -> Any:
-        """What clients see of a stored value, which has text for references."""
+        """Return what clients see of a stored value, with references as strings."""
         return msgpack.unpackb(_pack(self.type.adapt(value, Reading()))) if self.type.adapt else value
 
 
 class Kind(Struct, eq=False):
-    """A prepared kind. `fields` are in the order of the class; `up`, `down`: migrations by target."""
+    """A validated kind. `fields` are in class order; `up` and `down` hold migrations by target schema."""
 
     name: str
     cls: type[Object]
@@ -122,12 +125,13 @@ class Kind(Struct, eq=False):
     fast: tuple[Field, ...] = ()
     """Transient fields that clients see."""
     deadlines: tuple[str, ...] = ()
-    """Names of the fields with times that wait while the group stands still."""
+    """Names of the fields that hold deadlines, which are postponed by the group's downtime."""
     rewinds: Mapping[str, float] = msgspec.field(default_factory=dict)
     """The `rewind_s` of the fast fields that have one."""
     differs: bool = False
-    """Whether a shared field can be stored in another form than clients see: some object that was read has
-    invisible members, or lacks members that have a default."""
+    """Whether the stored form of a shared field can differ from what clients see. It is set once an object
+    has invisible keys, or lacks keys that have a default.
+    """
 
     def __post_init__(self) -> None:
         fields = self.fields.values()
@@ -155,7 +159,7 @@ class Kind(Struct, eq=False):
         return instance
 
     def make(self, oid: int, named: str, values: Mapping[str, Any]) -> Object:
-        """A new object; TypeError for fields that are missing or unknown."""
+        """Create an object. Raises TypeError for missing or unknown fields."""
         instance = self._blank(oid, named)
         attributes = instance.__dict__
         for field in self.fields.values():
@@ -182,9 +186,10 @@ class Kind(Struct, eq=False):
     # --- stored form ---
 
     def pack(self, instance: Object, known: Parts | None = None) -> bytes:
-        """The stored form of an object; TypeError or ValueError if it cannot be stored.
+        """Return the stored form of an object. Raises TypeError or ValueError if it cannot be stored.
 
-        `known`: the invisible parts of all objects from which a plugin may have moved something to this one.
+        `known` holds the invisible parts of all objects from which the plugin may have moved a value to this
+        one.
         """
         attributes = instance.__dict__
         fields = {name: attributes[name] for name in self.stored}
@@ -198,7 +203,7 @@ class Kind(Struct, eq=False):
         return data
 
     def too_large(self, data: bytes) -> ValueError:
-        """The error for an object with such a stored form."""
+        """The error for an object whose stored form, `data`, exceeds the size limit."""
         return ValueError(
             f"kind {self.name}: an object has {len(data)} bytes; at most {OBJECT_BYTES} are possible"
         )
@@ -218,7 +223,7 @@ class Kind(Struct, eq=False):
             instance._invisible = hidden
 
     def read(self, image: Image) -> dict[str, Any]:
-        """The stored fields, migrated to this schema and not converted; PluginLoadError if that fails."""
+        """Return the raw stored fields, migrated to this schema. Raises PluginLoadError on failure."""
         if image.kind != self.name or image.schema == self.schema:
             return read_fields(image, self.stored)
         fields = self.migrate(read_fields(image), image.oid, self.migrations(image.schema), {})
@@ -229,7 +234,7 @@ class Kind(Struct, eq=False):
         return fields
 
     def load(self, image: Image) -> Object:
-        """The object of an image; PluginLoadError if its fields do not fit the kind."""
+        """Build the live object for an image. Raises PluginLoadError if its fields do not fit the kind."""
         fields = self.read(image)
         instance = self._blank(image.oid, fields.get(NAME, ""))
         attributes = instance.__dict__
@@ -321,7 +326,10 @@ class Kind(Struct, eq=False):
     def migrate(
         self, fields: dict[str, Any], oid: int, steps: list[tuple[int, Migration]], transients: dict[str, Any]
     ) -> dict[str, Any]:
-        """Return the fields after these migrations, which change `transients` in place; PluginLoadError."""
+        """Return the fields after these migrations, which also update `transients` in place.
+
+        Raises PluginLoadError if a migration fails.
+        """
         named = fields.pop(NAME, "")
         defaults = {name: self.fields[name].make_default for name in self.transients}
         for to, step in steps:
@@ -340,7 +348,7 @@ class Kind(Struct, eq=False):
 
 
 class Kinds(Struct, eq=False):
-    """The kinds of the attached plugins. `user`: the kind of user objects."""
+    """The kinds of the attached plugins. `user` names the kind of user objects."""
 
     by_name: dict[str, Kind] = msgspec.field(default_factory=dict)
     by_class: dict[type[Object], Kind] = msgspec.field(default_factory=dict)

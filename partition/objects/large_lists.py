@@ -1,7 +1,7 @@
-"""The baseline of a large stored list: its items are packed in blocks.
+"""The baseline of a large stored list, whose items are packed in blocks.
 
-A list cannot note what a callback does with it, because functions such as `heapq.heappush` change it without
-calling its methods. All blocks are therefore compared, and only those that differ are checked and copied.
+A list cannot record its own changes, because functions such as `heapq.heappush` bypass its methods. All
+blocks are therefore compared, and only those that differ are checked and copied.
 """
 
 from __future__ import annotations

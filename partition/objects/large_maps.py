@@ -1,4 +1,4 @@
-"""The baseline of a large map: each entry is packed by itself.
+"""The baseline of a large map, in which each entry is packed separately.
 
 The live value is a `WatchedMap`, so only the entries that a callback has used are compared, whatever else the
 map holds.
@@ -78,7 +78,7 @@ class LargeMap:
         return Update((removed, changed, blocks), keys, join_blocks(blocks, len(value)), part)
 
     def _adopt(self, value: Any) -> WatchedMap:
-        """Copy a map that the plugin has assigned or still holds, with notes on how it differs."""
+        """Copy a map that the plugin has assigned or still holds, and record how it differs."""
         if isinstance(value, WatchedMap):
             value = value.plain()
         if type(value) is not dict:
@@ -142,7 +142,7 @@ class LargeMap:
 
 
 def _entries(value: WatchedMap, keys: Iterable[str]) -> list[Any]:
-    """The values for these keys, without noting that they are used."""
+    """Return the values for these keys, without recording their use."""
     return list(map(dict.__getitem__, repeat(value), keys))
 
 

@@ -1,8 +1,8 @@
 """Hides sensitive values from operators. Pure.
 
-Fields declared with `sensitive()` are hidden, also after their plugin has dropped them or has been detached.
-Nothing says what other undeclared data holds, such as a field of an older release or the arguments of a
-stored call. Byte strings are hidden there, because hashes, keys and packed messages are stored as bytes.
+Fields declared with `sensitive()` are hidden, even after their plugin has dropped them or has been detached.
+The content of other undeclared data, such as a field of an older release or the arguments of a stored call,
+is unknown. Byte strings in it are hidden, because hashes, keys and packed messages are stored as bytes.
 """
 
 from __future__ import annotations

@@ -1,9 +1,10 @@
-"""Decides what a worker with a memory limit can still store, so that its own work always has memory.
+"""Admission control for a worker with a memory limit, so that its own work always has memory. Pure.
 
-A part of the limit is a reserve. Until only that is left, everything fits. Then calls can use what deleted
-objects have left, or a small share of the rest. So the reserve is never used up by a world that grows, and
-small changes, replies, logins and deletions go on. What the server stores for clients, such as responses and
-events, is refused sooner, so that it cannot take the game's share of the reserve. Pure.
+A fraction of the limit is a reserve. Every call is admitted until only the reserve is left. After that, a
+call can use the memory that deleted objects have freed, or a small share of what remains. A growing world
+therefore never exhausts the reserve, and small changes, replies, logins and deletions keep working. Data that
+the server stores for clients, such as responses and events, is refused sooner, so that it cannot take the
+game's share of the reserve.
 """
 
 from __future__ import annotations
@@ -13,43 +14,43 @@ from collections.abc import Callable
 from connserver.errors import ClientError
 
 COPIES = 6
-"""A change is in memory so often until it has committed: in objects, images, the log entry and messages."""
+"""Copies of a change in memory until it commits: in objects, images, the log entry and messages."""
 RESERVE_SHARE = 8
-"""This part of the limit is the reserve."""
+"""The reserve is the limit divided by this."""
 REST_SHARE = 256
-"""A call can store at most this part of the rest."""
+"""Within the reserve, one call can store at most the remaining memory divided by this."""
 MEASURE_SHARE = 64
-"""Memory is measured again when the store has grown by this part of the reserve."""
+"""Memory is measured again when the store has changed by the reserve divided by this."""
 
 
 class MemoryLimitReached(ClientError):
-    """A call needs more memory than there is."""
+    """A call needs more memory than the worker has left."""
 
     def __init__(self, reason: str) -> None:
         super().__init__("too_large", reason)
 
 
 class MemoryLimit:
-    """The limit of a worker process. `used()` measures the memory that counts. `what`: names the worker."""
+    """The limit of a worker process. `used()` measures its memory; `what` names the worker in errors."""
 
     def __init__(self, limit: int, used: Callable[[], int], what: str) -> None:
         self.limit = limit
         self._reserve = limit // RESERVE_SHARE
         self._measure = used
-        self._worker_name = what
+        self._worker = what
         self._used = used()
         self._changed = 0
-        """Memory for changes since it was measured."""
+        """The estimated memory of the changes since the last measurement."""
         self._has_refused = False
         self._freed_at = 0
-        """How much was used when memory was last freed; the process keeps that for later objects."""
+        """The memory in use when data was last dropped. The process keeps it, and reuses it for objects."""
         self._largest = 0
-        """Most bytes that the objects have had: so much is available to them."""
+        """The peak total size of all images. That much memory remains available to them."""
         self._measured_at = 0
-        """The bytes of the objects when `has_room` last measured."""
+        """The total size of all images when `has_room` last measured."""
 
     def measure(self) -> int:
-        """The memory that is used now."""
+        """Measure and return the memory in use."""
         self._used, self._changed = self._measure(), 0
         if not self.is_near:
             self._has_refused = False
@@ -58,25 +59,26 @@ class MemoryLimit:
 
     @property
     def is_reached(self) -> bool:
-        """Whether only the reserve is left, or calls are refused because little more is."""
+        """Whether only the reserve is left, or a call was refused and memory is still near the limit."""
         return self._has_refused or self._used > self.limit - self._reserve
 
     @property
     def is_near(self) -> bool:
-        """Whether little more than the reserve is left."""
+        """Whether less than twice the reserve is left."""
         return self._used > self.limit - 2 * self._reserve
 
     def must_free(self) -> bool:
-        """Whether to free what can be read again. True once, and again when more memory is used."""
+        """Whether to drop data that can be reloaded. True once, and again only after memory use has grown."""
         if not self.is_reached or self._used <= self._freed_at + self._reserve // 8:
             return False
         self._freed_at = self._used
         return True
 
     def has_room(self, stored: int) -> bool:
-        """Whether the server's own objects may grow: the reserve is untouched, or deletions have left memory.
+        """Whether the server's own objects may grow: the reserve is untouched, or deletions have freed
+        memory.
 
-        `stored`: the bytes of all objects.
+        `stored` is the total size of all images.
         """
         self._largest = max(self._largest, stored)
         if abs(stored - self._measured_at) > self._reserve // MEASURE_SHARE:
@@ -87,17 +89,17 @@ class MemoryLimit:
         return rest > self._reserve or (has_freed and rest > self._reserve // 2)
 
     def require_room(self, stored: int, what: str) -> None:
-        """MemoryLimitReached unless `has_room`. `what`: what the server would store."""
+        """Raise MemoryLimitReached unless `has_room`. `what` names the data that the server would store."""
         if not self.has_room(stored):
             self._has_refused = True
-            raise MemoryLimitReached(f"{self._worker_name} has no memory for {what}; nothing was changed")
+            raise MemoryLimitReached(f"{self._worker} has no memory for {what}; nothing was changed")
 
     def check(self, written: int, growth: int, stored: int, *, begun: bool) -> None:
-        """MemoryLimitReached if a call needs more than there is.
+        """Raise MemoryLimitReached if a call needs more memory than it may use.
 
-        `written`: bytes of the images that it changes; `growth`: how much larger all objects get, which have
-        `stored` bytes now. `begun`: it continues another call, whose changes may be lost without it, and may
-        use more of the reserve.
+        `written` is the size of the images that it changes. `stored` is the total size of all images, and
+        `growth` what the call adds to that. `begun` says that it continues another call, whose changes could
+        be lost without it, so it may use more of the reserve.
         """
         self._largest = max(self._largest, stored)
         needed = COPIES * written
@@ -115,5 +117,5 @@ class MemoryLimit:
             return
         self._has_refused = True
         raise MemoryLimitReached(
-            f"{self._worker_name} has no memory for the {written} bytes that this call writes; nothing was changed"
+            f"{self._worker} has no memory for the {written} bytes that this call writes; nothing was changed"
         )

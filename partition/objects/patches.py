@@ -1,7 +1,7 @@
-"""Patches: how the stored form of a large object has changed, so that the log need not contain all of it.
+"""Binary diffs of an object's stored form, so that the log need not contain the whole object.
 
-A patch is made of the bytes alone, so it covers fields, entries of lists and maps, and what is nested in
-them, in every language of plugins. It lists which parts of the old form are replaced; all others stay.
+A patch is computed from the bytes alone, so it covers fields, entries of lists and maps and nested values,
+for plugins in any language. It lists the byte ranges of the old form that are replaced.
 """
 
 from __future__ import annotations
@@ -12,15 +12,15 @@ from zlib import crc32
 from connserver.cluster.messages import Image, Patch
 
 ANCHOR_BYTES = 16
-"""So many equal bytes show that both forms agree again after a change."""
+"""This many equal bytes show that the two forms match again after a change."""
 SLACK_BYTES = 64
-"""Agreeing parts are looked for so much further away than they would be if nothing was inserted."""
+"""Extra distance over which a match is searched, to allow for removed bytes."""
 MAX_REPLACEMENTS = 64
-"""With more replaced parts the whole object is as good, and finding them takes longer than writing it."""
+"""Beyond this, the whole image is as small as the patch, and is faster to write."""
 
 
 def make_patch(old: Image, new: Image) -> Patch | None:
-    """The patch from one image of an object to the next; None if the whole image is as good."""
+    """Return the patch between two images of an object, or None if it would save too little."""
     before, after = old.data, new.data
     if before is None or after is None or (old.kind, old.schema) != (new.kind, new.schema):
         return None
@@ -41,8 +41,10 @@ def make_patch(old: Image, new: Image) -> Patch | None:
 
 
 def make_short_patch(old: Image, new: Image) -> Patch | None:
-    """A patch that replaces one part, from the first to the last difference. For small objects it takes a
-    tenth of the time of `make_patch`."""
+    """Return a patch that replaces one range, from the first to the last difference, or None.
+
+    For small objects this takes a tenth of the time of `make_patch`.
+    """
     before, after = old.data, new.data
     if before is None or after is None or (old.kind, old.schema) != (new.kind, new.schema):
         return None
@@ -57,13 +59,13 @@ def make_short_patch(old: Image, new: Image) -> Patch | None:
 
 
 def _common_prefix(old: bytes, new: bytes, size: int, order: Literal["big", "little"]) -> int:
-    """How many of `size` bytes are equal from the beginning on, or from the end with the order "little"."""
+    """The length of the common prefix within `size` bytes, or of the common suffix with order "little"."""
     difference = int.from_bytes(old[:size], order) ^ int.from_bytes(new[:size], order)
     return size - (difference.bit_length() + 7) // 8
 
 
 def apply_patch(old: Image | None, patch: Patch) -> Image:
-    """The image after a patch; ValueError if it was not made for this one."""
+    """Return the patched image. Raises ValueError if the patch was made for another image."""
     if old is None or old.data is None or len(old.data) != patch.length:
         raise ValueError(f"a patch of object {patch.oid:016x} is not for its present image")
     parts: list[bytes] = []
@@ -78,7 +80,7 @@ def apply_patch(old: Image | None, patch: Patch) -> Image:
 
 
 def _matching_length(old: bytes, old_at: int, new: bytes, new_at: int) -> int:
-    """How many bytes are equal from these positions on. Compares growing, then shrinking parts."""
+    """Count the equal bytes from these offsets on, comparing growing and then shrinking ranges."""
     begin, limit = old_at, min(len(old) - old_at, len(new) - new_at)
     view = memoryview(old)
     size = 64
@@ -92,7 +94,7 @@ def _matching_length(old: bytes, old_at: int, new: bytes, new_at: int) -> int:
 
 
 def _next_match(old: bytes, old_at: int, new: bytes, new_at: int) -> tuple[int, int]:
-    """How many bytes of each are to be skipped until both agree again, or end."""
+    """Return how many bytes of each form to skip until they match again, or end."""
     skip = 1
     while new_at + skip + ANCHOR_BYTES <= len(new):
         anchor = new[new_at + skip : new_at + skip + ANCHOR_BYTES]

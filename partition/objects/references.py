@@ -1,4 +1,4 @@
-"""Finds the id of an object that a plugin names by the object itself, a reference or an id."""
+"""Resolves a plugin's `Target`, which is an object, a `Ref` or an id, to an object id."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from connserver.protocol.references import Ref
 
 
 def oid_of(target: Target) -> int:
-    """The id of a target; TypeError or ValueError if it is none."""
+    """Return the id of a target. Raises TypeError or ValueError if the value is not a valid target."""
     if isinstance(target, Object):
         return target._oid
     if isinstance(target, str):

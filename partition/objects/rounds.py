@@ -1,12 +1,12 @@
-"""Rounds number the time of a cluster, so that the archive can hold all groups as of one moment.
+"""Rounds are a logical clock for the cluster, so that the archive can hold a consistent cut of all groups.
 
-* A group is in one round at a time, which never falls. It is stored as a system object, so that everything
-  that a log entry changes belongs to the round that the group is in after it.
-* A message that can change something in another group carries the sender's round, and the receiver enters
-  that round first. So an effect is never in an earlier round than its cause, and what all groups were at the
-  end of a round is one consistent world: each call between groups has had its effect there, or is still kept
-  by its sender.
-* PostgreSQL has the present round. `partition.archive.rounds` begins the next one.
+* A group is in one round at a time, and its round never decreases. The round is stored as a system object, so
+  all changes of a log entry belong to the round that the group is in after that entry.
+* A message that can change another group carries the sender's round, and the receiver enters that round
+  first. An effect is therefore never in an earlier round than its cause, and the states of all groups at the
+  end of a round are consistent: each call between groups has either taken effect or is still in the sender's
+  outbox.
+* PostgreSQL holds the current round. `partition.archive.rounds` starts the next one.
 
 A cluster with one group stays in round 0.
 """
@@ -27,13 +27,13 @@ ROUND_LOCAL: Final = 0x7_0000
 
 
 def round_in(image: Image) -> int:
-    """The round that such an object says."""
+    """Decode the round from a `ROUND` object."""
     assert image.data is not None
     number: int = msgpack.unpackb(image.data)["round"]
     return number
 
 
 def stored_round(store: Store, first_partition: int) -> int:
-    """The round of the group with these objects."""
+    """Return the round of the group that owns this store."""
     image = store.image(object_id(first_partition, ROUND_LOCAL))
     return 0 if image is None else round_in(image)

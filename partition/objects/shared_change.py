@@ -1,4 +1,4 @@
-"""What clients see of an object's stored fields, and what a change of the object changes in that."""
+"""What clients see of an object's stored fields, and how a change of the object affects that."""
 
 from __future__ import annotations
 
@@ -16,9 +16,9 @@ from partition.objects.kinds import Kind
 
 
 class SharedPart(Struct, frozen=True):
-    """A shared field that has changed: its packed values, or a part of them that has all that is different.
+    """A changed shared field: its packed values, or slices of them that contain all differences.
 
-    `skipped`: how many items of a list are before this part.
+    `skipped` is the number of list items before the slice.
     """
 
     name: str
@@ -30,8 +30,8 @@ class SharedPart(Struct, frozen=True):
 class SharedChange(Struct, frozen=True, eq=False):
     """A change of an object whose kind has shared fields.
 
-    `image`: the new one; its `data` is None if the object was deleted. `former`: None for a new object.
-    `parts`: all that has changed, one after the other, in the form that clients see; None if it is unknown.
+    `image` is the new image, whose `data` is None for a deletion. `former` is None for a new object. `parts`
+    lists all changes in order, in the form that clients see, or is None if they are unknown.
     """
 
     image: Image
@@ -39,7 +39,7 @@ class SharedChange(Struct, frozen=True, eq=False):
     parts: tuple[SharedPart, ...] | None = None
 
     def difference(self, kind: Kind) -> Message:
-        """What has changed for clients, as in `connserver.protocol.shared_changes`; empty if nothing has."""
+        """Return the difference to send to clients, which is empty if they see no change."""
         before: dict[str, Any] = {}
         after: dict[str, Any] = {}
         for part in self.parts or ():
@@ -52,14 +52,14 @@ class SharedChange(Struct, frozen=True, eq=False):
             elif types.isdisjoint((dict, list)):
                 after[part.name] = new
             else:
-                break  # lists, of which this is perhaps another part
+                break  # slices of a list may cover different ranges, so compare the whole images
         else:
             if self.parts is not None:
                 return self._with_absolute_indexes(shared_changes.difference(before, after))
         return shared_changes.difference(shared_state(kind, self.former), shared_state(kind, self.image))
 
     def _with_absolute_indexes(self, difference: Message) -> Message:
-        """A difference of parts as one of the whole."""
+        """Shift the splice positions, which are relative to the slices, to positions in the whole lists."""
         skipped = {part.name: part.skipped for part in self.parts or ()}
         splices: Any = difference.get("splice", ())
         for splice in splices:
@@ -70,7 +70,7 @@ class SharedChange(Struct, frozen=True, eq=False):
 
 
 def _add_entries(before: Message, after: Message, old: Message, new: Message) -> None:
-    """Some entries of a map have changed again, from `old` to `new`."""
+    """Merge a further change of map entries, from `old` to `new`, into `before` and `after`."""
     for name, value in old.items():
         if name not in after:
             before.setdefault(name, value)
@@ -80,7 +80,7 @@ def _add_entries(before: Message, after: Message, old: Message, new: Message) ->
 
 
 def combined(changes: Sequence[SharedChange]) -> SharedChange:
-    """One change in place of several of the same object, which follow each other."""
+    """Combine consecutive changes of the same object into one."""
     first, last = changes[0], changes[-1]
     if first is last:
         return last
@@ -90,9 +90,9 @@ def combined(changes: Sequence[SharedChange]) -> SharedChange:
 
 
 def shared_state(kind: Kind, image: Image | None) -> Message:
-    """The stored shared fields of an image as clients see them.
+    """Return the stored shared fields of an image as clients see them.
 
-    Empty if there is no object or it cannot be read: then each callback on it fails with the reason.
+    The result is empty if the object is missing or unreadable; its callbacks then fail with the reason.
     """
     if image is None or image.data is None:
         return {}

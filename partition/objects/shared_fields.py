@@ -1,4 +1,4 @@
-"""Checks what `shared(…)` says of a field when its plugin is loaded."""
+"""Validates the options of a `shared(…)` field when its plugin is loaded."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from connserver.protocol.annotations import (
 
 
 def check_shared(shared: Shared, annotation: Any, *, in_room: bool) -> None:
-    """TypeError if clients cannot get such a field as declared; it says what to write instead."""
+    """Raise TypeError, with advice, if the field cannot be shared as declared."""
     type_ = read_annotation(annotation)
     if not in_room:
         for name in ("fast", "owner", "roles", "deadline", "rewind_s"):

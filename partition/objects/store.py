@@ -1,8 +1,13 @@
-"""All objects of one partition group in memory: their images, and the live objects that callbacks work with.
+"""All objects of one partition group in memory: their images, and the live objects that callbacks use.
 
-Invariants: a live object has the values of its image; it is dropped when another image replaces that. An id
-is never used twice: before ids of a range are used, the log has an image that reserves the range. System
-objects (kinds `cs.…`) never become live.
+An *image* is the packed, stored form of an object. A *live object* is an instance of the plugin's class,
+which is loaded from the image on demand.
+
+Invariants:
+
+* A live object has the values of its image, and is dropped when another image replaces that one.
+* An id is never used twice: the log has an image that reserves a range of ids before any of them is used.
+* System objects (kinds `cs.…`) never become live.
 """
 
 from __future__ import annotations
@@ -29,23 +34,23 @@ from partition.objects.shared_change import SharedChange
 from partition.objects.stored_form import DamagedObject, is_whole, read_fields
 
 Entries = dict[str, set[Any] | None]
-"""Entries of fast fields that may have changed: field → their names, or None for any."""
+"""The map entries that may have changed: field → their keys, or None for the whole field."""
 
 COUNTER = "cs.ids"
-"""Kind of the object with the local id 0 of each partition: it says up to where ids are reserved."""
+"""The kind of the object with local id 0 in each partition, which records the end of the reserved ids."""
 
 _WITH_BOOKKEEPING = frozenset({COUNTER, TIMER})
-"""The system kinds of which the store keeps more than the image."""
+"""The system kinds for which the store maintains more than the image."""
 
 BATCH_OBJECTS = 1_000
-"""About how many objects `portions` returns at once."""
+"""The approximate size of the batches that `Store.portions` yields."""
 
 FIRST_LOCAL = 1 << 20
-"""The first local id that is allocated; those below have fixed uses in the system."""
+"""The first local id that is allocated. Lower ones are reserved for system objects with fixed ids."""
 
 
 class IdRange(Struct):
-    """Ids of a partition: `next` is the first free one, and those below `end` are reserved in the log."""
+    """The ids of a partition: `next` is the first free one, and those below `end` are reserved in the log."""
 
     next: int
     end: int
@@ -60,7 +65,7 @@ class Store:
         self._schemas: dict[str, Counter[int]] = {}
         """How many objects of each plugin kind are stored in each schema."""
         self.size = 0
-        """Bytes in all images."""
+        """The total size of all images, in bytes."""
         self._live: dict[int, Object] = {}
         self._id_ranges: dict[int, IdRange] = {}
         self._indexes: dict[type[Object], KindIndex] = {}
@@ -70,19 +75,19 @@ class Store:
         self.unsaved_transients: defaultdict[int, set[int]] = defaultdict(set)
         """Objects whose transient fields may have changed since their snapshot, by partition."""
         self.unsaved_entries: dict[int, Entries] = {}
-        """Which entries those changes are in, for the objects whose snapshot is split into parts."""
+        """The unsaved entries of each object whose snapshot is split into parts."""
         self.changed_fast: dict[int, Entries] = {}
-        """Objects whose fast fields may have changed since clients last got them, and in which entries."""
+        """Objects whose fast fields may have changed since they were last sent, with the affected entries."""
         self.deleted_users: list[str] = []
-        """The login names of user objects that were deleted, until plugins are told."""
+        """The login names of deleted users whose deletion handlers have not run yet."""
         self.shared_changes: list[SharedChange] = []
         """Changes of objects whose kind has shared fields, since the group last sent them."""
         self.formers: dict[int, Image | None] | None = None
-        """What plugins' objects and timers were before they changed; None if no history is kept."""
+        """The previous images of changed plugin objects and timers; None if no history is kept."""
         self._scan: tuple[str, int, Iterator[list[Image]]] | None = None
-        """What `portions` has not returned yet: of which kind, and after which id."""
+        """The unfinished scan of `portions`: its kind, the last id returned, and the remaining batches."""
         self._suspect_images: dict[int, bool | None] = {}
-        """Objects whose images are not just one map, and whether they are damaged, once that is known."""
+        """Objects whose image is not exactly one map → whether it is damaged, or None until checked."""
 
     def __len__(self) -> int:
         return len(self._images)
@@ -95,7 +100,7 @@ class Store:
         return oid in self._images
 
     def fast_changed(self, oid: int, entries: Entries) -> None:
-        """Clients must get what has changed in these entries."""
+        """Record that clients must be sent the changes in these entries of fast fields."""
         add_entries(self.changed_fast.setdefault(oid, {}), entries)
 
     def transients_changed(self, oid: int, entries: Entries) -> None:
@@ -137,7 +142,7 @@ class Store:
         return iter([self._images[oid] for oid in sorted(oid for ids in id_sets for oid in ids)])
 
     def page(self, kind: str, after: int, count: int) -> list[Image]:
-        """The first images of a kind ("": of all plugins) with ids above `after`, in order."""
+        """Return the first `count` images of a kind with ids above `after`. "" means all plugin kinds."""
         tables = self._id_tables(kind)
         page_ids: list[int] = []
         for partition in _partitions(tables, after):
@@ -148,10 +153,10 @@ class Store:
         return [self._images[oid] for oid in page_ids]
 
     def portions(self, kind: str, after: int) -> Iterator[list[Image]]:
-        """All such images, for looking at many.
+        """Yield the images of a kind with ids above `after`, in batches. "" means all plugin kinds.
 
-        The caller can stop, and continue later after the last id that it got. That costs nothing, because the
-        rest is kept. So objects that were created since then may be left out.
+        The caller can stop, and resume later after the last id that it received. Resuming is free because the
+        scan is cached, so it may miss objects that were created in the meantime.
         """
         if self._scan is None or self._scan[:2] != (kind, after):
             self._scan = kind, after, self._batches(self._id_tables(kind), after)
@@ -175,17 +180,17 @@ class Store:
             yield batch
 
     def _id_tables(self, kind: str) -> list[dict[int, set[int]]]:
-        """The ids of the objects of a kind ("": of all plugins), by partition."""
+        """Return one map from partition to ids for each matching kind. "" means all plugin kinds."""
         kinds = [kind] if kind else [name for name in self._of_kind if not name.startswith(SYSTEM)]
         return [partitions for name in kinds if (partitions := self._of_kind.get(name))]
 
     def fixed(self, partition: int) -> list[Image]:
-        """The objects of a partition whose ids were not allocated, but have a fixed use."""
+        """Return the system objects of a partition that have fixed ids rather than allocated ones."""
         oids = (oid for partitions in self._of_kind.values() for oid in partitions.get(partition, ()))
         return [self._images[oid] for oid in oids if 0 < local_of(oid) < FIRST_LOCAL]
 
     def keep(self, first: int, last: int) -> list[Image]:
-        """Forget all objects outside of these partitions, which belong to another group now; returns them."""
+        """Remove and return the objects outside this range of partitions, which a split has given away."""
         removed = []
         for partitions in list(self._of_kind.values()):
             for partition in [number for number in partitions if not first <= number <= last]:
@@ -197,7 +202,7 @@ class Store:
         return removed
 
     def receive(self, image: Image) -> None:
-        """Set an image that another process has made: it is checked, and kept as it is if it is damaged."""
+        """Set an image from another process. A damaged image is kept unchanged and marked as suspect."""
         self.put(image)
         if image.data is not None and not is_whole(image.data):
             self._suspect_images[image.oid] = None
@@ -219,7 +224,7 @@ class Store:
         return is_damaged
 
     def damaged(self) -> list[Image]:
-        """The images of all such objects."""
+        """Return the images of all damaged objects."""
         return [self._images[oid] for oid in self._suspect_images if self.is_damaged(oid)]
 
     def put(self, image: Image) -> None:
@@ -227,7 +232,7 @@ class Store:
         kind, former = image.kind, self._images.get(image.oid)
         is_rewritten = former is not None and former.kind == kind and former.schema == image.schema
         if is_rewritten and image.data and kind.startswith(SYSTEM) and kind not in _WITH_BOOKKEEPING:
-            # The most frequent case, also on backups: snapshots, views and parcel counters.
+            # Fast path for the most frequent writes, also on backups: snapshots, views and outbox counters.
             assert former is not None
             self._images[image.oid] = image
             self._suspect_images.pop(image.oid, None)
@@ -239,7 +244,7 @@ class Store:
             self._id_ranges.pop(partition_of(image.oid), None)
 
     def update(self, image: Image, live: Object | None = None) -> None:
-        """Set an object's image that was made of its live object."""
+        """Set an object's image without dropping its live object. `live` is the source of the image."""
         oid = image.oid
         if self._suspect_images:
             self._suspect_images.pop(oid, None)
@@ -287,10 +292,10 @@ class Store:
     # --- live objects ---
 
     def bind(self, kinds: Kinds) -> list[str]:
-        """Use these kinds from now on: objects are read again and keep only their transient fields.
+        """Switch to these kinds. Objects are reloaded from their images, and keep their transient fields.
 
-        Returns a sentence for each transient field that some objects could not keep. Indexes of classes that
-        were used before are kept. Values that need a conversion wait for `outdated_transients`.
+        Returns a message for each transient field that had to be reset. Indexes of unchanged classes are
+        kept. Values that need a conversion are left for `outdated_transients` and `take_converted`.
         """
         if kinds is self._kinds:
             return []
@@ -319,7 +324,7 @@ class Store:
                     yield oid, TransientValues({}, former.schema, former)
 
     def all_transients(self) -> Iterator[tuple[int, TransientValues]]:
-        """The transient fields of live objects, which are not copied, and then those that wait to be read."""
+        """Yield the transient fields of live objects, without copying, and then of objects not yet read."""
         for oid, live in self._live.items():
             kind = self._kinds.by_class.get(type(live))
             if kind is not None and kind.transients:
@@ -354,9 +359,9 @@ class Store:
         return conversion
 
     def drop_live(self) -> None:
-        """Free the memory of live objects: they are read again when they are needed.
+        """Free the live objects that have no transient fields; they are reloaded on demand.
 
-        Those with transient fields stay. Not during a callback.
+        Must not be called during a callback.
         """
         for oid in [oid for oid, live in self._live.items() if not self._has_transients(live)]:
             del self._live[oid]
@@ -366,14 +371,14 @@ class Store:
         return kind is not None and bool(kind.transients)
 
     def transients(self) -> Iterator[tuple[int, dict[str, Any]]]:
-        """The transient fields of each live object, by id."""
+        """Yield the id of each live object that has transient fields, with a copy of them."""
         for oid, live in self._live.items():
             kind = self._kinds.by_class.get(type(live))
             if kind is not None and kind.transients:
                 yield oid, {name: copied(live.__dict__[name]) for name in kind.transients}
 
     def transients_of(self, oid: int) -> tuple[Object, dict[str, Any]] | None:
-        """A live object and its transient fields, which are not copied; None if it has none."""
+        """Return a live object and its transient fields, without copying, or None if it has none."""
         live = self._live.get(oid)
         kind = self._kinds.by_class.get(type(live)) if live is not None else None
         if live is None or kind is None or not kind.transients:
@@ -394,7 +399,7 @@ class Store:
         return self._kinds.by_class[type(live)].schema
 
     def reset_transients(self) -> None:
-        """Give all transient fields their defaults. Not during a callback."""
+        """Reset all transient fields to their defaults. Must not be called during a callback."""
         for oid in [oid for oid, live in self._live.items() if self._has_transients(live)]:
             del self._live[oid]
         self._unread_transients.clear()
@@ -402,7 +407,7 @@ class Store:
         self.unsaved_entries.clear()
 
     def restore_later(self, oid: int, transients: TransientValues) -> None:
-        """Set an object's transient fields when it is next read. Not during a callback."""
+        """Set an object's transient fields when it is next read. Must not be called during a callback."""
         if oid in self._images:
             self._live.pop(oid, None)
             self._unread_transients[oid] = transients
@@ -466,7 +471,7 @@ class Store:
         return {kind: dict(counts) for kind, counts in sorted(self._schemas.items()) if counts}
 
     def samples(self, limit: int | None) -> Iterator[Image]:
-        """Up to `limit` objects of each plugin kind and schema; None: all."""
+        """Yield up to `limit` undamaged objects of each plugin kind and schema, or all if it is None."""
         for kind, counts in self._schemas.items():
             missing = {
                 schema: count if limit is None else min(count, limit) for schema, count in counts.items()
@@ -483,14 +488,11 @@ class Store:
     # --- indexes ---
 
     def index(self, kind: Kind) -> KindIndex:
-        """The index of a kind that is in use."""
+        """The index of a bound kind."""
         return self._indexes[kind.cls]
 
     def read_indexes(self, kinds: Kinds, count: int) -> bool:
-        """Read up to `count` objects for the indexes of these kinds, before `bind` is called with them.
-
-        Returns whether some are left.
-        """
+        """Index up to `count` more objects of these kinds, ahead of `bind`. Returns whether any remain."""
         for kind in kinds.indexed():
             index = self._indexes[kind.cls] = self._index_of(kind, kinds)
             if index.read(count):
@@ -498,7 +500,7 @@ class Store:
         return False
 
     def drop_unused_indexes(self) -> None:
-        """Keep only the indexes of the kinds that are in use."""
+        """Drop the indexes of kinds that are not bound."""
         self._indexes = {kind.cls: self._index_of(kind, self._kinds) for kind in self._kinds.indexed()}
 
     def _index_of(self, kind: Kind, kinds: Kinds) -> KindIndex:
@@ -541,18 +543,18 @@ class Store:
         image = self._images.get(object_id(partition, 0))
         if image is None or image.data is None:
             return IdRange(FIRST_LOCAL, FIRST_LOCAL)
-        # skip the rest of the range: it is unknown how much of it was used
+        # Skip the rest of the reserved range, because the log does not record how much of it was used.
         try:
             end = int(read_fields(image)["end"])
         except DamagedObject:
-            # nor which ranges were: skip half of the ids after the last one that is in use
+            # The reserved ranges are unknown too: skip half of the ids above the highest one in use.
             used = (ids for partitions in self._of_kind.values() for ids in partitions.get(partition, ()))
             last = max(local for local in map(local_of, used) if local < FIRST_NAMED_LOCAL)
             end = (max(last, FIRST_LOCAL) + FIRST_NAMED_LOCAL) // 2
         return IdRange(end, end)
 
     def mark_ids(self, partition: int) -> tuple[IdRange | None, Image | None]:
-        """The state of a partition's ids, for `reset_ids`."""
+        """Save the state of a partition's id allocation, for `reset_ids`."""
         id_range = self._id_ranges.get(partition)
         saved = IdRange(id_range.next, id_range.end) if id_range else None
         return saved, self._images.get(object_id(partition, 0))
@@ -576,12 +578,14 @@ class Store:
     # --- invariants ---
 
     def check_invariants(self) -> None:
-        """Lists, indexes and live objects agree with the images."""
+        """Assert that the id tables, indexes and live objects agree with the images."""
         assert self.size == sum(map(self.size_of, self._images))
         listed = {oid for partitions in self._of_kind.values() for ids in partitions.values() for oid in ids}
         assert listed == set(self._images)
         stored = Counter((image.kind, image.schema) for image in self if not image.kind.startswith(SYSTEM))
-        assert stored == Counter({(k, s): n for k, counts in self._schemas.items() for s, n in counts.items()})
+        assert stored == Counter(
+            {(k, s): n for k, counts in self._schemas.items() for s, n in counts.items()}
+        )
         for kind, partitions in self._of_kind.items():
             for partition, ids in partitions.items():
                 assert ids, (kind, partition)
@@ -613,7 +617,7 @@ class Store:
 
 
 def describe_reset(kind: str, field: str, reason: str) -> str:
-    """The sentence for a transient field that has lost its values."""
+    """The incident message for a transient field that has lost its values."""
     return (
         f"{kind}: the field {field!r} was reset to its default, because its values do not fit any more: "
         f"{reason}"
@@ -625,13 +629,13 @@ def _unknown_kind(image: Image) -> Kind:
 
 
 def _partitions(tables: list[dict[int, set[int]]], after: int) -> list[int]:
-    """The partitions in these lists that can have ids above `after`, in order."""
+    """The partitions in these tables that can have ids above `after`, in order."""
     first = partition_of(max(after, 0))
     return sorted({number for partitions in tables for number in partitions if number >= first})
 
 
 def add_entries(known: Entries, more: Entries) -> None:
-    """Add entries to others."""
+    """Merge `more` into `known`."""
     for name, entries in more.items():
         if entries is None:
             known[name] = None

@@ -1,4 +1,4 @@
-"""The stored form of a large map, in blocks of entries, so that a change joins only its own block again."""
+"""The stored form of a large map, in blocks of entries, so that a change rejoins only its own block."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ class Block(Struct, frozen=True):
 
 
 def pack_entries(value: dict[str, Any], keys: Iterable[str]) -> dict[str, bytes]:
-    """Pack these entries of a map. A watched map does not note that they are read."""
+    """Pack these entries of a map, without marking them as used in a `WatchedMap`."""
     return {key: _pack({key: dict.__getitem__(value, key)})[1:] for key in keys}
 
 

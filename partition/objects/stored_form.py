@@ -1,8 +1,8 @@
-"""The stored form of an object: one MessagePack map of its fields, which fills the bytes of its image.
+"""The stored form of an object: a single MessagePack map of its fields, which fills its image.
 
-Earlier versions could store an object behind stale bytes: a packer that had no memory for its result put it
-before the next one. Such an object is read without them, if it is certain where it begins. Any other damaged
-image stays as it is, and only its object cannot be used.
+Earlier releases could store an object after stale bytes: a packer that ran out of memory left its output in
+front of the next one. Such an object is recovered if its start can be determined with certainty. Any other
+damaged image is left unchanged, and only that object is unusable.
 """
 
 from __future__ import annotations
@@ -18,9 +18,9 @@ from connserver.protocol.ids import format_oid
 
 _INVALID = (ValueError, TypeError, msgpack.UnpackException)
 _MAPS = frozenset((*range(0x80, 0x90), 0xDE, 0xDF))
-"""First bytes of maps."""
+"""The bytes with which a MessagePack map can start."""
 _BLOCKS_FROM = 512
-"""Earlier versions packed lists and maps with so many entries in blocks."""
+"""Earlier releases packed lists and maps of at least this length in blocks."""
 
 
 class DamagedObject(PluginLoadError):
@@ -38,7 +38,7 @@ class DamagedObject(PluginLoadError):
 
 
 def _new_checker() -> Callable[[bytes], bool]:
-    """Checks one image after the other: with a reader for each it would take four times as long."""
+    """Return a checker that reuses one unpacker, which is four times as fast as one for each image."""
     reader = msgpack.Unpacker()
     feed, skip, tell = reader.feed, reader.skip, reader.tell
 
@@ -55,7 +55,7 @@ _check = _new_checker()
 
 
 def is_whole(data: bytes) -> bool:
-    """Whether these bytes are one map and nothing else. What is in it is not checked."""
+    """Whether the data is exactly one map. Its content is not checked."""
     global _check
     try:
         if data and data[0] in _MAPS and _check(data):
@@ -65,14 +65,14 @@ def is_whole(data: bytes) -> bool:
     except BaseException:
         _check = _new_checker()
         raise
-    _check = _new_checker()  # this one has read something else, or not all of it
+    _check = _new_checker()  # the unpacker still holds some of the invalid data
     return False
 
 
 def read_fields(image: Image, names: Collection[str] = ()) -> dict[str, Any]:
-    """The stored fields of an object; DamagedObject if there are none.
+    """Return the stored fields of an object. Raises DamagedObject if they cannot be read.
 
-    `names`: those that it must have, if they are known.
+    `names` lists the fields that the object must have, if they are known, which helps to recover it.
     """
     assert image.data is not None
     try:
@@ -85,7 +85,7 @@ def read_fields(image: Image, names: Collection[str] = ()) -> dict[str, Any]:
 
 
 def readable(images: Iterable[Image]) -> Iterator[tuple[Image, dict[str, Any]]]:
-    """These images with their fields, without the damaged ones."""
+    """Yield each image that is not damaged, with its fields."""
     for image in images:
         try:
             fields = read_fields(image)
@@ -95,7 +95,7 @@ def readable(images: Iterable[Image]) -> Iterator[tuple[Image, dict[str, Any]]]:
 
 
 def values_in(data: bytes) -> list[bytes]:
-    """The packed values that these bytes consist of; ValueError if there is anything else."""
+    """Split concatenated MessagePack values. Raises ValueError if the data contains anything else."""
     reader = msgpack.Unpacker(max_buffer_size=len(data))
     reader.feed(data)
     values, offset = [], 0
@@ -110,11 +110,12 @@ def values_in(data: bytes) -> list[bytes]:
 
 
 def _recover_after_stale_bytes(data: bytes, names: Collection[str]) -> dict[str, Any] | None:
-    """The last of several values, if that is certainly the object.
+    """Return the last of several values if it is certainly the object, else None.
 
-    The stale bytes were whole results of the packer, so the object is the last value. There is one exception:
-    large lists and maps were packed in blocks, with stale bytes inside the object, whose last value is then a
-    part of it. So either nothing before the last value is large, or that has the fields of the kind.
+    The stale bytes were complete outputs of the packer, so the object is the last value, with one exception:
+    large lists and maps were packed in blocks, so stale bytes could end up inside the object, and the last
+    value is then only a fragment of it. The last value is therefore accepted only if it has all fields of the
+    kind, or if no value is large.
     """
     try:
         *stale, last = values_in(data)

@@ -1,4 +1,4 @@
-"""Makes the new image of an object that a callback has created or changed.
+"""Builds the new image of an object that a callback has created or changed.
 
 The image of a large object is joined from the packed forms of its lists and maps, so those that have not
 changed are not packed again. The bytes are the same as if the object were packed as a whole.
@@ -30,7 +30,7 @@ _pack = reusable_packer()
 
 
 class Change(Struct, eq=False):
-    """An object that has another stored form now. `parts`: what has changed for clients, if that is known."""
+    """An object whose stored form has changed. `parts` holds the changes for clients, if they are known."""
 
     image: Image
     kind: Kind
@@ -120,7 +120,7 @@ def store_whole(
 
 
 def _copy_containers(kind: Kind, live: Object, names: Collection[str], data: bytes) -> None:
-    """Replace these lists and maps by what the stored form `data` has."""
+    """Replace these lists and maps with copies decoded from the stored form `data`."""
     stored: dict[str, Any] = msgpack.unpackb(data) if names else {}
     for name in names:
         field = kind.fields[name]
@@ -133,7 +133,7 @@ def _copy_containers(kind: Kind, live: Object, names: Collection[str], data: byt
 
 
 def reload_containers(kind: Kind, live: Object, image: Image) -> None:
-    """Read all stored lists and maps from the image again, with the invisible members that belong to them."""
+    """Reload all stored lists and maps from the image, with their invisible members."""
     loaded = kind.load(image)
     for name in kind.containers:
         live._baselines.pop(name, None)
@@ -153,7 +153,7 @@ def check_fields(kind: Kind, live: Object, names: Iterable[str]) -> None:
         try:
             check(attributes[name])
         except ValueError:
-            attributes[name] = without_watched(attributes[name])  # it may only look invalid
+            attributes[name] = without_watched(attributes[name])  # a nested WatchedMap fails the type check
             try:
                 check(attributes[name])
             except ValueError as error:

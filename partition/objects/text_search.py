@@ -1,7 +1,7 @@
-"""Finds objects by a part of a text in them.
+"""Case-insensitive substring search in objects. Pure.
 
-Nearly all objects are ruled out by their packed bytes, in which texts are UTF-8, and many of them at once.
-Only the others are read. Sensitive values affect neither the matches nor where a page ends. Pure.
+Strings are UTF-8 in the packed form, so nearly all objects are ruled out in bulk by a search of their bytes.
+Only the rest are unpacked. Sensitive values affect neither the matches nor where a page ends.
 """
 
 from __future__ import annotations
@@ -18,16 +18,16 @@ from partition.objects.masking import MASK, Masking
 from partition.objects.stored_form import DamagedObject, read_fields
 
 READ_COST: Final = 10
-"""Reading an object takes about as long as ruling out so many."""
+"""Unpacking an object takes about as long as ruling out this many."""
 NO_VALUE: Final = b"\xc1"
-"""A byte with which no value in MessagePack begins."""
+"""The one byte that MessagePack never uses as a type marker; it separates concatenated images."""
 _ASCII: Final = re.compile("[\x20-\x7e]+")
 
 
 class TextSearch:
-    """Looks for a text, in upper or lower case, in the name and the values of objects; or in names only.
+    """Searches the names and values of objects, or only their names, for a substring.
 
-    `cost` counts the objects that it has looked at, and more for those that it had to read.
+    `cost` counts the objects that were examined, plus READ_COST for each one that had to be unpacked.
     """
 
     def __init__(self, text: str, *, only_names: bool = False) -> None:
@@ -40,7 +40,7 @@ class TextSearch:
         self._forms = () if part else tuple(dict.fromkeys(form.encode() for form in forms))
 
     def among(self, images: Sequence[Image], masking: Masking) -> list[Image]:
-        """Those of these objects that have the text."""
+        """Return the images that match."""
         self.cost += len(images)
         if not self._may_contain(NO_VALUE.join([image.data or b"" for image in images])):
             return []
@@ -67,7 +67,7 @@ class TextSearch:
 
 
 def _strings(value: Any) -> Iterator[str]:
-    """All texts in a value, also the keys of maps."""
+    """Yield all strings in a value, including the keys of maps."""
     if isinstance(value, str):
         yield value
     elif isinstance(value, dict):

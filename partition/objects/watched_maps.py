@@ -1,11 +1,11 @@
-"""Large maps of live objects, which note the entries that a callback uses.
+"""Large maps of live objects, which record the entries that a callback uses.
 
-So only these are checked, copied and packed when it ends. To a plugin they are ordinary maps. Copies of them,
-also pickled ones, are plain: no method of `dict` makes a WatchedMap.
+Only those entries are checked, copied and packed when the callback ends. To a plugin they are ordinary maps.
+Their copies, including pickled ones, are plain: no method of `dict` creates a WatchedMap.
 
-Invariant: an entry is noted before it is changed or handed out, because the time limit can interrupt a
-callback anywhere. Functions in C that read a map without calling its methods, such as `orjson.dumps`, are not
-noticed; they neither change entries nor keep them.
+Invariant: an entry is recorded before it is changed or returned, because the time limit can interrupt a
+callback anywhere. C functions that read a map without calling its methods, such as `orjson.dumps`, are not
+detected, but they neither change nor keep entries.
 """
 
 from __future__ import annotations
@@ -17,10 +17,10 @@ _get, _get_item = dict.get, dict.__getitem__  # looked up once, for the most fre
 
 
 class WatchedMap(dict[str, Any]):
-    """A map whose values cannot change in place, so only writes are noted.
+    """A map of immutable values, in which only writes are recorded.
 
-    `used`: names of entries that were written or handed out; `removed`: those that were removed, and perhaps
-    added again. `is_exposed`: any entry may have been handed out.
+    `used` holds the keys that were written or returned, and `removed` those that were removed and perhaps
+    added again. `is_exposed` says that any entry may have been returned.
     """
 
     __slots__ = ("is_exposed", "removed", "used")
@@ -30,7 +30,7 @@ class WatchedMap(dict[str, Any]):
         self.forget()
 
     def forget(self) -> None:
-        """Forget the notes: the entries match the baseline, and only this map refers to them."""
+        """Clear the records, once the entries match the baseline and only this map refers to them."""
         self.used: set[Any] = set()
         self.removed: set[Any] = set()
         self.is_exposed = False
@@ -75,12 +75,12 @@ class WatchedMap(dict[str, Any]):
     fromkeys = staticmethod(dict.fromkeys)  # type: ignore[assignment]
 
     def plain(self) -> dict[str, Any]:
-        """A plain map with the same entries, of which nothing is noted."""
+        """Return a plain dict with the same entries, without recording their use."""
         return dict(dict.items(self))
 
 
 class WatchedNestedMap(WatchedMap):
-    """A map of lists or maps: what is handed out can change in place, too."""
+    """A map of lists or maps. Reads are recorded too, because the values can change in place."""
 
     __slots__ = ()
 
@@ -106,7 +106,7 @@ class WatchedNestedMap(WatchedMap):
 
 
 def watched(value: dict[str, Any], *, nested: bool) -> WatchedMap:
-    """A watched map of the same entries. `nested`: they can be lists or maps."""
+    """Return a watched map with the same entries. `nested` says that they can be lists or maps."""
     return (WatchedNestedMap if nested else WatchedMap)(value)
 
 

@@ -1,6 +1,6 @@
-"""Which version of which plugins a group runs.
+"""Which version of which plugins a group runs: its *plugin set*.
 
-The choice and the plugins' code are system objects of the group (`plugin_set`), so all replicas run the same.
-`version_manager` changes it: `dry_load` tries a new version in a separate process, `staging` copies its
-code to the node, `loading` loads it.
+The plugin set and the plugins' code are system objects of the group (`plugin_set`), so all replicas run the
+same code. `version_manager` changes the set: `staging` copies a new version to the node, `dry_load` tests it
+in a separate process, and `loading` imports it.
 """

@@ -1,9 +1,8 @@
-"""Tries in a separate process whether plugins can be loaded together and can read the stored objects.
+"""Tests in a separate process whether plugins load together and can read the stored objects.
 
-Loading a plugin runs its code, which may crash, hang or use too much memory; so a worker does not load a
-change of plugins before it was loaded here. The process reads one MessagePack map from standard input, and
-the last line of its standard output is {"error": the reason, or "", "invisible": […], "resets": […],
-"kept_s": {…}} in JSON.
+Loading a plugin runs its code, which may crash, hang or exhaust memory, so a worker loads a new version only
+after this dry run. The process reads one MessagePack map from standard input. The last line of its standard
+output is JSON: {"error": the reason or "", "invisible": […], "resets": […], "kept_s": {…}}.
 """
 
 from __future__ import annotations
@@ -36,12 +35,15 @@ from partition.callbacks.stored_data import Declared, StoredData, examine, find_
 from partition.versions.staging import StagedPlugin, with_source_paths
 
 MAX_STDERR_CHARS = 600
-"""Longest part of a crashed process's standard error in a message."""
+"""How much of a crashed process's standard error a message quotes."""
 
 
 class DryRunResult(Struct, frozen=True):
-    """`invisible`: the stored fields that the plugins do not show. `kept_s`: how long they keep the empty
-    rooms of each kind. `resets`: the fields that would lose their values."""
+    """What the plugins would do to the group's data.
+
+    `invisible` lists the stored fields that they do not declare, and `resets` the fields that would lose
+    their values. `kept_s` says how long they keep the empty rooms of each kind.
+    """
 
     invisible: tuple[InvisibleField, ...]
     kept_s: dict[str, float]
@@ -55,9 +57,10 @@ def dry_load(
     needs_login: bool = False,
     running: Sequence[str] = (),
 ) -> DryRunResult:
-    """Load these plugins, each with its newer version, in a separate process.
+    """Load these plugins, each with its `newer` version, in a separate process.
 
-    PluginLoadError if they cannot be used. Blocks for PLUGIN_CHECK_S at most. `running`: as for `assemble`.
+    Raises PluginLoadError if they cannot be used. Blocks for at most PLUGIN_CHECK_S. `running` is passed to
+    `assemble`.
     """
     request = {
         "plugins": [str(copy.manifest.folder) for copy, _ in copies],

@@ -1,7 +1,7 @@
-"""Loads the plugins of a `PluginSet`: copies their code to this node, imports it and builds the `PluginTable`.
+"""Loads the plugins of a `PluginSet`: copies their code to this node, imports it and builds the table.
 
-Loading does not change what runs, and gives either all plugins or an error. Each version is imported only
-once, so a change of one plugin leaves the classes of all others as they are.
+Loading does not affect the running plugins, and either succeeds for all plugins or raises. Each version is
+imported only once, so changing one plugin preserves the classes of all others.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ DEFAULT_HANDLER_TIMEOUT_MS = 250
 
 
 class LoadedPlugins(Struct, frozen=True):
-    """A choice, with the table and the time limits of its plugins."""
+    """A plugin set, with the table and the time limits of its plugins."""
 
     plugin_set: PluginSet
     table: PluginTable
@@ -34,12 +34,12 @@ class LoadedPlugins(Struct, frozen=True):
 
 
 def no_plugins() -> LoadedPlugins:
-    """What a worker has before it knows its choice."""
+    """The plugins of a worker that has not loaded its plugin set yet."""
     return LoadedPlugins(PluginSet(), PluginTable(), time_limits_of(PluginSet(), {}))
 
 
 def time_limits_of(plugin_set: PluginSet, configured_ms: Mapping[str, int]) -> TimeLimits:
-    """The time limits of the attached plugins. Those of cluster.toml, by folder, take precedence."""
+    """Return the plugins' time limits. `configured_ms`, from cluster.toml and by folder, takes precedence."""
     limits = {
         plugin.name: configured_ms.get(plugin.chosen.folder, plugin.timeout_ms) / 1000
         for plugin in plugin_set.plugins
@@ -48,7 +48,7 @@ def time_limits_of(plugin_set: PluginSet, configured_ms: Mapping[str, int]) -> T
 
 
 class PluginLoader:
-    """Loads plugins, and keeps those that are in use.
+    """Imports plugins, and caches the versions that are in use.
 
     `configured_ms`: the time limits in cluster.toml, by folder. `needs_login`: one of the plugins must have a
     `@plugin.login` callback.
@@ -63,15 +63,15 @@ class PluginLoader:
         self._plugins: dict[str, tuple[StagedPlugin, Plugin]] = {}
 
     def stage(self, data: bytes, source: str) -> StagedPlugin:
-        """Copy a package to this node; PluginLoadError if it is wrong."""
+        """Copy a package to this node. Raises PluginLoadError if it is invalid."""
         return self._staging_folder.add(data, source)
 
     def staged(
         self, plugin_set: PluginSet, code: Mapping[str, bytes]
     ) -> list[tuple[StagedPlugin, StagedPlugin | None]]:
-        """The local copies of a choice's plugins, each with that of its `newer` version, if it has one.
+        """Return the local copy of each plugin, paired with the copy of its `newer` version, if any.
 
-        Missing copies are made from `code`; PluginLoadError if it lacks one.
+        Missing copies are unpacked from `code`. Raises PluginLoadError if `code` lacks one.
         """
         return [
             (
@@ -97,9 +97,9 @@ class PluginLoader:
     def load(
         self, plugin_set: PluginSet, code: Mapping[str, bytes], *, running: bool = True
     ) -> LoadedPlugins:
-        """Load all plugins of a choice; PluginLoadError if one cannot be loaded.
+        """Load all plugins of a set. Raises PluginLoadError if one cannot be loaded.
 
-        `running`: a group has run them already, or they were tried by `dry_load`.
+        `running` says that a group already runs them, or that they have passed `dry_load`.
         """
         copies = self.staged(plugin_set, code)
         check_needs(copy.manifest for copy, _ in copies)
@@ -127,7 +127,7 @@ class PluginLoader:
         return plugin
 
     def drop_unused(self, digests: Set[str]) -> None:
-        """Unload and delete all versions but these."""
+        """Unload and delete all versions except those with these digests."""
         for digest in set(self._plugins) - digests:
             copy, _ = self._plugins.pop(digest)
             forget_modules(copy.manifest.folder)

@@ -1,7 +1,7 @@
 """`PluginSet`: which version of which plugins a group runs, as part of its replicated state.
 
-The choice and the code of the plugins are system objects of the group. A change is written in the log entry
-from which it applies, so every replica, restarted worker and later primary runs the same. A `PluginSet` is
+The set and the code of its plugins are system objects of the group. A change is written in the log entry from
+which it applies, so every replica, restarted worker and later primary runs the same code. A `PluginSet` is
 immutable: each change returns a new one.
 """
 
@@ -25,11 +25,11 @@ CODE = "cs.plugin-code"
 
 PLUGIN_SET_LOCAL = 0x4_0000
 CODE_LOCAL = 0x5_0000
-"""The ids of the choice and of the first part of code, in a group's first partition."""
+"""The local ids of the plugin set and of the first chunk of code, in a group's first partition."""
 
 
 class Version(Struct, frozen=True):
-    """One version of a plugin. `digest`: of its code; `folder`: from which the code was read."""
+    """One version of a plugin. `digest` identifies its code, which was read from `folder`."""
 
     version: str
     digest: str
@@ -41,10 +41,10 @@ class Version(Struct, frozen=True):
 
 
 class AttachedPlugin(Struct, frozen=True):
-    """An attached plugin. `chosen`: the version that runs; `previous`: the one to which `rollback` returns.
+    """An attached plugin. `chosen` is the version that runs, and `rollback` returns to `previous`.
 
-    `newer`: a newer version that ran before a rollback; objects may still need its migrations down.
-    `timeout_ms`: the time limit of its callbacks.
+    `newer` is the version that ran before a rollback; objects may still need its down migrations.
+    `timeout_ms` is the time limit of the plugin's callbacks.
     """
 
     name: str
@@ -66,16 +66,16 @@ class AttachedPlugin(Struct, frozen=True):
             "timeout_ms": self.timeout_ms,
             "chosen": self.chosen.fields(),
             "previous": self.previous.fields() if self.previous else None,
-            "lender": self.newer.fields() if self.newer else None,
+            "lender": self.newer.fields() if self.newer else None,  # the stored name of `newer`
         }
 
 
 class PluginSet(Struct, frozen=True):
-    """All attached plugins, in order. `revision`: raised by each change; 0 before the first is stored.
+    """All attached plugins, in order. Each change increments `revision`, which is 0 until the set is stored.
 
-    `once_sensitive`: the kinds and names of the fields that earlier choices declared sensitive. Their values
-    outlive the declaration, and stay hidden from operators. `fixed`: the fixed options of the plugins that
-    the group has run, including detached ones.
+    `once_sensitive` holds the (kind, field) pairs that earlier sets declared sensitive. Their values outlive
+    the declaration, and stay hidden from operators. `fixed` holds the fixed options of the plugins that the
+    group has run, including detached ones.
     """
 
     revision: int = 0
@@ -92,10 +92,10 @@ class PluginSet(Struct, frozen=True):
         """The digests of all stored code."""
         return {version.digest for plugin in self.plugins for version in plugin.versions}
 
-    # --- changes: each returns a new choice, or raises PluginLoadError ---
+    # --- changes: each returns a new set, or raises PluginLoadError ---
 
     def attached(self, name: str, version: Version, timeout_ms: int) -> PluginSet:
-        """With one more plugin."""
+        """Return the set with one more plugin."""
         existing = self.find(name)
         if existing is not None:
             raise PluginLoadError(
@@ -105,12 +105,12 @@ class PluginSet(Struct, frozen=True):
         return self._with((*self.plugins, AttachedPlugin(name, version, timeout_ms)))
 
     def detached(self, name: str) -> PluginSet:
-        """Without this plugin; its objects stay."""
+        """Return the set without this plugin. Its objects stay stored."""
         self._attached(name)
         return self._with(tuple(plugin for plugin in self.plugins if plugin.name != name))
 
     def reloaded(self, name: str, version: Version, timeout_ms: int | None = None) -> PluginSet:
-        """With another version of an attached plugin; the present one is kept for `rollback`.
+        """Return the set with another version of a plugin. The current version is kept for `rollback`.
 
         The same code from another folder only changes the folder from which the next reload reads.
         """
@@ -124,8 +124,10 @@ class PluginSet(Struct, frozen=True):
         return self._replaced(new)
 
     def rolled_back(self, name: str) -> PluginSet:
-        """With the previous version. The present one is kept: for a rollback back to it, and for its
-        migrations down."""
+        """Return the set with a plugin's previous version.
+
+        The current version is kept for its down migrations, and so that a second rollback returns to it.
+        """
         plugin = self._attached(name)
         if plugin.previous is None:
             raise PluginLoadError(f"plugin {name} has no previous version, because it was never reloaded")
@@ -156,13 +158,13 @@ class PluginSet(Struct, frozen=True):
 
     @classmethod
     def of(cls, fields: Mapping[str, Any]) -> PluginSet:
-        """The choice with these stored fields."""
+        """Decode the fields of the system object."""
         plugins = tuple(_attached_plugin(plugin) for plugin in fields["rows"])
         once_sensitive = frozenset(map(tuple, fields.get("sensitive", ())))
         return cls(fields["revision"], plugins, once_sensitive, fields.get("fixed", {}))
 
     def check_invariants(self) -> None:
-        """Each plugin is attached once, and its previous version has other code."""
+        """Assert that each plugin is attached once, and that its previous version has different code."""
         names = [plugin.name for plugin in self.plugins]
         assert len(names) == len(set(names)) and self.revision >= 0
         for plugin in self.plugins:
@@ -192,19 +194,19 @@ class Objects(Protocol):
 
 
 def plugin_set_oid(first_partition: int) -> ObjectId:
-    """The id of the object that holds a group's choice."""
+    """The id of the object that holds a group's plugin set."""
     return object_id(first_partition, PLUGIN_SET_LOCAL)
 
 
 def read_plugin_set(store: Objects, first_partition: int) -> PluginSet | None:
-    """The stored choice of a group; None if there is none yet, or it is damaged."""
+    """Return a group's stored plugin set, or None if it has none yet or the object is damaged."""
     image = store.image(plugin_set_oid(first_partition))
     records = [] if image is None or image.kind != PLUGIN_SET_KIND else list(readable([image]))
     return PluginSet.of(records[0][1]) if records else None
 
 
 def read_code(store: Objects) -> dict[str, bytes]:
-    """All stored code: digest → package. Code of which a part is missing is left out."""
+    """Return all stored packages by digest. A package with a missing chunk is left out."""
     parts: dict[str, dict[int, bytes]] = {}
     counts: dict[str, int] = {}
     for _, fields in readable(store.images(CODE)):
@@ -220,7 +222,7 @@ def read_code(store: Objects) -> dict[str, bytes]:
 def write_plugin_set(
     objects: SystemObjects, first_partition: int, plugin_set: PluginSet, code: Mapping[str, bytes]
 ) -> None:
-    """Store a choice and its new code in this turn, and delete the code that it does not use."""
+    """Store a plugin set and its new code in this turn, and delete the code that it no longer uses."""
     kept_digests: dict[int, str] = {}
     for oid, fields in list(objects.of_kind(CODE)):
         if fields["digest"] in plugin_set.digests:

@@ -1,8 +1,8 @@
 """The local copies of the plugins' code, from which a worker imports it.
 
-Each version has a folder that is named after the digest of its content. A copy with other content is
-replaced, so exactly the attached code runs. A copy is written to a temporary folder and then renamed, so it
-is never incomplete. Each group has its own folder, because its worker also deletes copies.
+Each version has a folder named after the digest of its content. A modified copy is replaced, so exactly the
+attached code runs. A copy is written to a temporary folder and then renamed, so it is never incomplete. Each
+group has its own staging folder, because its worker also deletes copies.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ TEMPORARY_PREFIX = ".new-"
 
 
 class StagedPlugin(Struct, frozen=True):
-    """A local copy of a plugin. `source`: the folder from which it was attached, for messages."""
+    """A local copy of a plugin. `source` is the folder from which it was attached, for error messages."""
 
     manifest: Manifest
     digest: str
@@ -31,13 +31,13 @@ class StagedPlugin(Struct, frozen=True):
 
 
 class StagingFolder:
-    """The copies, in `root`/NAME/DIGEST."""
+    """Manages the copies, which are in `root`/NAME/DIGEST."""
 
     def __init__(self, root: Path) -> None:
         self._root = root
 
     def add(self, data: bytes, source: str) -> StagedPlugin:
-        """Unpack a package into a copy; PluginLoadError if the package or its plugin.toml is wrong."""
+        """Unpack a package into a copy. Raises PluginLoadError if it or its plugin.toml is invalid."""
         files = unpack(data)
         digest = digest_of(files)
         self._root.mkdir(parents=True, exist_ok=True, mode=0o700)
@@ -62,14 +62,14 @@ class StagingFolder:
         return StagedPlugin(self._manifest(final, source), digest, source)
 
     def find(self, name: str, digest: str, source: str) -> StagedPlugin | None:
-        """The copy of a version; None if it does not exist or was changed."""
+        """Return the copy of a version, or None if it is missing or was modified."""
         folder = self._root / name / digest
         if not self._is_intact(folder, digest):
             return None
         return StagedPlugin(self._manifest(folder, source), digest, source)
 
     def retain(self, digests: Set[str]) -> None:
-        """Delete all other copies and temporary folders."""
+        """Delete all copies except those with these digests, and all temporary folders."""
         for folder in self._root.glob("*"):
             if folder.name.startswith(TEMPORARY_PREFIX):
                 shutil.rmtree(folder, ignore_errors=True)
@@ -92,12 +92,12 @@ class StagingFolder:
 
 
 def with_source_path(message: str, copy: Path, source: str) -> str:
-    """The message with the path of the copy replaced by that of the folder that the author knows."""
+    """Replace the path of the copy in a message with the source folder, which the author knows."""
     return message.replace(str(copy), source) if source else message
 
 
 def with_source_paths(message: str, copies: Iterable[tuple[StagedPlugin, StagedPlugin | None]]) -> str:
-    """The same for the paths of all these copies."""
+    """Replace the paths of all these copies in a message with their source folders."""
     for pair in copies:
         for copy in pair:
             if copy is not None:

@@ -1,8 +1,9 @@
-"""Decides which plugins a worker runs: loads those of its group's choice, and carries out changes.
+"""Decides which plugins a worker runs: loads its group's plugin set, and carries out changes to it.
 
-The group's state has the choice; cluster.toml counts only while a group has none yet. A change is tried in a
-separate process (`plan`), loaded beside the plugins that run (`prepare`), and used from one call to the next
-(`switch`). A worker that cannot load its group's choice reports that and does not become primary.
+The plugin set is part of the group's state; cluster.toml applies only until a group has stored one. A change
+is tested in a separate process (`plan`), loaded alongside the running plugins (`prepare`), and activated
+between two calls (`switch`). A worker that cannot load its group's plugin set reports the error and does not
+become primary.
 """
 
 from __future__ import annotations
@@ -57,8 +58,8 @@ MAX_TIMEOUT_MS = 60_000
 class PluginChange(Struct, frozen=True):
     """An operator's command to change the plugins of a group.
 
-    `code`: the package of a new version; `folder`: from which it was read. `revision`: of the choice against
-    which the command was checked; None if it was not.
+    `code` is the package of a new version, which was read from `folder`. `revision` is that of the plugin set
+    against which the command was checked, or None if it was not checked.
     """
 
     action: str
@@ -70,7 +71,7 @@ class PluginChange(Struct, frozen=True):
 
     @classmethod
     def of(cls, arguments: Mapping[str, Any]) -> PluginChange:
-        """Read the arguments of an operator's command; ValueError says what is wrong with them."""
+        """Parse the arguments of an operator's command. Raises ValueError if they are invalid."""
         known = {"action", "name", "code", "folder", "timeout_ms", "revision", "group", "node"}
         unknown = sorted(set(arguments) - known)
         if unknown:
@@ -101,10 +102,11 @@ def _integer_argument(arguments: Mapping[str, Any], name: str, minimum: int, max
 
 
 class PlannedChange(Struct, frozen=True):
-    """A change that was tried successfully: the choices before and after it, and the code that it needs.
+    """A change that has passed its dry run: the plugin sets before and after it, and the code it needs.
 
-    `invisible`: the stored fields that the new plugins do not show any more. `shorter_kept_s`: each room kind
-    whose empty rooms they delete sooner, with the old and the new time. `resets`: fields that lose values.
+    `invisible` lists the stored fields that the new plugins no longer declare, and `resets` the fields that
+    lose their values. `shorter_kept_s` lists each room kind whose empty rooms are deleted sooner, with the
+    old and the new time.
     """
 
     before: PluginSet
@@ -133,8 +135,9 @@ class PlannedChange(Struct, frozen=True):
 class VersionManager:
     """The plugins of one worker.
 
-    `current`: the plugins that run, or would run if the worker were primary. `problem`: why the group's
-    choice cannot be loaded, or "". `configured`: (folder, time limit in ms) of the plugins in cluster.toml.
+    `current` holds the plugins that run, or would run if the worker were primary. `problem` says why the
+    group's plugin set cannot be loaded, and is "" if it can. `configured` lists the folder and the time limit
+    in milliseconds of each plugin in cluster.toml.
     """
 
     def __init__(
@@ -150,21 +153,21 @@ class VersionManager:
         self._configured_code: dict[str, bytes] = {}
         self._configured_error: PluginLoadError | None = None
         self._requested: PluginSet | None = None
-        """What `load` was called with last."""
+        """The plugin set of the latest call of `load`."""
         self._last_image: Image | None = None
         self._unloadable: PluginSet | None = None
-        """The group's choice, if no node can load it and the plugins in their folders are used instead."""
+        """The stored plugin set, if no node can load it and the plugins' folders are used instead."""
         self._repaired_code: dict[str, bytes] = {}
         self._planned_digests: frozenset[str] = frozenset()
         self._lock = threading.Lock()
-        """Held while code of plugins is copied, loaded or deleted, which happens in threads."""
+        """Held while plugin code is copied, imported or deleted, which several threads do."""
 
     # --- the plugins of cluster.toml ---
 
     def load_configured(self) -> None:
-        """Load the plugins of cluster.toml, with which a group without a choice begins.
+        """Load the plugins of cluster.toml, with which a new group starts.
 
-        An error is kept, and raised by `load` if the group has no choice.
+        An error is deferred: `load` raises it only if the group has no stored plugin set.
         """
         try:
             plugin_set = PluginSet()
@@ -185,13 +188,13 @@ class VersionManager:
 
     @property
     def configuration_failed(self) -> bool:
-        """Whether the plugins that cannot be loaded are those of cluster.toml, not of the group's choice."""
+        """Whether the plugins that failed to load come from cluster.toml, not from a stored plugin set."""
         return self._configured_error is not None and self._requested is None
 
-    # --- the group's choice ---
+    # --- the stored plugin set ---
 
     def plugin_set_changed(self, store: Store) -> bool:
-        """Whether the stored choice has changed since the last call."""
+        """Whether the stored plugin set has changed since the last call."""
         image = self._plugin_set_image(store)
         if image is self._last_image:
             return False
@@ -199,23 +202,25 @@ class VersionManager:
         return True
 
     def _first_partition(self, store: Store) -> int:
-        """Where the group keeps its choice."""
+        """The partition in which the group stores its plugin set."""
         return known_groups(store, self._initial_groups).firsts[self._group]
 
     def _plugin_set_image(self, store: Store) -> Image | None:
         return store.image(plugin_set_oid(self._first_partition(store)))
 
     def stored_plugin_set(self, store: Store) -> tuple[PluginSet | None, dict[str, bytes]]:
-        """The group's choice and, unless it is loaded already, its code: the arguments of `load`."""
+        """Return the arguments for `load`: the stored plugin set and, unless it is loaded, its code."""
         plugin_set = read_plugin_set(store, self._first_partition(store))
         loaded = plugin_set is None or plugin_set.plugins == self.current.plugin_set.plugins
         return plugin_set, {} if loaded else read_code(store)
 
     def load_from(self, store: Store, *, last_resort: bool = False) -> None:
-        """Load the group's choice; PluginLoadError, and then `problem` is set. Blocks: call it in a thread.
+        """Load the stored plugin set, or set `problem` and raise PluginLoadError. Blocks: call it in a
+        thread.
 
-        `last_resort`: no node can load the choice, so the group has no primary, and no command can change the
-        choice. Then the present content of the plugins' folders is loaded, in case it was repaired.
+        `last_resort` says that no node can load the set. The group then has no primary, so no command can
+        change the set. The current content of the plugins' folders is loaded instead, in case an operator has
+        repaired it.
         """
         self._last_image = self._plugin_set_image(store)
         plugin_set, code = self.stored_plugin_set(store)
@@ -258,9 +263,9 @@ class VersionManager:
         return plugin_set, code
 
     def load(self, plugin_set: PluginSet | None, code: Mapping[str, bytes]) -> None:
-        """Make `current` the plugins of this choice, or those of cluster.toml if it is None.
+        """Make this plugin set `current`, or the plugins of cluster.toml if it is None.
 
-        PluginLoadError, and then `problem` is set. Blocks: call it in a thread.
+        On failure, sets `problem` and raises PluginLoadError. Blocks: call it in a thread.
         """
         with self._lock:
             self._requested = plugin_set
@@ -282,8 +287,7 @@ class VersionManager:
             self.problem = ""
 
     def store_plugin_set(self, store: Store, objects: SystemObjects) -> None:
-        """Store the loaded plugins as the group's choice in this turn, if it has none or an unloadable
-        one."""
+        """Store the loaded plugins in this turn, if the group's plugin set is missing or unloadable."""
         stored = read_plugin_set(store, self._first_partition(store))
         if stored is not None and stored == self._unloadable:
             self._write_plugin_set(self.current, self._repaired_code, store, objects)
@@ -294,8 +298,8 @@ class VersionManager:
     def _write_plugin_set(
         self, loaded: LoadedPlugins, code: Mapping[str, bytes], store: Store, objects: SystemObjects
     ) -> None:
-        """Make these plugins the current ones, and store their choice with their fixed options."""
-        # A choice that an earlier release wrote lacks the options of the plugins that ran until now.
+        """Make these plugins `current`, and store their plugin set with their fixed options."""
+        # A plugin set written by an earlier release lacks the options of the plugins that ran until now.
         remembered = remember_options(loaded.plugin_set.fixed, self.current.table)
         plugin_set = replace(loaded.plugin_set, fixed=remember_options(remembered, loaded.table))
         write_plugin_set(objects, self._first_partition(store), plugin_set, code)
@@ -305,7 +309,7 @@ class VersionManager:
     # --- changes by operators ---
 
     def plan_input(self, store: Store) -> tuple[PluginSet, dict[str, bytes], StoredData]:
-        """What `plan` needs of the group's state: the choice, its code, and samples of stored objects."""
+        """Collect what `plan` needs from the store: the plugin set, its code, and samples of objects."""
         plugin_set = read_plugin_set(store, self._first_partition(store))
         stored = stored_data(
             store,
@@ -322,8 +326,10 @@ class VersionManager:
     def plan(
         self, change: PluginChange, plan_input: tuple[PluginSet, dict[str, bytes], StoredData]
     ) -> PlannedChange:
-        """Work out a change and try it in a separate process; PluginLoadError. Blocks: call it in a
-        thread."""
+        """Compute a change and test it in a separate process.
+
+        Raises PluginLoadError if it is refused. Blocks: call it in a thread.
+        """
         before, code, stored = plan_input
         if change.revision is not None and change.revision > before.revision:
             raise Retryable(f"this replica has not applied the last change of plugins yet: {TRY_AGAIN}")
@@ -332,7 +338,7 @@ class VersionManager:
                 f"the plugins were changed by another command (revision {before.revision}, expected "
                 f"{change.revision}); look at `cs-cluster plugin list` and try again"
             )
-        with self._lock:  # or `load` could delete a new copy before it is known to be needed
+        with self._lock:  # otherwise `load` could delete the new copy before its digest is recorded
             name, after = self._apply(change, before, code)
             sensitive = self.current.table.kinds.sensitive_fields()
             after = replace(after, once_sensitive=before.once_sensitive | sensitive)
@@ -340,7 +346,8 @@ class VersionManager:
             copies = self._loader.staged(after, code)
         check_needs(copy.manifest for copy, _ in copies)
         running = [plugin.name for plugin in after.plugins if plugin.chosen.digest in before.digests]
-        if change.action == "rollback":  # the previous version cannot be edited, and finds its own keys again
+        if change.action == "rollback":
+            # Moved routes must not block it: the previous version cannot be edited, and finds its own keys.
             stored = replace(stored, key_scopes=())
         dry_run = dry_load(copies, stored, needs_login=self._loader.needs_login, running=running)
         kept_s = {kind: room.declared.kept_s for kind, room in self.current.table.rooms.items()}
@@ -352,7 +359,7 @@ class VersionManager:
     def _apply(
         self, change: PluginChange, before: PluginSet, code: dict[str, bytes]
     ) -> tuple[str, PluginSet]:
-        """The name of the changed plugin and the new choice; adds new code to `code`."""
+        """Return the name of the changed plugin and the new plugin set. New code is added to `code`."""
         if change.action == "detach":
             return change.name, before.detached(change.name)
         if change.action == "rollback":
@@ -369,14 +376,14 @@ class VersionManager:
         return change.name, before.reloaded(change.name, version, change.timeout_ms)
 
     def prepare(self, plan: PlannedChange) -> LoadedPlugins:
-        """Load the new plugins beside those that run; PluginLoadError. Blocks: call it in a thread."""
+        """Load the new plugins alongside the running ones, or raise PluginLoadError. Call it in a thread."""
         with self._lock:
             return self._loader.load(plan.plugin_set, plan.code)
 
     def switch(
         self, plan: PlannedChange, new: LoadedPlugins, store: Store, objects: SystemObjects
     ) -> dict[str, Any]:
-        """Store the new choice in this turn, just before the dispatcher begins to use the new plugins.
+        """Store the new plugin set in this turn, just before the dispatcher starts to use it.
 
         Returns the result of the operator's command.
         """
@@ -391,7 +398,7 @@ class VersionManager:
         return result
 
     def drop_unused(self) -> None:
-        """Unload the versions that the choice does not use. Call it when no change is being planned."""
+        """Unload the versions that the plugin set does not use. No change may be in planning."""
         self._planned_digests = frozenset()
         with self._lock:
             self._loader.drop_unused(self.current.plugin_set.digests)
@@ -399,16 +406,16 @@ class VersionManager:
     # --- for operators ---
 
     def describe(self) -> dict[str, Any]:
-        """The revision of the choice, and its plugins."""
+        """The revision and the plugins of the current set."""
         return {"revision": self.current.plugin_set.revision, "plugins": self.describe_plugins()}
 
     def fixed_kinds(self, store: Store) -> list[str]:
-        """The kinds with fixed options of which the group has objects."""
+        """The kinds that have fixed options and objects in this group."""
         counts, kinds = store.counts(), self.current.table.kinds.by_name.values()
         return [kind.name for kind in kinds if kind.fixed and any(counts.get(kind.name, {}).values())]
 
     def describe_plugins(self) -> list[dict[str, Any]]:
-        """The plugins as `cs-cluster plugin list` shows them; those that cannot be loaded say why."""
+        """The rows of `cs-cluster plugin list`. If the plugins cannot be loaded, `state` says why."""
         requested = self._requested if self.problem and self._requested is not None else None
         plugin_set = requested or self.current.plugin_set
         state = f"cannot be loaded: {self.problem}"[:MAX_FOLDER_CHARS] if self.problem else "attached"
@@ -416,11 +423,11 @@ class VersionManager:
 
 
 def new_version_manager(config: ClusterConfig, node_dir: Path, group: int) -> VersionManager:
-    """The version manager for the worker of this group, with the plugins of cluster.toml."""
+    """Create the version manager for a group's worker, with the plugins of cluster.toml."""
     configured = [
         (plugin.path, plugin.handler_timeout_ms) for plugin in config.plugins if plugin.in_group(group)
     ]
-    # also of the others, because a group that comes from a division has the plugins of another one
+    # Include all plugins, because a group created by a split inherits the plugins of another group.
     limits_ms = {str(plugin.path.resolve()): plugin.handler_timeout_ms for plugin in config.plugins}
     staging_folder = StagingFolder(node_dir / "plugins" / str(group))
     loader = PluginLoader(staging_folder, limits_ms, needs_login=config.auth.provider == "plugin")
@@ -441,7 +448,7 @@ def _describe(plugin: AttachedPlugin, state: str) -> dict[str, Any]:
 
 
 def missing_migration(old: PluginTable, new: PluginTable, name: str) -> str:
-    """Why a reload of this plugin cannot be rolled back after the new version has written objects, or ""."""
+    """Return the missing down migration that prevents a rollback of this reload, or ""."""
     for kind in old.kinds.by_name.values():
         newer = new.kinds.by_name.get(kind.name)
         if kind.plugin != name or newer is None:
