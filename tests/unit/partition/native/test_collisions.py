@@ -248,7 +248,7 @@ def test_a_dependency_must_be_the_file_that_is_already_loaded(
     assert bool(report.refusals) == refused
 
 
-def test_long_lists_are_cut_and_symbols_of_linkers_ignored() -> None:
+def test_long_lists_are_truncated_and_linker_symbols_are_ignored() -> None:
     names = frozenset(f"name{number:02}" for number in range(20))
     report = compare(
         elf(exports=names | {"_end", ENTRY}),

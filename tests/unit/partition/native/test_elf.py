@@ -47,16 +47,16 @@ def test_a_library_that_exports_nothing(tmp_path: Path) -> None:
 def test_damaged_files_are_a_value_error(tmp_path: Path) -> None:
     compiler()
     whole = (library(tmp_path, SOURCE) / "libsmall.so").read_bytes()
-    dice = Random(5)
+    rng = Random(5)
     refused = 0
     for _ in range(600):
         damaged = bytearray(whole)
-        if dice.random() < 0.3:
-            del damaged[dice.randrange(len(damaged)) :]
-        for _ in range(dice.choice((1, 1, 4))):
-            at = dice.randrange(min(len(damaged), dice.choice((64, 1024, 4096))) or 1)
+        if rng.random() < 0.3:
+            del damaged[rng.randrange(len(damaged)) :]
+        for _ in range(rng.choice((1, 1, 4))):
+            at = rng.randrange(min(len(damaged), rng.choice((64, 1024, 4096))) or 1)
             if at < len(damaged):
-                damaged[at : at + 8] = dice.randbytes(8) if dice.random() < 0.5 else b"\xff" * 8
+                damaged[at : at + 8] = rng.randbytes(8) if rng.random() < 0.5 else b"\xff" * 8
         try:
             read_elf(bytes(damaged), platform.machine())
         except ValueError:

@@ -81,7 +81,7 @@ def world(plugin: Plugin) -> Iterator[TestWorld]:
         ("same", "kind purse is already declared"),
     ],
 )
-def test_a_wrong_table_is_refused_with_the_reason(
+def test_an_invalid_table_is_refused_with_the_reason(
     hostile: Path, monkeypatch: pytest.MonkeyPatch, fault: str, message: str
 ) -> None:
     monkeypatch.setenv("FAULT", fault)
@@ -134,7 +134,7 @@ def test_a_table_of_an_earlier_version_has_no_rooms(
         (35, r"the radius must be from 0 to 2\^53-1, not -1.0"),
     ],
 )
-def test_a_wrong_call_fails_with_the_reason_and_changes_nothing(
+def test_an_invalid_call_fails_with_the_reason_and_changes_nothing(
     world: TestWorld, what: int, message: str
 ) -> None:
     ann = world.login("ann")
@@ -187,12 +187,12 @@ def test_a_file_that_is_not_a_library_is_refused(hostile: Path, tmp_path: Path) 
             load_plugins([tmp_path])
 
 
-def test_a_library_without_the_function_is_refused(tmp_path: Path) -> None:
+def test_a_library_without_the_entry_point_is_refused(tmp_path: Path) -> None:
     with pytest.raises(PluginLoadError, match="the library has no function connserver_plugin"):
         load_plugins([library(tmp_path, "int nothing(void) { return 0; }\n")])
 
 
-def test_a_library_that_misses_a_symbol_is_refused(tmp_path: Path) -> None:
+def test_a_library_with_an_undefined_symbol_is_refused(tmp_path: Path) -> None:
     source = "int missing_here(void); int nothing(void) { return missing_here(); }\n"
     with pytest.raises(PluginLoadError, match="undefined symbol: missing_here"):
         load_plugins([library(tmp_path, source, "-fvisibility=hidden", "-Wl,-u,nothing")])
@@ -209,6 +209,6 @@ def test_a_library_is_replaced_while_it_is_loaded(hostile: Path, tmp_path: Path)
     assert ann.call("small.wrong", what=24)["status"] == 0
 
 
-def test_an_impossible_room_name_is_an_error_of_the_client(world: TestWorld) -> None:
+def test_an_invalid_room_name_is_a_client_error(world: TestWorld) -> None:
     reply = world.login("ann").call("small.wrong", what=22)
     assert reply["error"] == "bad_argument" and not world.incidents

@@ -64,7 +64,7 @@ def test_arguments_and_fields_of_every_type(world: TestWorld) -> None:
     assert ok(ann.call("wrapper.add", a=1, b=2))["result"] == 3
 
 
-def test_an_integer_that_does_not_fit_its_type_is_not_cut(world: TestWorld) -> None:
+def test_an_integer_that_does_not_fit_its_type_is_not_truncated(world: TestWorld) -> None:
     ann = world.login("ann")
     assert ann.call("wrapper.keep", memo=1, small=2**31)["error"] == "plugin_error"
     (incident,) = world.incidents.values()

@@ -114,27 +114,27 @@ class Table:
         return repr(self.stage.fields())
 
 
-def random_change(value: Any, dice: random.Random, held: list[Any]) -> Any:
+def random_change(value: Any, rng: random.Random, held: list[Any]) -> Any:
     """Change a list or map of units, and return the value to assign, if any."""
     keys = list(value) if isinstance(value, dict) else list(range(len(value)))
-    key = dice.choice(keys) if keys else None
-    match dice.randrange(11) if keys else 0:
+    key = rng.choice(keys) if keys else None
+    match rng.randrange(11) if keys else 0:
         case 0 | 1:
-            held.append(new := unit(dice.randrange(9)))
+            held.append(new := unit(rng.randrange(9)))
             if isinstance(value, dict):
-                value[f"u{dice.randrange(2 * len(keys) + 2)}"] = new
+                value[f"u{rng.randrange(2 * len(keys) + 2)}"] = new
             else:
-                value.insert(dice.randint(0, len(keys)), new)
+                value.insert(rng.randint(0, len(keys)), new)
         case 2 | 3:
             held.append(value.pop(key))
         case 4:
-            value[key]["x"] = dice.choice([1, 1.0, 2.5])
+            value[key]["x"] = rng.choice([1, 1.0, 2.5])
         case 5:
             held.append(value[key]["path"])
         case 6:
             value[key]["hp"] = value[key].pop("hp")
         case 7:
-            value[key] = value[dice.choice(keys)]
+            value[key] = value[rng.choice(keys)]
         case 8:
             held.extend(value.values() if isinstance(value, dict) else value)
         case 9:
@@ -147,17 +147,17 @@ def random_change(value: Any, dice: random.Random, held: list[Any]) -> Any:
 
 @pytest.mark.parametrize("size", SIZES)
 def test_an_object_equals_a_plain_model_after_commits_and_rollbacks(size: int) -> None:
-    table, dice = Table(size), random.Random(size)
+    table, rng = Table(size), random.Random(size)
     model = copied(table.stage.fields())
     for _ in range(25):
         transaction, player = table.begin()
         draft, held = copied(model), list[Any]()
-        for name in dice.choices((*MAPS, *LISTS), k=3):
-            seed = dice.random()
+        for name in rng.choices((*MAPS, *LISTS), k=3):
+            seed = rng.random()
             if (assigned := random_change(getattr(player, name), random.Random(seed), held)) is not None:
                 setattr(player, name, assigned)
             draft[name] = random_change(draft[name], random.Random(seed), []) or draft[name]
-        ending = dice.choice(["commit", "commit", "raise", "refuse"])
+        ending = rng.choice(["commit", "commit", "raise", "refuse"])
         if ending == "commit":
             transaction.finish()
             model = copied(draft)

@@ -1,4 +1,4 @@
-"""Stored data that a kind does not declare any more: it stays with its object, and nobody sees it."""
+"""Stored data that a kind no longer declares stays with its object, hidden from plugins and clients."""
 
 from collections.abc import Callable
 from typing import Any, TypedDict
@@ -79,7 +79,7 @@ def touch(me: Any, chest: Any) -> None:
     me.touched += 1
 
 
-def test_a_removed_field_is_there_again_when_it_is_declared_again(world: TestWorld) -> None:
+def test_a_removed_field_reappears_when_it_is_declared_again(world: TestWorld) -> None:
     ann = world.login("ann")
     world.put(ann, ships=["galleon"])
     for _ in range(2):

@@ -143,7 +143,7 @@ VALUES: list[tuple[Any, Any]] = [
 
 
 @pytest.mark.parametrize(("annotation", "value"), VALUES)
-def test_values_are_the_same_after_storing(annotation: Any, value: Any) -> None:
+def test_values_survive_a_round_trip_through_the_stored_form(annotation: Any, value: Any) -> None:
     prepared = field_type(annotation)
     prepared.check(value)
     stored = msgpack.unpackb(msgpack.packb(value))
@@ -155,7 +155,7 @@ def test_values_are_the_same_after_storing(annotation: Any, value: Any) -> None:
 
 
 @pytest.mark.parametrize(("annotation", "value"), VALUES)
-def test_what_can_be_stored_can_be_an_argument(annotation: Any, value: Any) -> None:
+def test_every_storable_type_is_a_valid_argument_type(annotation: Any, value: Any) -> None:
     assert argument("x", annotation).convert(outgoing(value)) == value
 
 

@@ -322,27 +322,27 @@ class Run:
 
 @settings(max_examples=40)
 @given(CALLS, st.sampled_from([4, 4, 6, 11, 13, 70]))
-def test_parts_change_nothing_but_the_time(calls: list[Any], large: int) -> None:
+def test_storing_in_blocks_gives_the_same_results_as_packing_whole(calls: list[Any], large: int) -> None:
     """With the higher limits, lists and maps become large during the calls."""
     with whole():
         plain = Run()
     with limits(large, 3, 0):
-        divided = Run()
+        in_blocks = Run()
     for steps, end in calls:
         with whole():
             expected = plain.play(steps, end)
         with limits(large, 3, 0):
-            assert divided.play(steps, end) == expected
+            assert in_blocks.play(steps, end) == expected
 
 
 def test_several_changes_of_maps_make_one_difference() -> None:
-    dice = random.Random(1)
+    rng = random.Random(1)
     with limits(4, 3, 0):
         run = Run()
         run.play([(field, "set", 1, at) for field in ("points", "places") for at in range(60)], "")
         for _ in range(60):
-            what = dice.choice(["set", "delete", "spoil", "other field"])
-            run.play([(dice.choice(["points", "places"]), what, dice.randrange(6), dice.randrange(60))], "")
+            what = rng.choice(["set", "delete", "spoil", "other field"])
+            run.play([(rng.choice(["points", "places"]), what, rng.randrange(6), rng.randrange(60))], "")
 
 
 @pytest.mark.parametrize("field", FIELDS)
@@ -351,9 +351,11 @@ def test_an_equal_value_of_another_type_is_noticed(field: str) -> None:
         with whole():
             expected = Run().play([(field, "retype", number, 4)], "")
         with limits(4, 3, 0):
-            divided = Run()
-            divided.play([(field, "spoil", 1, 1)], "")  # so that the blocks are known
-            assert divided.play([(field, "spoil", -1, 1), (field, "retype", number, 4)], "")[1] == expected[1]
+            in_blocks = Run()
+            in_blocks.play([(field, "spoil", 1, 1)], "")  # so that the blocks are known
+            assert (
+                in_blocks.play([(field, "spoil", -1, 1), (field, "retype", number, 4)], "")[1] == expected[1]
+            )
 
 
 class World:
@@ -374,7 +376,7 @@ class World:
         return set(map(id, dict.values(value) if isinstance(value, dict) else value))
 
 
-def test_only_changed_blocks_of_a_list_are_read_anew() -> None:
+def test_only_changed_blocks_of_a_list_are_copied() -> None:
     """Also after items were inserted and removed, and while a list grows."""
     world = World(20 * LARGE_LIST_ITEMS)
     for change in (
@@ -391,7 +393,7 @@ def test_only_changed_blocks_of_a_list_are_read_anew() -> None:
         assert len(world.ids("board") - known) <= 4 * BLOCK_ITEMS
 
 
-def test_only_used_entries_of_a_map_are_read_anew() -> None:
+def test_only_used_entries_of_a_map_are_copied() -> None:
     world = World(5_000)
     for change, count in (
         (lambda me: me.places["n7"].append(0), 1),
@@ -476,7 +478,7 @@ def test_a_plugin_gets_ordinary_maps() -> None:
     assert not world.stage.store.shared_changes[-1].image.data.count(b"nobody")  # type: ignore[union-attr]
 
 
-def test_the_position_of_a_wrong_entry_is_that_in_the_whole() -> None:
+def test_an_invalid_item_is_reported_with_its_index_in_the_whole_list() -> None:
     world = World(0)
     world.call(lambda me: me.numbers.extend(range(2 * LARGE_LIST_ITEMS)))
     world.call(lambda me: len(me.numbers))
@@ -485,7 +487,7 @@ def test_the_position_of_a_wrong_entry_is_that_in_the_whole() -> None:
     assert f"field 'numbers': item {2 * LARGE_LIST_ITEMS}: must be an integer" in world.stage.incidents[-1]
 
 
-def test_a_callback_without_memory_changes_nothing() -> None:
+def test_a_callback_that_runs_out_of_memory_changes_nothing() -> None:
     """An allocation fails at each eleventh line of what stores the changes."""
 
     def change(me: Player) -> None:

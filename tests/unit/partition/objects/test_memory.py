@@ -1,4 +1,4 @@
-"""What fits into a worker with a memory limit."""
+"""Admission control in a worker with a memory limit."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ def fits(memory: MemoryLimit, size: int, growth: int | None = None, **more: Any)
     return True
 
 
-def test_everything_fits_until_the_reserve_is_left() -> None:
+def test_all_calls_are_admitted_until_only_the_reserve_is_left() -> None:
     machine = Machine()
     memory = machine.memory
     assert fits(memory, 16 * MIB)
@@ -96,7 +96,7 @@ def test_a_world_that_grows_never_uses_up_the_reserve() -> None:
     assert LIMIT - machine.used > LIMIT // 100
 
 
-def test_what_was_deleted_can_be_stored_again() -> None:
+def test_memory_freed_by_deletions_can_be_reused() -> None:
     machine = Machine()
     memory = machine.memory
     memory.check(MIB, MIB, 80 * MIB, begun=False)

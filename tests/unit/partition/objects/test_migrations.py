@@ -108,7 +108,7 @@ def test_a_migration_survives_a_crash_at_any_commit(world: TestWorld) -> None:
     world.check()
 
 
-def test_a_version_without_migrations_is_refused_and_the_former_one_stays(world: TestWorld) -> None:
+def test_a_version_without_migrations_is_refused_and_the_old_one_stays(world: TestWorld) -> None:
     ann = world.login("ann")
     coins(ann, 12)
     with pytest.raises(PluginLoadError, match=r"schema 2, objects are stored in schema 1: .*to=2\) is mis"):
@@ -203,7 +203,7 @@ def test_members_are_renamed_and_fields_dropped() -> None:
         ({"renamed": {"a": "b"}, "down": True}, "also migrate back"),
     ],
 )
-def test_a_wrong_rename_is_refused_with_its_line(arguments: dict[str, Any], words: str) -> None:
+def test_an_invalid_rename_is_refused_with_its_line(arguments: dict[str, Any], words: str) -> None:
     with pytest.raises(PluginLoadError, match=rf"test_migrations.py:\d+: .*{words}"):
         Plugin("p", version="1").migrate("player", to=2, **arguments)
 

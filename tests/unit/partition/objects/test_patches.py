@@ -28,7 +28,7 @@ def test_a_patch_gives_the_new_image(
     assert patch is None or apply_patch(old, patch) == new
 
 
-def test_a_patch_has_the_size_of_what_changed() -> None:
+def test_the_size_of_a_patch_follows_the_change() -> None:
     """Changed numbers of other lengths, and entries that were added, removed and moved."""
     board = [{"x": number, "hp": 100} for number in range(3_000)]
     old = image(msgpack.packb({"turn": 1, "board": board}))
@@ -43,7 +43,7 @@ def test_a_patch_has_the_size_of_what_changed() -> None:
     assert apply_patch(old, patch) == new
 
 
-def test_what_has_changed_completely_is_written_whole() -> None:
+def test_a_completely_changed_object_gets_no_patch() -> None:
     old = image(bytes(range(256)) * 20)
     assert make_patch(old, image(bytes(reversed(range(256))) * 20)) is None
     assert make_patch(old, image(None)) is None

@@ -55,7 +55,7 @@ def test_a_fast_field_is_transient_and_the_others_are_stored() -> None:
         (dict[str, int], {"at": ("x", "y"), "fast": True}, "`at` needs entries of a TypedDict"),
     ],
 )
-def test_what_cannot_be_shared_is_refused_with_its_place(
+def test_an_invalid_shared_field_is_refused_with_its_location(
     annotation: Any, options: dict[str, Any], error: str
 ) -> None:
     plugin = Plugin("game", version="1")
@@ -70,7 +70,7 @@ def test_what_cannot_be_shared_is_refused_with_its_place(
         assemble([plugin])
 
 
-def test_of_other_kinds_only_the_users_own_can_share() -> None:
+def test_only_rooms_and_user_objects_can_have_shared_fields() -> None:
     plugin = Plugin("game", version="1")
 
     @plugin.kind("player")

@@ -226,7 +226,7 @@ def test_transient_fields_survive_a_reload_of_the_plugin(store: Store) -> None:
     assert other.live(oid(1)).__dict__["mood"] == 7
 
 
-def test_classes_may_have_more_than_fields(store: Store) -> None:
+def test_a_kind_can_have_attributes_that_are_not_fields(store: Store) -> None:
     store.put(image(1))
     pet: Any = store.live(oid(1))
     assert set(PET.fields) == {"colour", "name", "mood"} and pet.legs == 4 and pet.calm

@@ -62,7 +62,7 @@ def test_an_image_is_one_map_that_fills_its_bytes() -> None:
 @pytest.mark.parametrize(
     "stale", [[{"text": "x" * 100}], [SWORD, SWORD], ["bag"], [7, {"a": [1]}, None]], ids=repr
 )
-def test_the_object_behind_stale_bytes_is_recovered(stale: list[Any]) -> None:
+def test_an_object_after_stale_bytes_is_recovered(stale: list[Any]) -> None:
     """Every result that the packer could not return was whole."""
     assert read_fields(image(packed(*stale, SWORD))) == SWORD
 
@@ -83,13 +83,13 @@ def test_a_part_of_an_object_is_never_taken_for_the_object() -> None:
         read_fields(image(packed(LARGE, SWORD)))
 
 
-def test_values_are_cut_where_they_end() -> None:
+def test_concatenated_values_are_split_at_their_boundaries() -> None:
     assert values_in(packed(1, SWORD, "x")) == [packed(1), packed(SWORD), packed("x")]
     with pytest.raises(ValueError, match="from 1 on"):
         values_in(packed(1) + b"\xc1")
 
 
-def test_calls_use_what_is_recovered_and_write_it_whole() -> None:
+def test_a_call_uses_a_recovered_object_and_repairs_its_image() -> None:
     stage = Stage(plugin)
     stage.store.receive(image(packed({"text": "stale"}, SWORD)))
     assert not stage.store.damaged()

@@ -1,4 +1,4 @@
-"""Searches find a text wherever it is in an object, in upper or lower case, and nothing else."""
+"""Case-insensitive substring search in the names and values of objects."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def image(name: str = "", **fields: Any) -> Image:
         ("дома", False),
     ],
 )
-def test_a_text_is_found_in_names_and_values(text: str, found: bool) -> None:
+def test_a_substring_is_found_in_names_and_values(text: str, found: bool) -> None:
     thing = image("Zoë", bag=[{"Golden Ring": 2}], home="Дом", shape={"shield": 1})
     assert TextSearch(text).among([image("ben"), thing], Masking()) == [thing] * found
 

@@ -120,7 +120,7 @@ def play_ok(stage: Stage, act: Any) -> Any:
         (lambda me: me.__dict__.update(gold=4), "gold", 4),
     ],
 )
-def test_every_way_to_change_a_field_is_noticed(stage: Stage, change: Any, field: str, value: Any) -> None:
+def test_every_way_to_change_a_field_is_detected(stage: Stage, change: Any, field: str, value: Any) -> None:
     outcome = play_ok(stage, lambda ctx, me: change(me) and None)
     assert [image.oid for image in outcome.images] == [ANN]
     assert stage.fields()[field] == stage.stored()[field] == value
@@ -420,7 +420,7 @@ def test_a_deleted_object_can_be_created_again_under_its_name(stage: Stage) -> N
         (lambda me: me.bag.extend("x" * 1000 for _ in range(2000)), "at most 1048576"),
     ],
 )
-def test_a_wrong_value_is_refused_with_kind_and_field(stage: Stage, change: Any, words: str) -> None:
+def test_an_invalid_value_is_refused_with_its_kind_and_field(stage: Stage, change: Any, words: str) -> None:
     assert play(stage, lambda ctx, me: change(me) and None).error.error == "plugin_error"
     assert words in stage.incidents[-1] and "player" in stage.incidents[-1]
     assert stage.fields() == stage.stored()

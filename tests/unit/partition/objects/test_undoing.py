@@ -38,7 +38,7 @@ def test_an_unchanged_object_is_restored_exactly_in_two_phases(present: Any, tar
 
 
 @given(MAPS, MAPS, MAPS)
-def test_only_the_difference_is_taken_back(before: Any, after: Any, present: Any) -> None:
+def test_only_the_difference_is_reversed(before: Any, after: Any, present: Any) -> None:
     try:
         result = reversed_in(present, after, before, RULES)
     except Conflict:

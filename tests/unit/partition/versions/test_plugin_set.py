@@ -1,4 +1,4 @@
-"""The choice of a group: its changes, and its stored form."""
+"""A group's plugin set: its changes and its stored form."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ def test_impossible_changes_are_refused() -> None:
         plugin_set.reloaded("world", ONE)
 
 
-def test_choice_and_code_are_stored_and_unused_code_deleted() -> None:
+def test_the_set_and_its_code_are_stored_and_unused_code_is_deleted() -> None:
     store, turn = Store(), TurnBuilder()
     objects = SystemObjects(store, turn)
     code = {ONE.digest: b"1" * (PLUGIN_PART_BYTES + 5), TWO.digest: b"2", CHAT.digest: b""}
@@ -72,7 +72,7 @@ def test_choice_and_code_are_stored_and_unused_code_deleted() -> None:
     write_plugin_set(objects, 7, second, code)
     assert read_code(store) == {digest: code[digest] for digest in (ONE.digest, TWO.digest)}
     entry = turn.finish().entry
-    assert entry is not None and len(entry.images) == 2  # the new code and the choice, not the old code
+    assert entry is not None and len(entry.images) == 2  # the new code and the set, not the old code
     write_plugin_set(objects, 7, second.detached("world"), code)
     assert read_code(store) == {} and len(store) == 1
     store.check_invariants()

@@ -1,4 +1,4 @@
-"""The plugins of a worker: loading the group's choice, and changes by operators."""
+"""The plugins of a worker: loading the group's plugin set, and changes by operators."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ class World:
     def __init__(self, config: ClusterConfig, node: Path) -> None:
         self.config, self.node = config, node
         self.store = Store()
-        self.ledger = SystemObjects(self.store, TurnBuilder())
+        self.system_objects = SystemObjects(self.store, TurnBuilder())
         self.manager = self.started()
 
     def started(self) -> VersionManager:
@@ -61,7 +61,7 @@ class World:
             more |= {"code": pack(folder).data, "folder": str(folder)}
         order = PluginChange.of({"action": action, "name": name, **more})
         plan = self.manager.plan(order, self.manager.plan_input(self.store))
-        return self.manager.switch(plan, self.manager.prepare(plan), self.store, self.ledger)
+        return self.manager.switch(plan, self.manager.prepare(plan), self.store, self.system_objects)
 
     def refused(self, action: str, name: str = "", folder: Path | None = None, **more: Any) -> str:
         """The error of a change; checks that nothing has changed."""
@@ -84,7 +84,7 @@ class World:
 @pytest.fixture
 def world(config: ClusterConfig, tmp_path: Path) -> Iterator[World]:
     made = World(config, tmp_path / "n1")
-    made.manager.store_plugin_set(made.store, made.ledger)
+    made.manager.store_plugin_set(made.store, made.system_objects)
     yield made
     made.manager.current.plugin_set.check_invariants()
 
@@ -93,7 +93,7 @@ def modules() -> int:
     return sum(name.startswith(PACKAGE) for name in sys.modules)
 
 
-def test_a_group_without_a_choice_uses_cluster_toml(world: World, tmp_path: Path) -> None:
+def test_a_group_without_a_plugin_set_uses_cluster_toml(world: World, tmp_path: Path) -> None:
     assert world.versions == {"pets": "1.0"} and world.manager.current.plugin_set.revision == 1
     plugin_folder(tmp_path / "pets", "pets", pets(1), version="9.0")
     again = world.started()
@@ -105,7 +105,7 @@ def test_a_group_without_a_choice_uses_cluster_toml(world: World, tmp_path: Path
     assert fresh.describe_plugins()[0]["folder"] == str(tmp_path / "pets")
 
 
-def test_a_stored_choice_does_not_depend_on_cluster_toml(world: World, tmp_path: Path) -> None:
+def test_a_stored_plugin_set_does_not_depend_on_cluster_toml(world: World, tmp_path: Path) -> None:
     (tmp_path / "pets" / "main.py").write_text("def broken(:")
     assert world.started().current.table.plugins == {"pets": "1.0"}
     versions = new_version_manager(world.config, tmp_path / "n9", 0)
@@ -115,14 +115,14 @@ def test_a_stored_choice_does_not_depend_on_cluster_toml(world: World, tmp_path:
     assert versions.configuration_failed
 
 
-def test_limits_of_cluster_toml_hold_in_groups_that_come_from_others(world: World, tmp_path: Path) -> None:
+def test_time_limits_of_cluster_toml_apply_after_a_split(world: World, tmp_path: Path) -> None:
     (plugin,) = world.config.plugins
     config = replace(world.config, plugins=(replace(plugin, groups=(0,), handler_timeout_ms=900),))
-    divided = new_version_manager(config, tmp_path / "n9", 4)
-    divided.load_configured()
-    divided.load(world.manager.current.plugin_set, read_code(world.store))
-    assert divided.current.table.plugins == {"pets": "1.0"}
-    assert divided.current.time_limits.of("pets") == 0.9
+    after_split = new_version_manager(config, tmp_path / "n9", 4)
+    after_split.load_configured()
+    after_split.load(world.manager.current.plugin_set, read_code(world.store))
+    assert after_split.current.table.plugins == {"pets": "1.0"}
+    assert after_split.current.time_limits.of("pets") == 0.9
 
 
 def test_attach_and_detach(world: World, tmp_path: Path) -> None:
@@ -191,7 +191,7 @@ def test_reload_and_rollback_with_migrations(world: World, tmp_path: Path) -> No
     assert world.runs() == "2.0"
 
 
-def test_the_paths_for_http_of_a_new_plugin_are_named(world: World, tmp_path: Path) -> None:
+def test_the_http_routes_of_a_new_plugin_are_reported(world: World, tmp_path: Path) -> None:
     code = (
         "from connserver import Context, HttpRequest, Plugin\n"
         'plugin = Plugin("desk", "1.0")\n'
@@ -202,7 +202,7 @@ def test_the_paths_for_http_of_a_new_plugin_are_named(world: World, tmp_path: Pa
     assert result["paths"] == ["POST /ring"]
 
 
-def test_a_rollback_uses_the_migrations_down_of_the_newer_version(world: World, tmp_path: Path) -> None:
+def test_a_rollback_uses_the_down_migrations_of_the_newer_version(world: World, tmp_path: Path) -> None:
     before = modules()
     newer = plugin_folder(tmp_path / "pets", "pets", pets(2, UP + DOWN), version="2.0")
     assert world.change("reload", "pets", newer)["way_back"] == ""
@@ -232,7 +232,7 @@ def test_a_stored_object_that_cannot_be_migrated_refuses_the_change(world: World
     assert "failed on 0000000000100000: KeyError: 'noise'" in world.refused("reload", "pets", newer)
 
 
-def test_a_backup_loads_a_new_choice_or_reports_why_not(world: World, tmp_path: Path) -> None:
+def test_a_backup_loads_a_new_plugin_set_or_reports_why_not(world: World, tmp_path: Path) -> None:
     backup = new_version_manager(world.config, tmp_path / "n2", 0)
     backup.load_configured()
     backup.load_from(world.store)
@@ -258,7 +258,7 @@ def test_a_backup_loads_a_new_choice_or_reports_why_not(world: World, tmp_path: 
     assert backup.describe_plugins()[0]["state"] == "attached"
 
 
-def test_an_unloadable_choice_is_replaced_by_the_content_of_its_folders(world: World, tmp_path: Path) -> None:
+def test_an_unloadable_plugin_set_is_reloaded_from_its_folders(world: World, tmp_path: Path) -> None:
     needed = tmp_path / "needed"
     needed.touch()
     folder = plugin_folder(tmp_path / "pets", "pets", pets(1, f"open({str(needed)!r})\n"), version="1.1")
@@ -275,7 +275,7 @@ def test_an_unloadable_choice_is_replaced_by_the_content_of_its_folders(world: W
     starts.load_from(world.store, last_resort=True)
     starts.load_from(world.store)  # as it is promoted
     assert starts.current.table.plugins == {"pets": "1.2"} and starts.problem == ""
-    starts.store_plugin_set(world.store, world.ledger)
+    starts.store_plugin_set(world.store, world.system_objects)
     assert world.started().current.table.plugins == {"pets": "1.2"}
 
 
@@ -318,7 +318,7 @@ def test_repaired_files_cannot_change_a_fixed_option(world: World, tmp_path: Pat
     assert worker.problem == ""
 
 
-def test_a_change_checked_against_an_older_choice_is_refused(world: World, tmp_path: Path) -> None:
+def test_a_change_checked_against_an_older_revision_is_refused(world: World, tmp_path: Path) -> None:
     newer = plugin_folder(tmp_path / "pets", "pets", pets(1), version="1.1")
     assert "were changed by another command" in world.refused("reload", "pets", newer, revision=0)
     with pytest.raises(Retryable, match=TRY_AGAIN):  # a backup that lags behind
@@ -470,7 +470,7 @@ def test_a_reload_cannot_abandon_idempotency_keys_but_a_rollback_can(world: Worl
         return plugin_folder(tmp_path / "pets", "pets", code)
 
     world.change("reload", "pets", with_route("'/pay'"))
-    world.ledger.put(OID, StoredAnswer(1, 0.0))
+    world.system_objects.put(OID, StoredAnswer(1, 0.0))
     assert 'add key_scope="POST /pay"' in world.refused("reload", "pets", with_route("'/new'"))
     world.change("reload", "pets", with_route("'/new', key_scope='/new'"))
     assert world.change("rollback", "pets")["paths"] == ["POST /pay"]
