@@ -8,7 +8,7 @@ immutable: each change returns a new one.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any, Protocol
+from typing import Any
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -18,6 +18,7 @@ from connserver.limits import PLUGIN_CODE_SLOTS, PLUGIN_PART_BYTES
 from connserver.protocol.ids import ObjectId, object_id
 from partition.callbacks.fixed_options import FixedOptions
 from partition.group.system_objects import Fields, SystemObjects
+from partition.objects.store import Store
 from partition.objects.stored_form import readable
 
 PLUGIN_SET_KIND = "cs.plugins"
@@ -186,26 +187,19 @@ def _version(fields: Mapping[str, Any] | None) -> Version | None:
 # --- in the group's state ---
 
 
-class Objects(Protocol):
-    """The methods of a store that are used here."""
-
-    def image(self, oid: int) -> Any: ...
-    def images(self, kind: str = "") -> Any: ...
-
-
 def plugin_set_oid(first_partition: int) -> ObjectId:
     """The id of the object that holds a group's plugin set."""
     return object_id(first_partition, PLUGIN_SET_LOCAL)
 
 
-def read_plugin_set(store: Objects, first_partition: int) -> PluginSet | None:
+def read_plugin_set(store: Store, first_partition: int) -> PluginSet | None:
     """Return a group's stored plugin set, or None if it has none yet or the object is damaged."""
     image = store.image(plugin_set_oid(first_partition))
     records = [] if image is None or image.kind != PLUGIN_SET_KIND else list(readable([image]))
     return PluginSet.of(records[0][1]) if records else None
 
 
-def read_code(store: Objects) -> dict[str, bytes]:
+def read_code(store: Store) -> dict[str, bytes]:
     """Return all stored packages by digest. A package with a missing chunk is left out."""
     parts: dict[str, dict[int, bytes]] = {}
     counts: dict[str, int] = {}
