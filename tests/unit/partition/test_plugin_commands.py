@@ -5,11 +5,11 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any
 from unittest.mock import Mock
 
 from connserver.cluster.messages import AdminReply, AdminRequest, Image
 from connserver.config import load_cluster
+from connserver.errors import ClusterError
 from connserver.plugin.package import pack
 from partition.objects.store import Store
 from partition.plugin_commands import PLUGIN_CHECK, PLUGIN_SET, PluginCommands
@@ -81,9 +81,11 @@ class Primary:
         loop = asyncio.get_running_loop()
         reply: asyncio.Future[AdminReply] = loop.create_future()
 
-        def run_command(number: int, operate: Callable[[], tuple[Any, str]]) -> None:
+        def run_command(number: int, operate: Callable[[], object]) -> None:
             try:
-                reply.set_result(AdminReply(number, *operate()))
+                reply.set_result(AdminReply(number, operate(), ""))
+            except ClusterError as error:
+                reply.set_result(AdminReply.failure(number, error))
             except Exception as error:
                 reply.set_exception(error)
 
