@@ -25,7 +25,7 @@ COMMIT = "8b4a15b"
 SHARED = ("Status", "Write", "Publish", "SendTo", "SendToWorker", "ReplicaAlert")
 """What the simulator compares by identity."""
 PACKAGES = ("connserver", "gossip")
-SHARED_MODULES = {"connserver.errors": errors, "connserver.cluster.messages.workers": workers}
+SHARED_MODULES = {"connserver.errors": errors, "connserver.messages.workers": workers}
 """Today's modules under their names in that release. The simulator catches and matches their classes."""
 
 
@@ -69,7 +69,7 @@ def _load(folder: Path) -> Core:
     replicas.ReplicaSet = _with_todays_interface(replicas.ReplicaSet)
     import_module("gossip.consensus.replica").Replica.closing = None
     wire, encoding = import_module("gossip.consensus.wire"), import_module("gossip.wal.encoding")
-    return Core(import_module("connserver.cluster.feature_levels").KNOWN, replicas, wire, encoding)
+    return Core(import_module("connserver.levels").KNOWN, replicas, wire, encoding)
 
 
 def _with_todays_interface(older: Any) -> Any:

@@ -41,7 +41,7 @@ AFTER_S = 0.25
 
 NOT_OF_A_TRADE = {
     "primary.receive: _streams.outputs": "the log takes nothing for a long time, and clients are refused",
-    "splitter.learn: _outbox.send": "the other group was divided",
+    "split.learn: _outbox.send": "the other group was divided",
     "call_routing.deliver_local: _outbox.send": "more than four mebibytes in one turn",
     "primary.receive_own_outbox: _intake.outbox_messages": "over a thousand local calls in one turn",
 }
