@@ -40,7 +40,6 @@ from gateway.authentication import authenticator
 from gateway.binding import Binding
 from gateway.certificate import Certificate
 from gateway.connection.before_login import Rules
-from gateway.connection.buffered import BufferedClientProtocol
 from gateway.connection.client_protocol import ELSEWHERE, ClientProtocol
 from gateway.connection.client_writer import ClientWriter
 from gateway.connection.connection_deadlines import REPLY_TIMEOUT_S
@@ -136,7 +135,6 @@ class Gateway:
         self._timer: asyncio.Handle | None = None
         self.deadlines: Deadlines[int] = Deadlines(loop.time(), self._wake_at)
         self.clients: dict[int, ClientProtocol] = {}
-        self.read_buffer = bytearray(65_536)
         self.counts = Counts()
         self.connection_problems = ConnectionProblems()
         self.on_status: Callable[[str], None] = lambda waiting: None
@@ -435,16 +433,15 @@ async def _serve(loop: asyncio.AbstractEventLoop, options: ProcessOptions) -> in
     lifeline = Lifeline(loop, options, stop)
     on_closed = partial(stop, "the terminal was closed") if options.joined else None
     hangup = Hangup(loop, gateway.read_again, on_closed)
-    is_uvloop = type(loop).__module__.startswith("uvloop")
 
     def accept() -> asyncio.Protocol:
         if lag_ms := options.config.local.lag_ms:
             return LaggedConnection(loop, ClientProtocol(gateway), lag_ms / 1000)
-        return ClientProtocol(gateway) if is_uvloop else BufferedClientProtocol(gateway)
+        return ClientProtocol(gateway)
 
     try:
         first = listen(Endpoint.parse(options.listen), gateway.rules.keepalive_ms)
-        sockets = [first, *(first.dup() for _ in range(ACCEPTS_PER_TURN - 1 if is_uvloop else 0))]
+        sockets = [first, *(first.dup() for _ in range(ACCEPTS_PER_TURN - 1))]
         servers = [await loop.create_server(accept, sock=sock, backlog=BACKLOG) for sock in sockets]
     except OSError as error:
         log.error("gateway.cannot_listen", endpoint=options.listen, reason=str(error))

@@ -58,12 +58,9 @@ def process_loop() -> asyncio.AbstractEventLoop:
 
 
 def new_loop() -> asyncio.AbstractEventLoop:
-    """A uvloop event loop, or the standard one, which takes about three times as much CPU, where uvloop is
-    missing."""
-    try:
-        import uvloop
-    except ImportError:
-        return asyncio.new_event_loop()
+    """Create a uvloop event loop, which needs about a third of the CPU time of the standard one."""
+    import uvloop  # here, so that commands that only open a socket start faster
+
     return uvloop.new_event_loop()
 
 

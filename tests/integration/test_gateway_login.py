@@ -1,4 +1,4 @@
-"""A real gateway process with tokens, TLS, proxies, and without uvloop."""
+"""A real gateway process with tokens, TLS and proxies."""
 
 from __future__ import annotations
 
@@ -145,10 +145,8 @@ def test_limits_behind_a_proxy_use_the_clients_addresses(tmp_path: Path) -> None
         assert [answer.get("error") for answer in answers] == [None, None, None, "overloaded"]
 
 
-def test_the_gateway_works_without_uvloop(tmp_path: Path) -> None:
-    (tmp_path / "uvloop.py").write_text("raise ImportError")
-    environ = {"PYTHONPATH": str(tmp_path)}
-    with running(tmp_path, groups=1, environ=environ) as (cluster, gateway), contextlib.ExitStack() as stack:
+def test_the_gateway_serves_large_requests_half_closed_sockets_and_websockets(tmp_path: Path) -> None:
+    with running(tmp_path, groups=1) as (cluster, gateway), contextlib.ExitStack() as stack:
         client = stack.enter_context(Client(gateway.port))
         client.ask(msg="login", user="ann")
         big = "x" * 60_000
