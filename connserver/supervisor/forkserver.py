@@ -10,7 +10,8 @@ Invariants:
 * No signal but SIGKILL ends it, because its children would be killed before they have closed their logs.
 
 Requests and events are lines of JSON on the control socket. Modules are given as `role=module` and imported
-in that order; a request waits until the module of its role is imported.
+in that order; a request waits until the module of its role is imported. A module given with `--on-demand`
+is imported by the child instead.
 """
 
 from __future__ import annotations
@@ -27,7 +28,6 @@ import sys
 import time
 import traceback
 from collections.abc import Iterable
-from types import ModuleType
 from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 from msgspec import Struct
@@ -62,7 +62,7 @@ class ForkedChild(Struct, frozen=True):
     """Returned by `serve` in a new process: the module and options that it must run. `config`: its
     configuration as text, if that is not the one of the fork server."""
 
-    module: ModuleType
+    module: str
     options: dict[str, Any]
     config: str | None
 
@@ -92,11 +92,15 @@ class Lines:
 class ForkServer:
     """The event loop: imports modules, forks on request, and reports status lines and exits."""
 
-    def __init__(self, control: socket.socket, loads: Iterable[str], lifeline: int) -> None:
+    def __init__(
+        self, control: socket.socket, loads: Iterable[str], lifeline: int, on_demand: Iterable[str] = ()
+    ) -> None:
         self._control = control
         self._loads = [load.split("=", 1) for load in loads]
         self._lifeline = lifeline
-        self._modules: dict[str, ModuleType | str] = {}
+        self._modules = dict(entry.split("=", 1) for entry in on_demand)
+        """The entry module of each role that can be started."""
+        self._import_errors: dict[str, str] = {}
         self._requests: list[dict[str, Any]] = []
         self._reader = Lines(REQUEST_BYTES)
         self._children: dict[int, Child] = {}
@@ -142,15 +146,18 @@ class ForkServer:
 
     def _load_next(self) -> None:
         role, name = self._loads.pop(0)
+        problem = ""
         try:
-            module: ModuleType | str = importlib.import_module(name)
+            importlib.import_module(name)
         except Exception as error:
             traceback.print_exc()
-            module = f"cannot import {name}: {type(error).__name__}: {error}"
+            problem = f"cannot import {name}: {type(error).__name__}: {error}"
         if system.thread_count() > 1:
-            module = f"importing {name} started a thread, which does not survive a fork; start it in main()"
-        if role:
-            self._modules[role] = module
+            problem = f"importing {name} started a thread, which does not survive a fork; start it in main()"
+        if problem:
+            self._import_errors[role] = problem
+        elif role:
+            self._modules[role] = name
 
     # --- requests -------------------------------------------------------------------------------
 
@@ -177,19 +184,19 @@ class ForkServer:
         waiting, self._requests = self._requests, []
         for request in waiting:
             options = request["options"]
-            module = self._modules.get(options["role"])
-            if module is None and self._loads:
-                self._requests.append(request)
-            elif isinstance(module, ModuleType):
-                child = self._fork(module, options, request.get("config"))
+            role = options["role"]
+            if role in self._modules:
+                child = self._fork(self._modules[role], options, request.get("config"))
                 if child is not None:
                     return child
+            elif self._loads and role not in self._import_errors:
+                self._requests.append(request)
             else:
-                reason = module or f"unknown role {options['role']}"
+                reason = self._import_errors.get(role, f"unknown role {role}")
                 self._send({"event": "exited", "name": options["name"], "pid": 0, "reason": reason})
         return None
 
-    def _fork(self, module: ModuleType, options: dict[str, Any], config: str | None) -> ForkedChild | None:
+    def _fork(self, module: str, options: dict[str, Any], config: str | None) -> ForkedChild | None:
         status, status_write = os.pipe()
         parent = os.getpid()
         gc.freeze()
@@ -346,7 +353,7 @@ def run_child(child: ForkedChild, config: ClusterConfig) -> int:
     os.dup2(log, 2)
     os.close(null)
     os.close(log)
-    return process.run(options, child.module.main)
+    return process.run(options, lambda options: importlib.import_module(child.module).main(options))
 
 
 def main() -> NoReturn:
@@ -361,12 +368,15 @@ def main() -> NoReturn:
     parser.add_argument("--control-fd", type=int, required=True)
     parser.add_argument("--lifeline-fd", type=int, required=True)
     parser.add_argument("--load", action="append", default=[], metavar="ROLE=MODULE")
+    parser.add_argument("--on-demand", action="append", default=[], metavar="ROLE=MODULE")
     given = parser.parse_args()
     gc.disable()
     system.prctl(system.PR_SET_CHILD_SUBREAPER, 1)
     system.set_process_name("forkserver")
     config = from_text(sys.stdin.read())
-    server = ForkServer(socket.socket(fileno=given.control_fd), given.load, given.lifeline_fd)
+    server = ForkServer(
+        socket.socket(fileno=given.control_fd), given.load, given.lifeline_fd, given.on_demand
+    )
     child = server.serve()
     if child is None:
         server.end_all()

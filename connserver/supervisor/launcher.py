@@ -127,10 +127,12 @@ class ForkLauncher(Launcher):
         loop: asyncio.AbstractEventLoop,
         locations: Locations,
         loads: list[str],
+        on_demand: list[str],
         on_event: OnEvent,
     ) -> None:
         super().__init__(loop, locations, on_event)
-        self._loads = loads
+        self._module_arguments = [part for load in loads for part in ("--load", load)]
+        self._module_arguments += [part for entry in on_demand for part in ("--on-demand", entry)]
         self._control: socket.socket | None = None
         self._server = 0
         self._server_config: ClusterConfig | None = None
@@ -171,7 +173,7 @@ class ForkLauncher(Launcher):
             # The socket blocks: it is full only if the fork server hangs.
             command = [sys.executable, "-P", "-m", "connserver.supervisor.forkserver"]
             command += ["--control-fd", str(theirs.fileno()), "--lifeline-fd", str(self._lifeline)]
-            command += [part for load in self._loads for part in ("--load", load)]
+            command += self._module_arguments
             try:
                 with system.anonymous_file("config", config.encode()) as given:
                     self._server = self._start(FORK_SERVER, command, (theirs.fileno(),), given.fileno())

@@ -64,9 +64,10 @@ MODULES: Final = {
     STORAGE: "connserver.supervisor.storage_process",
     **ENTRY_MODULES,
     METRICS: "connserver.supervisor.metrics.process",
-    CONSOLE: "connserver.supervisor.console_process",
 }
-"""The module of each role, in the order in which they are needed."""
+"""The entry module of each role, in the order in which they are needed. The caller adds the console's."""
+ON_DEMAND_ROLES: Final = (CONSOLE,)
+"""Roles that few hosts run. The fork server does not preload their modules, which saves memory."""
 PRELOADED: Final = ("connserver.telemetry", "msgpack", "orjson", "zmq", "uvloop", "psycopg")
 """Packages that processes import only when they run; the fork server imports them before."""
 STARTS_PER_CORE: Final = 4
@@ -106,20 +107,18 @@ class Supervisor:
         config: ClusterConfig,
         locations: Locations,
         *,
-        modules: dict[str, str] | None = None,
-        forking: bool | None = None,
+        modules: dict[str, str],
         on_change: Callable[[], None] = lambda: None,
         on_note: Callable[[str, str, str], None] = lambda event, name, detail: None,
         on_settings: Callable[[ClusterConfig], None] = lambda config: None,
     ) -> None:
-        forking = can_fork() if forking is None else forking
         self._loop = loop
         self._configs = NodeConfigs(locations, config)
         self._locations = locations
         self._on_change = on_change
         self._on_note = on_note
         self._on_settings = on_settings
-        self._forking = forking
+        self._forking = can_fork()
         self.removed = ""
         """Why all processes stop, if the nodes of this host were removed from the cluster."""
         self._placement = default_placement(config)
@@ -137,13 +136,13 @@ class Supervisor:
         self._full_disk = ""
         """What is wrong if the log files have a disk of their own and it is full."""
         self._ended = loop.create_future()
-        programs = MODULES if modules is None else modules
         self._launcher: ForkLauncher | SpawnLauncher
-        if forking:
-            loads = loading_order(programs, config.auth.provider)
-            self._launcher = ForkLauncher(loop, locations, loads, self._handle)
+        if self._forking:
+            loads = loading_order(modules, config.auth.provider)
+            on_demand = [f"{role}={module}" for role, module in modules.items() if role in ON_DEMAND_ROLES]
+            self._launcher = ForkLauncher(loop, locations, loads, on_demand, self._handle)
         else:
-            self._launcher = SpawnLauncher(loop, locations, started_as(programs), self._handle)
+            self._launcher = SpawnLauncher(loop, locations, started_as(modules), self._handle)
 
     async def run(self) -> None:
         """Start all processes, and return when all have stopped."""
@@ -387,7 +386,9 @@ def loading_order(modules: dict[str, str], provider: str = "") -> list[str]:
     `provider`: how users log in.
     """
     first = [f"{STORAGE}={modules[STORAGE]}"]
-    others = [f"{role}={module}" for role, module in modules.items() if role != STORAGE]
+    others = [
+        f"{role}={module}" for role, module in modules.items() if role not in (STORAGE, *ON_DEMAND_ROLES)
+    ]
     preloaded = (*PRELOADED, "connserver.auth.tokens") if provider in ("hmac", "jwt") else PRELOADED
     return [*first, *(f"={module}" for module in preloaded), *others]
 

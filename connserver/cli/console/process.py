@@ -10,7 +10,7 @@ from connserver.cli.console.access import Access
 from connserver.cli.console.caller import Console
 from connserver.cli.console.server import ConsoleServer
 from connserver.config import Endpoint
-from connserver.runtime.process import Lifeline, ProcessOptions
+from connserver.runtime.process import Lifeline, ProcessOptions, run_spawned
 from connserver.supervisor.wanted_console import keep, read_wanted
 from connserver.transport.driver import process_loop
 from gateway.certificate import server_context
@@ -49,3 +49,7 @@ def main(options: ProcessOptions) -> int:
     """Serve until the supervisor stops this process; returns the exit status."""
     loop = process_loop()
     return loop.run_until_complete(_serve(loop, options))
+
+
+if __name__ == "__main__":
+    run_spawned(main)

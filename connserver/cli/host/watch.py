@@ -23,6 +23,8 @@ if TYPE_CHECKING:
 
     Companion = Callable[[Supervisor], Coroutine[Any, Any, None]]
 
+CONSOLE_MODULE: Final = "connserver.cli.console.process"
+"""The entry module of the console process, which is a layer above the supervisor."""
 UPDATE_DELAY_S: Final = 0.02
 """Changes of the table within this time are shown together."""
 POLL_S: Final = 0.5
@@ -104,6 +106,7 @@ class Watch:
         tasks: Mapping[str, str],
         on_settings: Callable[[ClusterConfig], None],
     ) -> None:
+        from connserver.supervisor.plan import CONSOLE
         from connserver.supervisor.shell import MODULES, Supervisor
 
         self._reporter = reporter
@@ -118,7 +121,7 @@ class Watch:
             loop,
             config,
             locations,
-            modules={**MODULES, **tasks},
+            modules={**MODULES, CONSOLE: CONSOLE_MODULE, **tasks},
             on_change=self._schedule_update,
             on_note=reporter.note,
             on_settings=on_settings,
