@@ -1,8 +1,8 @@
-"""What a gossip process does in the archive: raises eras, and reads and takes it over for `recover`.
+"""A gossip process's access to the archive: raising eras, and reading or taking it over for `recover`.
 
-Invariant: the archive is raised after the log, never before. Every node that serves in the new era tries it,
-so that `recover` works without PostgreSQL, and nothing is lost if a gossip process crashes in between.
-PostgreSQL is accessed in a thread, so the event loop never waits for it.
+Invariant: the archive's era is raised after the log's, never before. Every node that serves in the new era
+attempts it, so `recover` works without PostgreSQL, and a gossip process that crashes in between loses
+nothing. PostgreSQL is accessed from a thread, so the event loop never waits for it.
 """
 
 from __future__ import annotations
@@ -30,12 +30,12 @@ from gossip.consensus.recovery import FIRST_ERA
 
 NORMAL = "normal"
 RETRY_S = Backoff(0.5, 5.0)
-"""First and longest wait after PostgreSQL was unreachable; it doubles in between."""
+"""The backoff after PostgreSQL was unreachable."""
 CHECK_S = 30.0
-"""A raised row is checked again after this time, because PostgreSQL may be restored from a backup. Not if
-the group has not changed, so that PostgreSQL can sleep."""
+"""A raised row is checked again after this time, because PostgreSQL may have been restored from a backup.
+Unchanged groups are skipped, so that PostgreSQL can stay idle."""
 FRESH_S = 2.0
-"""For this time the state of the archive is not read again."""
+"""How long the state read from the archive is cached."""
 
 log = telemetry.get_logger(__name__)
 limited_log = telemetry.RateLimited(log)
@@ -51,7 +51,7 @@ class EraUpdates:
         self._retry_at: dict[int, float] = {}
         self._check_at: dict[int, float] = {}
         self._commits: dict[int, int] = {}
-        """Up to which op each group had committed then."""
+        """Each group's commit index at the last attempt."""
 
     def due(self, rows: Iterable[GroupPosition], now: float) -> list[tuple[int, int]]:
         """Returns (group, era) of all groups to raise now; then `raised` or `failed` must be called for each.
@@ -75,7 +75,7 @@ class EraUpdates:
         return found
 
     def raised(self, group: int, now: float) -> bool:
-        """The archive is in the requested era, or a later one. Returns whether it was not before."""
+        """Record that the archive is in the requested era or a later one. Returns whether that is news."""
         era = self._busy.pop(group)
         is_new = era != self._raised.get(group)
         self._raised[group], self._check_at[group] = era, now + CHECK_S
@@ -83,7 +83,7 @@ class EraUpdates:
         return is_new
 
     def failed(self, group: int, now: float) -> None:
-        """PostgreSQL was unreachable."""
+        """Schedule a retry, because PostgreSQL was unreachable."""
         del self._busy[group]
         count = self._failures[group] = self._failures.get(group, 0) + 1
         self._retry_at[group] = now + RETRY_S.delay(count)
@@ -94,7 +94,6 @@ class EraUpdates:
         return min([at for at in times if at > after], default=None)
 
     def check_invariants(self) -> None:
-        """What holds after every event; called by the tests."""
         assert not self._busy.keys() & self._retry_at.keys(), "being raised and waiting for a retry"
         assert self._retry_at.keys() <= self._failures.keys()
         assert not self._busy.keys() & self._check_at.keys(), "being raised and waiting for a check"

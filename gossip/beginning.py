@@ -1,4 +1,4 @@
-"""What a gossip process finds when it starts: its configuration, and what it has stored in its folder."""
+"""The initial state of a gossip process, read from its configuration and its folder."""
 
 from __future__ import annotations
 
@@ -32,11 +32,11 @@ log = telemetry.get_logger(__name__)
 
 
 class Beginning(Struct, frozen=True, kw_only=True):
-    """What a gossip process finds when it starts.
+    """The initial state of a gossip process.
 
-    `boot`: the random number by which workers recognise this start. `wall_ms()`: the Unix time, for the start
-    of alerts. `clock()`: seconds that also advance within an event, to measure the cost of updates.
-    `crashes`: of workers, that were not reported yet. `level`: the one that the cluster uses.
+    `boot` is the random instance id by which workers recognise this process. `wall_ms()` returns the Unix
+    time, for the start of alerts. `clock()` returns seconds and also advances within an event, to measure the
+    cost of updates. `crashes` are the unreported crashes of workers, and `level` is the active feature level.
     """
 
     identity: NodeIdentity
@@ -53,7 +53,8 @@ class Beginning(Struct, frozen=True, kw_only=True):
 
 
 def begin(config: ClusterConfig, node: str, folder: NodeFolder, timing: MembershipTiming) -> Beginning:
-    """The state of a process that starts. ClusterError if its folder cannot be used."""
+    """Read the initial state and store the next incarnation. Raises ClusterError if the folder is
+    unusable."""
     damaged = False
     try:
         placement = folder.placement()

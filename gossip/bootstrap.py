@@ -1,15 +1,15 @@
-"""How a node gets the placement of the partition groups, and whether it may serve with it. Pure.
+"""How a node obtains the placement of the partition groups, and whether it may serve with it. No I/O.
 
-Invariant: the placement is computed only at the first start of the cluster, because the data of a group is
-where the group was placed, and because the placement contains the cluster's id. Therefore:
+Invariant: the placement is computed only at the cluster's first start, because a group's data is wherever the
+group was placed, and because the placement contains the cluster id. Therefore:
 
-* A node that has a placement uses it, whatever the file says, and follows what replicas report of moves.
+* A node that has a placement uses it, whatever cluster.toml says, and updates it as replicas report moves.
 * A node without one takes it from any node that has one.
-* The first node of cluster.toml computes it once all nodes have answered and none has one, which is the
-  first start. A majority is not enough: a node that is away may be the only one that has not lost its folder.
-  A node whose placement file is damaged never computes it.
-* Nodes with different placements are of different clusters. They ignore each other's logs, an alert says so,
-  and those of the minority serve nothing.
+* The first node in cluster.toml computes it once all nodes have answered and none has one. A majority is not
+  enough, because an offline node may be the only one that still has its folder. A node whose placement file
+  is damaged never computes it.
+* Nodes with different placements belong to different clusters. They ignore each other's logs and raise an
+  alert, and the minority serves nothing.
 """
 
 from __future__ import annotations
@@ -28,8 +28,10 @@ from gossip.placement.placement import Placement, compute, from_rows, misfit, ne
 
 
 class Decision(Struct, frozen=True):
-    """What a node without a placement does: use `placement`, or ask the nodes `ask`. `wait`: why it waits.
-    `is_first`: the cluster is new, and begins with this placement."""
+    """The next step of a node without a placement: use `placement`, or request it from the nodes in `ask`.
+
+    `wait` says why it is waiting. `is_first` means that the cluster is new and starts with this placement.
+    """
 
     placement: Placement | None = None
     is_first: bool = False
@@ -38,7 +40,7 @@ class Decision(Struct, frozen=True):
 
 
 class Bootstrap:
-    """Decides how a node without a placement gets one. `random`: becomes the id if this node computes it."""
+    """Decides how a node without a placement gets one. `random` becomes the id of a new cluster."""
 
     def __init__(self, identity: NodeIdentity, *, damaged: bool, random: int) -> None:
         self._identity = identity
@@ -46,22 +48,21 @@ class Bootstrap:
         self._random = random
         self._digests: dict[str, str] = {}
         self._others: dict[str, None] = {}
-        """Peers with other nodes in their cluster.toml."""
+        """Peers whose cluster.toml lists different nodes."""
         self._received: dict[str, Placement] = {}
 
     def heartbeat(self, peer: str, digest: str, nodes: str = "") -> None:
-        """An accepted peer has the placement with this digest, or none (""). `nodes`: see NodeIdentity."""
+        """Record an accepted peer's placement digest ("" if it has none) and `NodeIdentity.nodes`."""
         self._digests[peer] = digest
         self._others.pop(peer, None)
         if nodes not in ("", self._identity.nodes):
             self._others[peer] = None
 
     def receive(self, placement: Placement) -> None:
-        """An accepted peer has sent its placement."""
+        """Record the placement that an accepted peer has sent."""
         self._received[placement.digest] = placement
 
     def decide(self) -> Decision:
-        """What to do now."""
         known = Counter(filter(None, self._digests.values()))
         if known:
             return self._take(known)
@@ -102,8 +103,10 @@ class Bootstrap:
 
 
 class NodePlacement:
-    """This node's placement, and whether it may serve with it. `stored`: the one on disk. `random`: a number
-    for the id of a new cluster."""
+    """This node's placement, and whether the node may serve with it.
+
+    `stored` is the placement on disk. `random` becomes the id of a new cluster.
+    """
 
     def __init__(
         self, identity: NodeIdentity, stored: Placement | None, *, damaged: bool, random: int
@@ -116,33 +119,35 @@ class NodePlacement:
 
     @property
     def digest(self) -> str:
-        """That of the placement, or ""."""
+        """The placement's digest, or "" if there is no placement yet."""
         return self.placement.digest if self.placement else ""
 
     @property
     def cluster_id(self) -> str:
-        """That of the placement, or ""."""
+        """The cluster id, or "" if there is no placement yet."""
         return self.placement.cluster_id if self.placement else ""
 
     @property
     def usable(self) -> Placement | None:
-        """The placement, if cluster.toml fits it."""
+        """The placement, unless cluster.toml conflicts with it."""
         return None if self._misfit else self.placement
 
     def heartbeat(self, peer: str, digest: str, nodes: str = "") -> None:
-        """An accepted peer has the placement with this digest, or none (""). `nodes`: see NodeIdentity."""
+        """See `Bootstrap.heartbeat`."""
         self._bootstrap.heartbeat(peer, digest, nodes)
 
     def receive(self, message: Introduction) -> None:
-        """An accepted peer has sent its placement. ValueError if it makes no sense."""
+        """Record the placement in an accepted peer's Introduction. Raises ValueError if it is invalid."""
         if self.placement is None and message.placement:
             found = message.cluster_id, message.placement, message.since, message.digest, message.even
             divided = message.divided
             self._bootstrap.receive(from_rows(self._identity.cluster, *found, divided))
 
     def follow(self, reports: Iterable[GroupPosition], groups: Groups, *, even: bool) -> bool:
-        """Follow what replicas report, and which groups there are. `even`: another node, or the operator,
-        wants groups to be spread evenly. Returns whether the placement has changed."""
+        """Update the placement from replicas' reports and the current groups. Returns whether it changed.
+
+        `even` means that another node or the operator wants the groups to be spread evenly.
+        """
         before = self.placement
         if before is None:
             return False
@@ -160,7 +165,7 @@ class NodePlacement:
         return digest in ("", self.digest)
 
     def decide(self) -> Decision:
-        """What to do to get a placement. One that is decided is used from now on."""
+        """The next step towards a placement. Once one is decided, it is used from then on."""
         if self.placement is not None:
             return Decision()
         decision = self._bootstrap.decide()
@@ -174,7 +179,7 @@ class NodePlacement:
             return self._waiting
         if self._misfit:
             return self._misfit
-        last = self._last_refusal  # kept, because this is called for every message of the logs
+        last = self._last_refusal  # cached, because this runs for every message of the logs
         if last is not None and last[0] is self.placement and last[1] == others:
             return last[2]
         compared = verdict(self.placement.digest, others)

@@ -1,7 +1,7 @@
-"""The gossip process: runs `gossip.node` with sockets, files and the clock, and `gossip.workers.log_shell`.
+"""The gossip process: the I/O shell of `gossip.node`, which also hosts `gossip.workers.log_shell`.
 
-It is ready as soon as its sockets are open, and waits for no other node. Effects are performed in order, and
-the process exits if it cannot store something, so nothing is sent that depends on a write that failed.
+The process is ready as soon as its sockets are open, without waiting for other nodes. It performs effects in
+order and exits if it cannot store something, so nothing that depends on a failed write is ever sent.
 """
 
 from __future__ import annotations
@@ -64,10 +64,10 @@ from gossip.workers.log_shell import LOG_TOPIC, LogShell
 from gossip.workers.replication import WORKER_MESSAGES, GroupsChanged
 
 EARLY_TICK, LATE_TICK = 0.7, 1.7
-"""A tick may come so early or late, in intervals, to share a wake-up with a heartbeat of the logs. With the
-default settings there is always one within this time; otherwise each node would wake the others once more."""
+"""The window for a tick, in intervals, so that it can share a wakeup with a log heartbeat. With the default
+settings one always falls within the window; otherwise each node would wake the others once more."""
 ONLY_NODE = MembershipTiming(heartbeat_s=0.6)
-"""The only node of a cluster has no other to send heartbeats to. It looks at the time for its alerts."""
+"""The only node of a cluster sends no heartbeats, and ticks only to update its alerts."""
 LINGER_S = 0.05
 """Time for ZeroMQ to send the last heartbeat before its sockets are closed."""
 
@@ -292,7 +292,7 @@ class Daemon:
             self._perform(self._node.receive_local(identity, message, self._loop.time()))
 
     def _from_stranger(self, payload: bytes) -> bytes:
-        """A removed node can ask for the settings in force, and so finds out that it was removed."""
+        """Send the active settings to an unknown node, so that a removed node learns of its removal."""
         is_asked = isinstance(_read(payload, "stranger"), GetSettings)
         return encode(self._node.settings.answer("").message) if is_asked else b""
 
@@ -313,7 +313,7 @@ class Daemon:
     # --- called by the log shell --------------------------------------------------------------------
 
     def groups_changed(self, change: GroupsChanged) -> None:
-        """Replicas or workers of this node have changed."""
+        """Handle a change of this node's replicas or workers."""
         self._eras.update(change.positions)
         self._perform(self._node.groups_changed(change, self._loop.time()))
 
@@ -414,10 +414,10 @@ class Daemon:
         assert self._links is not None
         return self._links
 
-    # --- the end ------------------------------------------------------------------------------------
+    # --- shutdown -----------------------------------------------------------------------------------
 
     def _on_exception(self, loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
-        """There is a bug, and the state may be wrong: exit, and the supervisor starts a new process."""
+        """Exit on an unhandled exception, since the state may be corrupt. The supervisor restarts us."""
         error = context.get("exception")
         facts = telemetry.describe(error) if isinstance(error, BaseException) else {}
         log.error("gossip.broken", what=str(context.get("message", "")), **facts)
@@ -433,7 +433,7 @@ class Daemon:
 
 
 def _refuse_unknown(folder: Path, logs: LogShell) -> None:
-    """ClusterError if there are logs, because without the placement they may be those of another cluster."""
+    """Raise ClusterError if logs exist without a placement, since they may be another cluster's."""
     if logs.machine.set.replicas:
         raise ClusterError(
             f"{folder} has logs of partition groups, but no file `placement` that says of which cluster they "

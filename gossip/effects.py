@@ -50,13 +50,13 @@ class StorePlacement(Struct, frozen=True):
 
 
 class StoreLevel(Struct, frozen=True):
-    """Store the level that the cluster uses. If that fails, the process exits."""
+    """Store the active feature level. If that fails, the process exits."""
 
     level: int
 
 
 class StoreSettings(Struct, frozen=True):
-    """Store the settings in force. If that fails, the process exits."""
+    """Store the active settings. If that fails, the process exits."""
 
     settings: NodeSettings
 
@@ -69,10 +69,10 @@ class Reconnect(Struct, frozen=True):
 
 
 class Place(Struct, frozen=True):
-    """This node has replicas of these groups, on these nodes, and may serve them.
+    """Host replicas of `groups`, which maps each to its current nodes, and allow them to serve.
 
-    `level`: what they may send and write. `wanted`: where each group of the cluster should be now. `since`:
-    the present roster of each group.
+    `level` is the active feature level. `wanted` is the target configuration of every group in the cluster,
+    and `since` identifies each group's current configuration.
     """
 
     cluster_id: str

@@ -1,8 +1,8 @@
-"""Answers gateways that run on machines without a cluster.toml (`cs-cluster gateway --join`).
+"""Serves the configuration to gateways on machines without a cluster.toml (`cs-cluster gateway --join`).
 
-They connect to the socket of the gossip processes, which admits only members of the cluster, and get the
-configuration with the secrets that a gateway needs. Without encryption these would be readable in the
-network, so then they get nothing.
+They connect to the gossip processes' socket, which admits only members of the cluster, and receive the
+configuration with the secrets that a gateway needs. Without encryption those would be readable on the
+network, so the request is refused.
 """
 
 from __future__ import annotations
@@ -13,11 +13,11 @@ from connserver.config import ClusterConfig
 from connserver.config.serialization import to_text, without_secrets
 
 FROM_GATEWAYS = (GatewayReport, GetRoutes)
-"""The other messages that such a gateway sends, as the gateways of this node do."""
+"""The other messages that a joined gateway sends, like any gateway of this node."""
 
 
 def configuration(config: ClusterConfig, node: str, level: int, request: GetConfiguration) -> Configuration:
-    """The reply of this node to a gateway that wants to join. `level`: the one that the cluster uses."""
+    """The reply to a gateway that wants to join. `level` is the active feature level."""
     if config.cluster_secret_file is None:
         return Configuration(
             node, "", {}, "its cluster has no secret, so gateways cannot join; see `cs-cluster keygen`"

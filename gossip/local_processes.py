@@ -1,7 +1,8 @@
-"""Handles messages of this node's gateways, its supervisor and administrators. Pure.
+"""Handles messages from this node's gateways, its supervisor and administrators. No I/O.
 
-Invariant: a message is accepted only from an identity of its kind, so that a second program on the socket
-cannot answer for a worker. What workers send about their logs goes to `gossip.workers.replication`.
+Invariant: each kind of message is accepted only from the matching kind of identity, so that another program
+on the socket cannot answer for a worker. Workers' messages about their logs go to
+`gossip.workers.replication`.
 """
 
 from __future__ import annotations
@@ -44,10 +45,10 @@ class Logs(Log, Protocol):
         """The worker processes of this node."""
 
     def supervised(self, processes: Iterable[ProcessRecord]) -> None:
-        """The supervisor has reported its processes."""
+        """Handle the supervisor's process table."""
 
     def keep_time_of(self, peer: str, heartbeat_ms: int, suspicion_ms: int) -> None:
-        """A peer has these settings of `[replication]`."""
+        """Take a peer's `[replication]` timing settings into account."""
 
 
 class LocalProcesses:
@@ -220,7 +221,6 @@ class LocalProcesses:
         self._effects.append(SendLocal(worker.identity, message))
 
     def check_invariants(self) -> None:
-        """What holds after every event; called by the tests."""
         self._requests.check_invariants()
 
 

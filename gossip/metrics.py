@@ -1,4 +1,4 @@
-"""What a gossip process shows at /metrics: its node's logs and its view of the cluster. Pure."""
+"""The samples that a gossip process exposes at /metrics: its logs and its view of the cluster."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from gossip.membership.cluster_state import LIVING, ClusterState
 from gossip.routing.table import READY
 
 ABOUT = ("node", "link", "settings", "process", "group", "plugin", "storage", "placement", "clients")
-"""What alerts are about, without names. Each has a series also while there is no alert."""
+"""The kinds of subject that alerts have. Each has a series even while there is no alert."""
 
 
 def log_samples(replicas: ReplicaSet, refused: Mapping[str, int]) -> list[Sample]:

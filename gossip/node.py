@@ -122,7 +122,7 @@ class GossipNode:
         self._placed: Place | None = None
         self._search = PeerSearch(identity.peers, beginning.settings.running, now)
         self.disk_problems: Sequence[str] = ()
-        """What is wrong with the write-ahead log, in sentences."""
+        """A sentence for each problem of the write-ahead log."""
         self._effects: list[NodeEffect] = []
         self._updates = UpdateSchedule(beginning.clock)
 
@@ -159,8 +159,8 @@ class GossipNode:
         return is_admitted
 
     def hears(self, peer: str, now: float) -> bool:
-        """A part of a long message of another node has arrived, so it is not silent. Returns whether its
-        messages are accepted."""
+        """Handle a chunk of a long message, which shows that a node is alive. Returns whether it is
+        accepted."""
         if not self.accepts(peer):
             return False
         self._search.heard(peer, now)
@@ -168,7 +168,7 @@ class GossipNode:
         return True
 
     def receive_published(self, peer: str, message: Any, now: float) -> list[NodeEffect]:
-        """A message from the PUB socket at the address of node `peer`."""
+        """Handle a message from the PUB socket at the address of node `peer`."""
         self._search.heard(peer, now)
         self._parts.refusing.discard(peer)
         if not isinstance(message, Heartbeat):
@@ -192,7 +192,7 @@ class GossipNode:
         return self._done(now)
 
     def receive_direct(self, peer: str, message: Any, now: float) -> list[NodeEffect]:
-        """A message that another gossip process sent to this one alone."""
+        """Handle a message that another gossip process sent to this one alone."""
         match message:
             case GetIntroduction():
                 if message.cluster == self.identity.cluster:
@@ -221,23 +221,23 @@ class GossipNode:
         return self._done(now)
 
     def compare_secret(self, peer: str, fits: bool, file: str, now: float) -> list[NodeEffect]:
-        """Another gossip process accepts this one's secret, which is in `file`, or does not."""
+        """Record whether another gossip process accepts this one's secret, which is in `file`."""
         if self.peering.compare_secret(peer, fits, file):
             self._updates.changed(Urgency.AT_ONCE)
         return self._done(now)
 
     def receive_local(self, identity: bytes, message: Any, now: float) -> list[NodeEffect]:
-        """A message from a process of this node, or from an administrator."""
+        """Handle a message from a process of this node, or from an administrator."""
         self.local_processes.receive(identity, message, now)
         return self._done(now)
 
     def not_sent(self, message: Any, now: float) -> list[NodeEffect]:
-        """A message for a peer or a local process could not be sent."""
+        """Handle a message that could not be sent to a peer or a local process."""
         self.local_processes.not_sent(message)
         return self._done(now)
 
     def groups_changed(self, change: GroupsChanged, now: float) -> list[NodeEffect]:
-        """Replicas or workers of this node have changed."""
+        """Handle a change of this node's replicas or workers."""
         self.positions = change.positions
         self._updates.changed(change.urgency)
         for worker in change.exited:
@@ -247,7 +247,7 @@ class GossipNode:
         return self._done(now)
 
     def refuses_connections(self, peer: str) -> None:
-        """The host of a node refuses connections to its gossip process."""
+        """Record that a node's host refuses connections to its gossip process."""
         self._parts.refusing.add(peer)
 
     def accepts(self, peer: str) -> bool:
@@ -256,13 +256,13 @@ class GossipNode:
         return is_ours and self.peering.accepts(peer) and not self._parts.refusal()
 
     def stopping(self, now: float) -> list[NodeEffect]:
-        """This process is stopping in order. The others need not wait until it is silent."""
+        """Announce a graceful shutdown, so that the other nodes need not wait for a timeout."""
         self._publisher.leaving = True
         self._send_heartbeat(now)
         return self._done(now)
 
     def announce_exit(self, reason: str, now: float) -> list[NodeEffect]:
-        """This process must exit at once. The other nodes are sent the reason."""
+        """Tell the other nodes why this process must exit at once."""
         self._publisher.failure = reason
         self._send_heartbeat(now)
         return self._done(now)
@@ -318,7 +318,7 @@ class GossipNode:
         return {}
 
     def _use_level(self, level: int) -> None:
-        """The cluster uses a higher level."""
+        """Store and activate a higher feature level."""
         self._effects.append(StoreLevel(level))
         self._effects.append(LogNote("info", "level.raised", {"level": level}))
         self.peering.use(level)
@@ -363,7 +363,7 @@ class GossipNode:
         self._follow_settings(now)
 
     def _follow_settings(self, now: float) -> None:
-        """Find out which settings are in force, and restart for them when it is this node's turn."""
+        """Determine the active settings, and restart with them when it is this node's turn."""
         cluster = self._parts.cluster_state(self.local_processes.reports.processes)
         routes = self.admin_answers.routes.entries
         is_changed, effects = self.settings.follow(cluster, routes, self.local_processes, now)
@@ -413,7 +413,7 @@ class GossipNode:
         self._effects += self._search.update(cluster, known, self.membership.receives_from(now), now)
 
     def _follow_links(self, now: float) -> None:
-        """Report which nodes this one receives, and hand over primaries that others cannot reach."""
+        """Publish which nodes this one hears, and hand off the primaries that others cannot reach."""
         cluster, routes = self.admin_answers.cluster, self.admin_answers.routes.entries
         is_changed = self._parts.links.update(cluster, now)
         if is_changed or self.membership.receives_from(now) != self.own_record.record.receives_from:
@@ -432,7 +432,7 @@ class GossipNode:
             self._effects.append(LogNote("info", "placement.decided", {"digest": decision.placement.digest}))
             self._updates.changed(Urgency.AT_ONCE)
 
-    # --- what follows from changes --------------------------------------------------------------
+    # --- derived state --------------------------------------------------------------------------
 
     def _done(self, now: float) -> list[NodeEffect]:
         self._effects += self.settings.store()
@@ -442,7 +442,7 @@ class GossipNode:
         return effects
 
     def _settle(self, now: float) -> None:
-        """Update what follows from changes, and once a second what depends on the time."""
+        """Recompute the state derived from any changes, and once a second whatever depends on the time."""
         self._updates.changed(self.local_processes.take_urgency())
         urgency = self._updates.begin(now)
         if urgency is None:
@@ -470,14 +470,14 @@ class GossipNode:
             self._send_heartbeat(now)
 
     def _follow_placement(self) -> None:
-        """Store where the groups are, if one has moved, and whether they must be spread evenly."""
+        """Store the placement if a group has moved or groups must now be spread evenly."""
         reports, even = self._parts.positions(self.positions), self._parts.wants_even
         if self.node_placement.follow(reports, self._parts.planned_groups, even=even):
             assert self.node_placement.placement is not None
             self._effects.append(StorePlacement(self.node_placement.placement))
 
     def _place(self) -> None:
-        """Have the replicas that belong on this node."""
+        """Tell the logs which replicas belong on this node, if that has changed."""
         place = place_of(self.admin_answers.cluster)
         if place != self._placed:
             self._placed = place
@@ -537,7 +537,7 @@ class GossipNode:
         return min(self._publisher.due, self._updates.due)
 
     def wake(self, now: float) -> list[NodeEffect]:
-        """The time `due` has come."""
+        """Call this at `due`, to perform delayed updates."""
         self._settle(now)
         if self._publisher.due <= now:
             self._publish_routes(now)
@@ -547,7 +547,6 @@ class GossipNode:
         self._effects.append(LogNote("warning", event, facts))
 
     def check_invariants(self) -> None:
-        """What holds after every event; called by the tests."""
         self.membership.check_invariants()
         self.record_book.check_invariants()
         self.local_processes.check_invariants()

@@ -2,7 +2,7 @@
 
 A heartbeat lists the versions of all node records that its sender has, so that a node that missed one can ask
 for it. The whole routing table is published every four seconds, and changed routes as soon as possible
-(`gossip.routing.updates`). Pure; times in seconds.
+(`gossip.routing.updates`). No I/O; times are in seconds.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ ROUTES_REPEAT_S = 4.0
 
 
 class Publisher:
-    """Publishes the present state of the given parts. `leaving`: this process is stopping in order."""
+    """Builds heartbeats and route messages. `leaving` is set during a graceful shutdown."""
 
     def __init__(
         self,
@@ -58,8 +58,7 @@ class Publisher:
         return now - self.heartbeat_at >= GOSSIP_URGENT_MS / 1000
 
     def heartbeat(self, now: float, wall_ms: int, level: int, settings: InForce) -> Publish:
-        """The next heartbeat. `wall_ms`: the Unix time. `level`: the one that the cluster uses. `settings`:
-        those in force."""
+        """The next heartbeat, with the Unix time `wall_ms` and the active feature level and settings."""
         membership, record = self._membership, self._own_record.record
         own = RecordVersion(self._identity.node, record.incarnation, record.version)
         self.heartbeat_at = now
@@ -100,5 +99,4 @@ class Publisher:
         return [Publish(ROUTES_TOPIC, replace(routes, entries=changed))] if changed else []
 
     def check_invariants(self) -> None:
-        """What holds after every event; called by the tests."""
         self._updates.check_invariants()

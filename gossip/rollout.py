@@ -1,15 +1,14 @@
-"""Decides when this node restarts with other settings: one node after the other, while all others serve.
-Pure.
+"""Decides when this node restarts with new settings: one node at a time, while the others serve. No I/O.
 
-    NONE ──outdated, all others serve──▶ ASKS ──all others know it──▶ TURN ──restart──▶ RETURNS ──▶ NONE
+    NONE ──outdated──▶ REQUESTED ──seen by all others──▶ RESTARTING ──restart──▶ RETURNING ──▶ NONE
 
-There is no lock and no leader. A node shows in its record that it asks, and waits until the heartbeats of all
-others say that they have this record. From then on none of them begins. Of several nodes that ask at the same
-time, the first one in the list of nodes begins. A node that has its turn hands its groups over, and then lets
-the supervisor restart its processes. When it is complete again, it gets its groups back, and the next one
-asks.
+There is no lock and no leader. While all other nodes serve, an outdated node publishes a request in its
+record, and waits until all their heartbeats show that they have that record. From then on none of them
+starts a restart. Among simultaneous requests, the node that comes first in the list of nodes wins. It hands
+its groups off and then has the supervisor restart its processes. Once it is fully operational it takes its
+groups back, and the next node makes its request.
 
-Invariant: two nodes never have their turn at once. If one does not come back, the others keep what they have.
+Invariant: two nodes never restart at once. If one does not come back, the others keep their settings.
 """
 
 from __future__ import annotations
@@ -24,22 +23,22 @@ from gossip.membership.cluster_state import LIVING, ClusterState
 from gossip.routing.table import READY
 
 REPEAT_S: Final = 2.5
-"""A handoff is cancelled after two seconds; then it is tried again. So is the request for a restart."""
+"""The retry interval for handoffs, which are cancelled after two seconds, and for the restart request."""
 TURN_S: Final = 20.0
-"""A node whose restart does not begin within this time gets its groups back, and asks again."""
+"""A node whose restart has not started within this time takes its groups back and requests another turn."""
 RETURN_S: Final = 20.0
 """A restarted node that does not get its groups back within this time leaves them to the others."""
 
 
 class Turn(Enum):
-    """Whether a node restarts for new settings, as its record says it."""
+    """A node's phase in a rolling restart, as published in its record."""
 
     NONE = ""
     ASKS = "asks"
     TURN = "turn"
     RETURNS = "returns"
     FAILED = "failed"
-    """It could not start with the settings in force, and uses the former ones."""
+    """The node could not start with the active settings, and is using the previous ones."""
 
 
 AWAY: Final = frozenset({Turn.TURN.value, Turn.RETURNS.value})
@@ -48,8 +47,8 @@ Version = tuple[int, int]
 
 
 class Rollout:
-    """`led`: the groups that this node has handed over for its restart. `reason`: what it waits for, or
-    ""."""
+    """`led` holds the groups that this node handed off for its restart. `reason` is what it is waiting
+    for."""
 
     def __init__(self, node: str, led: Iterable[int]) -> None:
         self.led = frozenset(led)
@@ -57,16 +56,16 @@ class Rollout:
         self.reason = ""
         self._node = node
         self._asked: Version | None = None
-        """Of the first record of this node that says that it asks."""
+        """The version of this node's first record that shows its request."""
         self._known: dict[str, tuple[Version, Version]] = {}
         """By peer: the versions of this node's record and of its own in its last heartbeat."""
         self._complete_at: float | None = None
-        """Since when this node has been complete again after its restart."""
+        """When this node became fully operational again after its restart."""
         self._tried_at: dict[int, float] = {}
         self._begun_at = self._restarted_at = float("-inf")
 
     def heard(self, peer: str, heartbeat: Heartbeat) -> None:
-        """An accepted peer has sent a heartbeat."""
+        """Record which versions of the node records an accepted peer's heartbeat lists."""
         versions = {row.node: (row.incarnation, row.version) for row in heartbeat.records}
         self._known[peer] = versions.get(self._node, (0, 0)), versions.get(peer, (0, 0))
 
@@ -80,10 +79,9 @@ class Rollout:
         is_outdated: bool,
         now: float,
     ) -> bool:
-        """Follow the state of the cluster. Returns whether `turn` has changed, which the record must say at
-        once.
+        """Advance the state machine. Returns whether `turn` has changed, which must be published at once.
 
-        `newest`: the hash of the settings in force; `named`: the nodes in them.
+        `newest` is the digest of the active settings, and `named` are the nodes that they list.
         """
         before = self.turn
         if not is_outdated and before is Turn.NONE:
@@ -112,7 +110,7 @@ class Rollout:
         return self.turn is not before
 
     def to_move(self, routes: Sequence[RouteEntry], now: float) -> list[int]:
-        """The groups that must move now: to other nodes if this one has its turn, or back to it."""
+        """The groups to hand off now: to other nodes before this one restarts, or back to it afterwards."""
         if self.turn is Turn.TURN:
             found = self._leads(routes)
         elif self.turn is Turn.RETURNS and self._complete_at is not None:
@@ -150,25 +148,25 @@ class Rollout:
             self._to(Turn.NONE)
 
     def _shared(self, routes: Sequence[RouteEntry]) -> list[RouteEntry]:
-        """The groups of this node that other nodes can serve."""
+        """The routes of this node's groups that have other replicas."""
         return [row for row in routes if self._node in row.replicas and len(row.replicas) > 1]
 
     def _leads(self, routes: Sequence[RouteEntry]) -> list[int]:
-        """Those of them that this node serves now."""
+        """The groups that this node serves now and could hand off."""
         return [row.group for row in self._shared(routes) if row.node == self._node and row.state == READY]
 
     def _is_said(self, cluster: ClusterState) -> bool:
-        """Whether the record of this node says that it asks."""
+        """Whether this node's record shows its request yet."""
         record = cluster.current(self._node)
         if self._asked is None and _turn_of(record) == Turn.ASKS.value and record is not None:
             self._asked = record.incarnation, record.version
         return self._asked is not None
 
     def _yields(self, cluster: ClusterState, name: str) -> bool:
-        """Whether another node knows that this one asks, and does not go first."""
+        """Whether another node has seen this node's request and will not go first."""
         assert self._asked is not None
         if cluster.states[name] != "alive":
-            return True  # `obstacle`: it did not ask, and needs an answer of this node before it begins
+            return True  # `obstacle` found no request from it, and it cannot start without this node's answer
         of_this, of_other = self._known.get(name, ((0, 0), (0, 0)))
         record = cluster.current(name)
         if record is None or of_this < self._asked or (record.incarnation, record.version) < of_other:
@@ -183,11 +181,12 @@ class Rollout:
 
 
 def obstacle(cluster: ClusterState, name: str, newest: str, *, is_named: bool = True) -> str:
-    """Why this node cannot restart because of the node `name`, or "".
+    """Why node `name` prevents this node from restarting, or "".
 
-    Either that one is away for new settings, or does not work with them, or groups would stop without both.
-    `is_named`: it is in the settings in force, and not about to leave the cluster. One that is lost and is
-    being replaced stops nothing, although groups pause: only then can they move to the new node.
+    That node may be restarting itself, may have failed with the new settings, or may be needed for a quorum.
+    `is_named` means that it is in the active settings and not about to leave the cluster. A lost node that is
+    being replaced blocks nothing, although groups pause, because only after the restart can they move to the
+    new node.
     """
     if not is_named and cluster.states[name] not in LIVING:
         return ""
@@ -207,7 +206,8 @@ def obstacle(cluster: ClusterState, name: str, newest: str, *, is_named: bool = 
 
 
 def incomplete(cluster: ClusterState, name: str) -> str:
-    """What a node lacks, or "". Groups that no node can serve do not count: new settings may repair them."""
+    """Why a node is not fully operational, or "". Groups that no node can serve are ignored, since the new
+    settings may repair them."""
     rows = [row for row in cluster.processes if row.node == name and row.role in ENTRY_MODULES]
     for row in rows:
         if row.state != "ready" and row.role != "worker":
@@ -221,7 +221,7 @@ def incomplete(cluster: ClusterState, name: str) -> str:
 
 
 def _lacks(cluster: ClusterState, name: str, groups: Collection[int]) -> str:
-    """Which of these groups a node could not serve, or ""."""
+    """Why a node could not serve one of these groups, or ""."""
     record = cluster.current(name) if cluster.states[name] == "alive" else None
     if record is None:
         return f"node {name} is {cluster.states[name]}" if groups else ""

@@ -1,5 +1,8 @@
-"""Changes the settings of this node: joins `membership.settings_book`, which knows the settings in force, and
-`rollout`, which decides when the node restarts with them. Pure: returns effects."""
+"""Applies changed settings on this node. No I/O: methods return effects.
+
+It connects `SettingsTracker`, which knows the active settings, to `Rollout`, which decides when the node
+restarts with them.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +24,7 @@ from gossip.rollout import Rollout, Turn
 
 
 class SettingsChange:
-    """`book` and `rollout` of a node."""
+    """A node's settings and its part in a rolling restart."""
 
     def __init__(self, node: str, started: StartedWith, logs: Logs) -> None:
         self.book = SettingsBook(node, started)
@@ -32,27 +35,27 @@ class SettingsChange:
 
     @property
     def is_hurried(self) -> bool:
-        """Whether to call `follow` after each message of another node, and not only regularly."""
+        """Whether to call `update` after every message from another node, rather than only at each tick."""
         return self.book.is_outdated or self.rollout.turn is not Turn.NONE
 
     # --- events ---------------------------------------------------------------------------------
 
     def heard(self, peer: str, heartbeat: Heartbeat, now: float) -> list[NodeEffect]:
-        """An accepted peer has sent a heartbeat."""
+        """Handle an accepted peer's heartbeat, and request its settings if they are newer."""
         self.rollout.heard(peer, heartbeat)
         is_newer = self.book.to_request(peer, heartbeat.settings_number, heartbeat.settings, now)
         return [SendPeer(peer, GetSettings())] if is_newer else []
 
     def answer(self, peer: str) -> SendPeer:
-        """The settings in force, for a peer that has asked for them."""
+        """The reply to a peer that has asked for the active settings."""
         known = self.book.in_force
         return SendPeer(peer, Settings(known.number, known.text, known.former))
 
     def follow(
         self, cluster: ClusterState, routes: Sequence[RouteEntry], local: LocalProcesses, now: float
     ) -> tuple[bool, list[NodeEffect]]:
-        """Do what follows from the state of the cluster. Returns whether the record of this node must say it
-        at once, and the effects."""
+        """Advance the rollout. Returns whether this node's record must be published at once, and the
+        effects."""
         self.book.follow_files(cluster)
         is_outdated = self.book.is_outdated or self._node in local.reports.outdated
         named = self.book.named or cluster.states
@@ -70,7 +73,8 @@ class SettingsChange:
         return is_other_turn or bool(effects), effects
 
     def store(self) -> list[NodeEffect]:
-        """Store what has changed. Do this before anything is sent that says so."""
+        """Return effects that store any changes. They must precede every message that reveals those
+        changes."""
         known = replace(self.book.known, led=tuple(sorted(self.rollout.led)))
         if known == self._stored:
             return []
@@ -84,12 +88,12 @@ class SettingsChange:
     # --- what others see ------------------------------------------------------------------------
 
     def use(self) -> SettingsUse:
-        """For the record of this node."""
+        """The settings part of this node's record."""
         turn = Turn.FAILED if self.book.known.is_failed else self.rollout.turn
         return self.book.use(turn.value, self.rollout.reason)
 
     def alerts(self, cluster: ClusterState) -> Iterable[Alert]:
-        """Files that do not count yet, and a rollout that waits."""
+        """Alerts for a cluster.toml that has not been applied, and for a stalled rollout."""
         yield from self.book.alerts(cluster)
         newest, uses = self.book.in_force.digest, {name: cluster.settings_of(name) for name in cluster.states}
         waiting = [

@@ -84,6 +84,7 @@ async def publish(
         return handshake.read(announced).level > 0
 
     def receive(_peer: str, topic: bytes, payload: bytes) -> None:
+        """Process another node's heartbeat, which may report a higher incarnation of this node."""
         if topic == GOSSIP_TOPIC:
             try:
                 failure.receive(decode(payload))

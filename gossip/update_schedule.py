@@ -1,7 +1,7 @@
-"""Decides when a node updates what follows from changes: its alerts, its record and the routes. Pure.
+"""Decides when a node recomputes its derived state: its alerts, its record and the routes. No I/O.
 
-An update costs some ten microseconds per group, and with many groups they change together. So the first
-change is followed at once, and the next ones a few milliseconds later, together.
+An update costs tens of microseconds per group, and groups tend to change together. The first change is
+therefore handled at once, and the following ones are batched for a few milliseconds.
 """
 
 from __future__ import annotations
@@ -14,14 +14,14 @@ from gossip.routing.throttle import Throttle
 from gossip.workers.worker_processes import Urgency
 
 SETTLE_S = Backoff(0.004, 0.032)
-"""Shortest and longest time between two updates for changes of workers, replicas and other nodes."""
+"""The range of the interval between updates for changes of workers, replicas and other nodes."""
 GRANTS_S = Backoff(0.004, 0.016)
-"""The same for grants, because clients wait for them. When a node fails that was primary of many groups, the
-first new grant is published at once, and several of the following ones together."""
+"""The shorter range for grants, which clients are waiting for. When the primary of many groups fails, the
+first new grant is published at once and the following ones in batches."""
 
 
 class UpdateSchedule:
-    """Call `begin`, and after the update `end`. `clock()`: seconds that also advance within an event."""
+    """Bracket each update with `begin` and `end`. `clock()` must also advance within an event."""
 
     def __init__(self, clock: Callable[[], float]) -> None:
         self._clock = clock
@@ -36,7 +36,7 @@ class UpdateSchedule:
         return min(self._throttle.due, self._grants_throttle.due)
 
     def changed(self, urgency: Urgency) -> None:
-        """Something has changed since the last update."""
+        """Record a change that the next update must cover."""
         self._urgency = max(self._urgency, urgency)
 
     def begin(self, now: float) -> Urgency | None:
@@ -56,13 +56,12 @@ class UpdateSchedule:
         return urgency
 
     def end(self, left: Urgency) -> None:
-        """The update is done, except for changes of urgency `left`."""
+        """Finish an update. `left` is the urgency of any changes that it deferred."""
         self._urgency = left
         self._grants_throttle.cancel()
         for throttle in (self._throttle, self._grants_throttle):
             throttle.took(self._clock() - self._began)
 
     def check_invariants(self) -> None:
-        """What holds after every event; called by the tests."""
         self._throttle.check_invariants()
         self._grants_throttle.check_invariants()

@@ -1,8 +1,9 @@
-"""Replicas outside of the roster, other rosters, and how a replica gets from one roster to the next.
+"""Learners, messages from other configurations, and how a replica enters or leaves a configuration.
 
-Guards rules 14 to 17. A replica goes by the next roster in one of two ways: the closing has committed in its
-log, or another replica says that it has, and then it copies what it lacks first. Until then it does its part
-in the present roster, so that the closing can still commit there if that other replica dies.
+Upholds rules 14 to 17. A replica enters the next configuration in one of two ways. Either the reconfiguration
+entry commits in its own log, or another replica reports that it has committed, and this one first copies the
+entries that it lacks. Until then it keeps working in the current configuration, so that the entry can still
+commit there if the other replica fails.
 """
 
 from __future__ import annotations
@@ -38,37 +39,37 @@ from gossip.consensus.replica_state import Host, PeerReplica
 
 WITHOUT_LOG = (Status.BLANK, Status.RECOVERING)
 PATIENCE_S = 5.0
-"""A change that takes longer says what it waits for."""
+"""A reconfiguration that takes longer than this reports what it is waiting for."""
 ASK_ALL = 8
-"""A node that lost its log asks all others, and not only its peers, each time it has asked so often."""
+"""Once in this many Recover rounds, a node that lost its log asks all nodes instead of only its peers."""
 
 
 class Following(Recovery):
-    """The layer for everything that comes from outside of the roster, or happens there."""
+    """The layer that handles everything outside the current configuration."""
 
     def __init__(self, group: GroupId, host: Host, durable: DurableGroup, now: float) -> None:
         super().__init__(group, host, durable, now)
         self.wanted: ReplicaNodes | None = None
-        self.followers: dict[str, PeerReplica] = {}  # that copy the log of this primary
-        self.later: tuple[Since, ReplicaNodes] | None = None  # a roster that it enters with a copied log
-        self.behind_since = now  # without the log of the present roster
+        self.followers: dict[str, PeerReplica] = {}  # those that copy this primary's log
+        self.later: tuple[Since, ReplicaNodes] | None = None  # entered once its log is copied
+        self.behind_since = now  # since when it has lacked the current configuration's log
         self.copied: Transfer | None = None
         self.copied_at = float("-inf")
         self.next_question_at = now
         self.questions = self.rounds = 0
         self.asked_at: dict[str, float] = {}
-        self.is_leaving = False  # it acknowledges nothing, and asks whether it may drop its log
+        self.is_leaving = False  # it has stopped acknowledging, and is asking whether it may drop its log
         self.left_write = 0
         self.is_released = False
 
     @property
     def position(self) -> Since:
-        """Era and roster; messages of others are compared with it. Without a log, the latest roster of which
-        this replica knows the nodes."""
+        """This replica's era and configuration number. Without a log, those of the latest configuration whose
+        nodes it knows."""
         return self.era, roster_of(self.view)
 
     def hear_roster(self, since: Since, nodes: ReplicaNodes, now: float) -> None:
-        """This node knows that the group has been on these nodes since this roster."""
+        """Learn from the node that the group has been on `nodes` since configuration `since`."""
         self.now = now
         if since <= max(self.position, FIRST_ROSTER):
             return
@@ -83,7 +84,7 @@ class Following(Recovery):
             self.tick_soon()
 
     def alert_if_left_behind(self) -> None:
-        """Report to the operator if the group is to be on this node, and no other node gives it the log."""
+        """Alert the operator if the group belongs on this node but no node supplies its log."""
         if self.later is None and (self.status is not Status.RECOVERING or not self.is_outside):
             return
         if self.now - max(self.behind_since, self.copied_at) <= PATIENCE_S:
@@ -100,7 +101,7 @@ class Following(Recovery):
     def begin_era(
         self, now: float, base: int | None, above: tuple[int, int], nodes: ReplicaNodes | None = None
     ) -> str:
-        """`recover`: on the nodes of the latest roster, or on the wanted ones if this node is only there."""
+        """Start an era on the latest configuration, or on the target nodes if this node is only in those."""
         if self.later is not None:
             (era, _), nodes = self.later
             above = max(above[0], era), above[1]
@@ -111,24 +112,25 @@ class Following(Recovery):
             self.later = None
         return refusal
 
-    # --- entering a roster ---
+    # --- entering a configuration ---
 
     def enter(self, view: int, nodes: ReplicaNodes, log: Transfer | None = None, commit: int = 0) -> None:
-        """Go by the roster of this view from now on, with the present log or a copied one (rule 14).
+        """Enter the configuration of `view`, with the current log or a copied one (rule 14).
 
-        A follower does the same in each view.
+        A learner also calls this for every new view.
         """
         if roster_of(view) > roster_of(self.view):
             self.host.count("rosters_entered" if self.me in nodes else "rosters_left")
             self.host.count("rosters_entered_late" if log else "rosters_entered_in_step")
-        self.mark()  # first, because it brings the times of idle bundles, and their promises, up to date
+        self.mark()  # first, because it applies the timestamps and lease promises of idle bundles
         self.revoke()
         self.forget_view()
         self.later = self.copied = None
         self.alerted = ""
-        self.bond = Bond()  # rule 13: no lease lasts
+        self.bond = Bond()  # rule 13: every lease has expired
         self.adopt_placement(nodes)
         self.view, self.status = view, Status.VIEW_CHANGE
+        # Rule 14: the Entered record and the copied log take effect together, on disk as in memory.
         number = self.write(Entered(self.group, view, nodes, log is not None), sync=True)
         if log is not None:
             self.install(log.log_view, log.prev_op, log.prev_view, log.entries, log.jump)
@@ -137,7 +139,7 @@ class Following(Recovery):
         self.mark()
 
     def install_is_durable(self) -> None:
-        """A copied log may be that of an earlier view than the one that this replica has promised."""
+        """Join the promised view if the copied log belongs to an earlier one."""
         if self.log_view < self.view:
             self._join()
         else:
@@ -154,13 +156,17 @@ class Following(Recovery):
         super()._void(era, status)
 
     def peer_restarted(self, node: str) -> None:
-        """A node has a new generation."""
+        """Forget a learner that has restarted."""
         self.followers.pop(node, None)
 
-    # --- messages from outside of the roster, and from other rosters ---
+    # --- messages from outside the configuration ---
 
     def on_stranger(self, sender: str, message: ReplicaMessage) -> None:
-        """Rule 15: such a message only brings a log to its sender or to this replica."""
+        """Handle a message from a non-member or another configuration.
+
+        Rule 15: it counts towards no quorum, and can only lead to a log being copied in one direction or the
+        other.
+        """
         if self.is_released:
             return
         match message:
@@ -182,9 +188,10 @@ class Following(Recovery):
                     self._on_follower(sender, message)
 
     def _on_earlier(self, sender: str, message: ReplicaMessage) -> None:
+        """Tell a sender in an earlier configuration about the current one, and send the log on request."""
         if self.form_write or self.status in WITHOUT_LOG:
             return
-        if self.host.level < Level.ROSTERS:
+        if self.host.level < Level.ROSTERS:  # the sender may run a release without CurrentConfig
             self.send_higher(sender)
             return
         if type(message) is GetView or self.may_answer(sender):
@@ -194,7 +201,7 @@ class Following(Recovery):
             self._give_log(sender, message.outline)
 
     def _closing_point(self) -> tuple[int, int]:
-        """Op and view of the last entry of the rosters before this one."""
+        """The op and view of the reconfiguration entry that ended the previous configuration."""
         op = self.log.last_before(first_view(roster_of(self.view)))
         if self.log_view == NEVER_INSTALLED or op is None:
             return NOWHERE, 0
@@ -208,7 +215,7 @@ class Following(Recovery):
             self.send(node, self.entries_for(node, outline))
 
     def _on_follower(self, sender: str, message: ReplicaMessage) -> None:
-        """A node outside copies this roster's log."""
+        """Serve a learner that copies this configuration's log, and track its progress."""
         if self.status is not Status.NORMAL:
             return
         if isinstance(message, GetView | Fetch):
@@ -228,7 +235,7 @@ class Following(Recovery):
     # --- copying ---
 
     def _ask_if_idle(self, node: str) -> None:
-        """Ask for what this replica lacks: the log, and who is in the roster."""
+        """Ask a node for its log and configuration, unless a copy is making progress."""
         timing = self.host.timing
         is_copying = self.copied is not None and self.now - self.copied_at < timing.suspicion
         if not is_copying and self.may_repeat(self.asked_at.get(node, float("-inf")), timing.retry):
@@ -251,7 +258,7 @@ class Following(Recovery):
             self._ask_if_idle(sender)
 
     def on_roster(self, sender: str, message: Roster) -> None:
-        """There is a later roster. If this log has the closing before it, it has committed."""
+        """Handle news of a later configuration, which proves that its reconfiguration entry has committed."""
         if self.is_released or (message.era, roster_of(message.view)) <= self.position:
             return
         if self.status in WITHOUT_LOG:
@@ -263,6 +270,7 @@ class Following(Recovery):
         elif self.status is Status.FORMING:
             self.opened_by(sender)
         elif self.log_view != NEVER_INSTALLED and self.log.view_at(message.closing) == message.closing_view:
+            # Rule 14: this log contains the reconfiguration entry, so it is complete.
             self.set_commit(message.closing)
             self.enter(message.view, message.nodes)
         else:
@@ -270,11 +278,11 @@ class Following(Recovery):
             self._ask_if_idle(sender)
 
     def _on_copied(self, sender: str, message: Entries, nodes: ReplicaNodes) -> None:
-        """A part of the log of another replica, which is complete up to the beginning of its roster."""
+        """Stage a chunk of another replica's log, which is complete up to the start of its configuration."""
         works = message.log_view == message.view
         if self.me not in nodes:
             if not works:
-                return
+                return  # a learner copies only the log of a view that has started
             is_over = roster_of(message.view) > roster_of(self.view)
             if is_over and self.wanted is not None and self.me not in self.wanted:
                 self._release(message.view, nodes)
@@ -286,7 +294,7 @@ class Following(Recovery):
             copied = self.copied = Transfer(sender, message.log_view, message.head)
         elif copied.log_view > message.log_view:
             return
-        copied.target = message.head  # logs of the same view continue each other, also from different nodes
+        copied.target = message.head  # logs of one view are prefixes of each other, whichever node sent them
         if not self.stage(copied, message):
             return
         self.copied_at = self.now
@@ -298,11 +306,12 @@ class Following(Recovery):
         ):
             self.enter(message.view, nodes, copied, message.commit)
         else:
-            self.copied = None  # this log has gone on, or was replaced, in its present view: ask again
+            self.copied = None  # rule 3: the local log has advanced or been replaced meanwhile, so start over
 
-    # --- a follower ---
+    # --- as a learner ---
 
     def _on_followed(self, sender: str, message: ReplicaMessage) -> None:
+        """As a learner, handle a message from a member of the configuration."""
         if sender not in self.peers:
             return
         if type(message) is Entries:
@@ -314,17 +323,19 @@ class Following(Recovery):
             self._ask_if_idle(sender)
 
     def vote_if_suspicious(self) -> None:
+        """A learner never votes (rule 15)."""
         if not self.is_outside:
             super().vote_if_suspicious()
 
     def _join(self) -> None:
+        """A learner never joins a view change (rule 15)."""
         if not self.is_outside:
             super()._join()
 
     def tick_follower(self) -> bool:
-        """While nothing arrives, ask the nodes of the roster, one after the other, then all others, too.
+        """While nothing arrives, ask each member in turn for the log, and then all other nodes.
 
-        False if it has to recover first.
+        Returns False if this replica has no log and must recover first.
         """
         self.leave_if_released()
         if self.is_released or self.status in WITHOUT_LOG:
@@ -339,13 +350,13 @@ class Following(Recovery):
             if at < len(self.peers):
                 self._ask_log(list(self.peers)[at])
             else:
-                self.host.publish(self._question)  # they may all have left: others know the present roster
+                self.host.publish(self._question)  # the members may all have left the group
         return True
 
     # --- release ---
 
     def leave_if_released(self) -> None:
-        """Rule 16: without a place in the roster, and not wanted there, drop the log once that is safe."""
+        """Rule 16: if this node is neither a member nor a target, drop the log once that is safe."""
         if self.is_released or not self.is_outside or self.wanted is None:
             return
         was_leaving, closing = self.is_leaving, self.closing
@@ -359,7 +370,7 @@ class Following(Recovery):
             self.ask_peers()
 
     def _leave_if_free(self) -> None:
-        """Rule 16: the primary and a majority are at work in one view, and have no closing."""
+        """Rule 16: leave once the primary and a majority are NORMAL in one view and not reconfiguring."""
         views = {name: answer.view for name, answer in self._at_work.items()}
         view = max([self.view, *views.values()])
         agree = [name for name in views if views[name] == view]
@@ -377,12 +388,13 @@ class Following(Recovery):
         if has_record:
             self.left_write = self.write(Left(self.group, self.era, view, nodes), sync=True)
         else:
-            self.host.drop(self.group)  # what its disk says about a lost log stays true
+            self.host.drop(self.group)  # nothing to write: the disk already records that there is no log
 
-    # --- a follower that has no log yet ---
+    # --- without a log ---
 
     def ask_peers(self) -> None:
-        """If that does not help, ask all other nodes: the roster that this replica knows may be over."""
+        """Send Recover to the peers and sometimes to all nodes, as the configuration may be stale (rule
+        17)."""
         super().ask_peers()
         self.rounds += 1
         is_stuck = self.status is Status.RECOVERING and self.rounds % ASK_ALL == 0
@@ -390,21 +402,24 @@ class Following(Recovery):
             self.host.publish(Recover(self.group, self.era, self.view, self.nonce))
 
     def _helps_without_log(self, message: RecoverResponse) -> bool:
-        """Whether this replica has no log, and has asked for this answer."""
+        """Whether this replica has no log and the reply belongs to its current Recover round."""
         return message.nonce == self.nonce != UNASKED and self.status in WITHOUT_LOG
 
     def _names_roster(self, message: RecoverResponse) -> bool:
-        """Whether an answer has other nodes than known here. What this node was told at its start may be
-        outdated; a replica with a log knows its roster."""
+        """Whether a reply shows a different configuration from the one known here (rule 17).
+
+        The configuration that this node was given at startup may be stale, while a replica with a log knows
+        its own.
+        """
         if not self._helps_without_log(message):
             return False
         is_present = (message.era, roster_of(message.view)) >= self.position
         return is_present and message.status in TAKING_PART and message.placement != self.placement
 
     def _is_left_over(self, message: RecoverResponse) -> bool:
-        """Whether the group is at work on other nodes in an earlier era, and this node is to have no replica.
+        """Whether the group runs elsewhere in an earlier era, and this node should have no replica.
 
-        `recover` began an era here, and its log was lost before another node had it.
+        That happens if `recover` started an era here and its log was lost before any other node had it.
         """
         if not self._helps_without_log(message) or message.era >= self.era:
             return False
@@ -424,7 +439,8 @@ class Following(Recovery):
 
     @property
     def _at_work(self) -> dict[str, RecoverResponse]:
-        """The answers of replicas that are NORMAL in the roster known here, and have no closing."""
+        """The replies from replicas that are NORMAL in this configuration and have no reconfiguration
+        entry."""
         expected = Status.NORMAL, self.era, self.placement
         return {
             name: answer
@@ -433,9 +449,10 @@ class Following(Recovery):
         }
 
     def _proceed(self) -> None:
-        """A new follower begins when a majority of the roster is at work and has not closed it.
+        """Rule 17: a new learner starts once a majority is NORMAL and has no reconfiguration entry.
 
-        So no later roster has begun, in which this node may have been before it lost its disk.
+        That proves that no later configuration has started, of which this node might have been a member
+        before it lost its disk.
         """
         if not self.is_outside:
             super()._proceed()
@@ -460,7 +477,7 @@ class Following(Recovery):
             super()._alert_if_stuck()
 
     def status_for_others(self) -> Status:
-        """Rule 17: a replica that has the closing, committed or not, restores no lost disk."""
+        """Rule 17: a replica with a reconfiguration entry, committed or not, restores no lost log."""
         if self.status is Status.NORMAL and (self.is_outside or self.closing is not None):
             return Status.VIEW_CHANGE
         return self.status

@@ -21,7 +21,7 @@ from gossip.consensus.protocol import Prepare, PrepareOk, ReplicaMessage
 
 Slot = tuple[str, type]
 NoteAlive = Callable[[str, ReplicaMessage, float, float], None]
-"""(sender, message, when it was received, when it was acknowledged)"""
+"""(sender, message, time received, time acknowledged)"""
 
 
 class IdleBundle:
@@ -39,9 +39,9 @@ class IdleBundle:
 
 
 class IdleBundles:
-    """The idle bundles of a node: at most one of heartbeats and one of acknowledgements per peer.
+    """A node's idle bundles: at most one of heartbeats and one of acknowledgements per peer.
 
-    `heartbeats`: those of all groups of this node, empty while any group has something else to send.
+    `heartbeats` caches this node's own heartbeats. It is empty while any group has something else to send.
     """
 
     def __init__(self, note_alive: NoteAlive) -> None:
@@ -67,11 +67,11 @@ class IdleBundles:
         return self._bundles.get((sender, type(bundle.messages[0]))) is bundle
 
     def note_unchanged(self, sender: str, messages: tuple[ReplicaMessage, ...]) -> None:
-        """No replica was changed by this bundle."""
+        """Record that a bundle changed no replica."""
         self._unchanged.append((sender, messages))
 
     def begin_heartbeat(self) -> None:
-        """In this turn every replica publishes its heartbeat."""
+        """Record that every replica publishes its heartbeat in this turn."""
         self._in_heartbeat = True
 
     def end_turn(
@@ -108,7 +108,7 @@ class IdleBundles:
     def _arm(
         self, sender: str, messages: tuple[ReplicaMessage, ...], acks: tuple[ReplicaMessage, ...], now: float
     ) -> None:
-        """These messages changed nothing, and `acks` is all that they caused."""
+        """Remember messages that changed nothing and caused only `acks`."""
         slot = (sender, type(messages[0]))
         self._drop(slot)
         self._bundles[slot] = IdleBundle(messages, acks, now)
@@ -116,7 +116,7 @@ class IdleBundles:
             self._slots.setdefault(message.group, []).append(slot)
 
     def invalidate(self, group: GroupId) -> None:
-        """This group has changed: process bundles that contain it again."""
+        """Forget the bundles that mention a changed group, so that their messages are processed again."""
         self.heartbeats = ()
         slots = self._slots.get(group)
         while slots:

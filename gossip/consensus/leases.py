@@ -1,7 +1,7 @@
-"""Read leases: which bundles were sent when, which of them a peer has answered, and for how long that counts.
+"""Leader leases: when each bundle was sent, which ones a peer has answered, and how long an answer counts.
 
-Rule 12 in `gossip.consensus` has the argument. `Beats` is the part of a node, `Bond` that of a replica.
-Times of the sender are those of its boot clock, which does not stand still while a machine is suspended.
+Rule 12 in `gossip.consensus` gives the safety argument. A node has one `Beats`, and each replica has a
+`LeasePromise`. Send times come from the boot clock, which keeps running while the machine is suspended.
 """
 
 from __future__ import annotations
@@ -13,14 +13,15 @@ from connserver.protocol.ids import GroupId
 from gossip.consensus.protocol import NO_GRANT, Grant
 
 LEASE_S = 0.08
-"""How long a primary relies on an acknowledgement, from the time when it sent what was acknowledged. The same
-for all nodes, so that a changed cluster.toml cannot make one rely on more than another keeps."""
+"""How long a primary relies on an acknowledgement, counted from when it sent the acknowledged bundle. This is
+not a setting, so that no node can rely on a longer period than another has promised."""
 BOUND_S = LEASE_S * 1.05
-"""How long a promise lasts: clocks may differ in speed by a twentieth."""
+"""The duration of a promise. The margin allows for 5 % of clock drift."""
 STEP_S = LEASE_S / 16
-"""Bundles sent within this time share a number; the time of the first counts."""
+"""Bundles sent within this interval share a beat number, and the send time of the first one counts."""
 GENERATION_SHIFT = 40
-"""Numbers begin with the generation, so that those of an earlier process are not taken for new ones."""
+"""The high bits of a beat number hold the generation, so that an answer to an earlier process cannot extend a
+lease."""
 
 
 class Lease(NamedTuple):
@@ -34,26 +35,26 @@ NO_LEASE = Lease(NO_GRANT, -inf)
 
 
 class NodeLeases:
-    """The leases of a node's workers, as they are noted in shared memory."""
+    """Tracks which leases of a node's workers must be written to shared memory."""
 
     def __init__(self) -> None:
         self._noted: dict[GroupId, Lease] = {}
         self._changed: dict[GroupId, Lease] = {}
 
     def update(self, group: GroupId, lease: Lease) -> None:
-        """Note it if it is of another grant, or reaches noticeably further."""
+        """Record a lease if its grant has changed or it lasts at least STEP_S longer."""
         noted = self._noted.get(group, NO_LEASE)
         if lease.grant != noted.grant or lease.until - noted.until >= STEP_S:
             self._noted[group] = self._changed[group] = lease
 
     def take(self) -> dict[GroupId, Lease]:
-        """Those that have changed since the last call."""
+        """Return the leases that have changed since the last call."""
         changed, self._changed = self._changed, {}
         return changed
 
 
 class Beats:
-    """The numbers of the bundles that a node publishes, and the last ones that it received from its peers."""
+    """Numbers the bundles that a node publishes, and remembers the last number received from each peer."""
 
     def __init__(self) -> None:
         self.number = 0
@@ -61,7 +62,7 @@ class Beats:
         self._heard: dict[str, int] = {}
 
     def send(self, generation: int, at: float) -> int:
-        """The number for a bundle that is published at this time of the boot clock."""
+        """Return the number for a bundle that is published at time `at` of the boot clock."""
         if self.number >> GENERATION_SHIFT == generation and at - self._sent.get(self.number, -inf) < STEP_S:
             return self.number
         self.number = max(self.number + 1, generation << GENERATION_SHIFT)
@@ -71,12 +72,12 @@ class Beats:
         return self.number
 
     def heard(self, peer: str, number: int) -> None:
-        """A bundle of a peer with this number has arrived."""
+        """Record that a peer's bundle with this number has arrived."""
         if number > self._heard.get(peer, 0):
             self._heard[peer] = number
 
     def answered(self, peer: str) -> int:
-        """The last number received from this peer, for the bundle that goes to it; 0 if there is none."""
+        """The last number received from a peer, to be echoed to it; 0 if there is none."""
         return self._heard.get(peer, 0)
 
     def sent_at(self, number: int) -> float:
@@ -85,9 +86,10 @@ class Beats:
 
 
 class Bond:
-    """A replica's promises to primaries that no other worker of the group answers anything for a while.
+    """A backup's promise not to help another primary reply to clients for PROMISE_S (rule 12).
 
-    `view`: the latest view in which it has acknowledged something.
+    `view` is the latest view in which the replica has sent an acknowledgement. Promises from earlier views
+    are tracked separately, because the primary of `view` cannot end them.
     """
 
     __slots__ = ("_earlier", "_over", "_until", "view")
@@ -98,15 +100,15 @@ class Bond:
 
     @property
     def until(self) -> float:
-        """When all promises are over."""
+        """When the last promise expires."""
         return max(self._until, self._earlier)
 
     def only_view(self, now: float) -> int:
-        """The view of all promises that last; -1 if it is unknown, or if there are several."""
+        """The view of all unexpired promises; -1 if it is unknown or there are several."""
         return self.view if self._earlier <= now else -1
 
     def promise(self, view: int, at: float) -> None:
-        """An acknowledgement in this view was sent at this time."""
+        """Record that an acknowledgement was sent in `view` at time `at`."""
         if view > self.view:
             self._earlier, self._until, self.view = self.until, at + BOUND_S, view
         elif view < self.view and view != self._over:
@@ -115,9 +117,9 @@ class Bond:
             self._until = max(self._until, at + BOUND_S)
 
     def forgotten(self, view: int, now: float) -> None:
-        """After a restart: promises may have been given just before, the latest in this view (-1: none)."""
+        """Assume that promises were given just before a restart, the latest in `view` (-1 if unknown)."""
         self.view, self._until, self._earlier = view, now + BOUND_S, now + BOUND_S
 
     def end(self) -> None:
-        """The primary of `view` has left it itself."""
+        """End the promise to the primary of `view`, which has left that view and given up its lease."""
         self._over, self._until = self.view, -inf

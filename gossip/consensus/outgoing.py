@@ -44,11 +44,10 @@ class Outgoing:
         self._published.append(message)
 
     def reply_budget(self, node: str) -> int:
-        """One chunk per turn and node, for all groups together."""
+        """The payload bytes that Entries for a node may still carry: one chunk per turn, for all groups."""
         return self._chunk_bytes - self._spent[node]
 
     def spend_reply_budget(self, node: str, size: int) -> None:
-        """Until the end of the turn."""
         self._spent[node] += size
 
     def effect(self, effect: ReplicaEffect) -> None:
@@ -56,12 +55,15 @@ class Outgoing:
         self._effects.append(effect)
 
     def take_write(self) -> Write | None:
-        """What this turn has to write; None: nothing. A shell whose disk is quick writes it before `flush`
-        and reports it at once, so that the effects have what depends on it, too."""
+        """Return this turn's Write, if any.
+
+        A shell with a fast disk performs it and calls `written` before `flush`, so that the messages that
+        depend on it leave in the same turn.
+        """
         return self._take_write() if self._records else None
 
     def take_effects(self, generation: int, boot_time: float) -> list[ReplicaEffect]:
-        """All of them, in the order in which to perform them. Acknowledgements travel with a publish."""
+        """Return all effects in the order in which to perform them. Acknowledgements ride on a publish."""
         effects: list[ReplicaEffect] = []
         if self._records:
             effects.append(self._take_write())

@@ -1,7 +1,7 @@
-"""The generation of each peer: the highest that was received, and the one on disk.
+"""The generation of each peer: the highest one received, and the one on disk.
 
-Guards the generation rule: messages of an old generation are recognised, and messages of a new one are held
-back until it is on disk. `ReplicaSet` does the writing and the processing.
+Upholds the first part of rule 8: messages of an old generation are recognised, and those of a new one are
+held back until it is durable. `ReplicaHost` does the writing and processes the messages.
 """
 
 from __future__ import annotations
@@ -11,12 +11,12 @@ from collections.abc import Mapping
 from gossip.consensus.protocol import ReplicaMessage
 
 HELD_BUNDLES = 256
-"""Bundles of a peer kept while its new generation is being written. Others are dropped, which repair makes
-up for."""
+"""The most bundles held for a peer while its new generation is being written. Further ones are dropped, and
+repair makes up for them."""
 
 
 class PeerGenerations:
-    """By peer. `on_disk`: what this node would find after a restart."""
+    """Tracks generations by peer. `on_disk` is what this node would find after a restart."""
 
     def __init__(self, on_disk: Mapping[str, int]) -> None:
         self._highest = dict(on_disk)
@@ -41,7 +41,7 @@ class PeerGenerations:
         return generation > self._highest.get(peer, 0)
 
     def written_by(self, peer: str, generation: int, write: int) -> None:
-        """A new generation will be on disk with this write. Drops bundles held for the one before."""
+        """Record that `write` stores a new generation, and drop the bundles held for the previous one."""
         self._highest[peer] = generation
         self._writing[peer] = write
         self._held[peer] = []
@@ -53,11 +53,11 @@ class PeerGenerations:
             held.append((generation, messages))
 
     def written(self, upto: int) -> list[str]:
-        """All writes up to this one are on disk. Returns the peers to be released."""
+        """Return the peers whose generation is durable now that all writes up to `upto` are."""
         return [peer for peer, write in self._writing.items() if write <= upto]
 
     def release(self, peer: str) -> list[tuple[ReplicaMessage, ...]]:
-        """The peer's latest generation is on disk. Returns the bundles held for it."""
+        """Accept a peer's latest generation as durable, and return the bundles held for it."""
         del self._writing[peer]
         present = self._on_disk[peer] = self._highest[peer]
         return [messages for generation, messages in self._held.pop(peer) if generation == present]

@@ -1,7 +1,7 @@
-"""The messages between replicas, and the effects that a replica asks of its shell.
+"""The messages between replicas, and the effects that replicas ask their shell to perform.
 
-Both lists are complete. Each message begins with (group, era, view); the sender and its generation belong to
-the bundle that carries it (`gossip.consensus.wire`).
+Every message starts with (group, era, view). The sender and its generation are fields of the bundle that
+carries the message (`gossip.consensus.wire`).
 """
 
 from __future__ import annotations
@@ -21,32 +21,32 @@ if TYPE_CHECKING:
 
 Group: TypeAlias = Annotated[GroupId, Meta(ge=0, le=2**63 - 1)]
 ReplicaNodes: TypeAlias = tuple[str, ...]
-"""The nodes that hold a group, one or three. The primary of view v is number v modulo their count."""
+"""The one or three nodes of a configuration. The primary of view v is `nodes[v % len(nodes)]`."""
 
 Barrier: TypeAlias = tuple[Number, Number]
-"""(generation of the primary, number). Because of the generation, an acknowledgement for an earlier process
-does not count."""
+"""(generation of the primary, sequence number). The generation keeps an acknowledgement that was meant for an
+earlier process from counting (rule 6)."""
 
 NO_BARRIER: Barrier = (0, 0)
 VIEW_NUMBERS = 1 << 32
-"""Views of one roster. A view is the number of its roster, times this, plus a number within the roster. So
-views of later rosters are greater."""
+"""A view is `configuration number * VIEWS_PER_CONFIG + number within the configuration`, so every view of a
+configuration is greater than all views of the configurations before it."""
 
 
 def roster_of(view: int) -> int:
-    """The number of the roster to which a view belongs."""
+    """The number of the configuration that a view belongs to."""
     return view // VIEW_NUMBERS
 
 
 def first_view(roster: int) -> int:
-    """The first view of a roster."""
+    """The lowest view of a configuration."""
     return roster * VIEW_NUMBERS
 
 
 Since: TypeAlias = tuple[int, int]
-"""The era and the number of a roster."""
+"""(era, configuration number). Later configurations compare greater."""
 FIRST_ROSTER: Since = (1, 0)
-"""That of the first start of a group."""
+"""The configuration in which a group is bootstrapped."""
 
 NEVER_INSTALLED = -1
 """`log_view` of a replica that holds no log of its era; it never wins a view change."""
@@ -54,7 +54,7 @@ LogView: TypeAlias = Annotated[int, Meta(ge=NEVER_INSTALLED, le=2**63 - 1)]
 
 
 class Entry(Row):
-    """One entry of the log. `view` is the view in which it was first written and never changes."""
+    """A log entry. `view` is the view in which it was created, and never changes."""
 
     op: Number
     view: Number
@@ -68,11 +68,11 @@ def entry_crc(op: int, payload: bytes) -> int:
 
 
 CLOSING = b"\xff"
-"""The first byte of a closing. Entries of workers begin with the version of their codec."""
+"""The first byte of a reconfiguration entry. A worker's entry starts with its codec version instead."""
 
 
 class Closing(Row):
-    """The last entry of a roster: the nodes of the next one, and its first view."""
+    """The last log entry of a configuration. It names the next configuration's nodes and first view."""
 
     view: Number
     nodes: ReplicaNodes
@@ -82,12 +82,11 @@ _read_closing = record_reader(Closing)
 
 
 def closing_payload(closing: Closing) -> bytes:
-    """The payload of the entry."""
     return pack_record(closing, CLOSING)
 
 
 def read_closing(payload: bytes) -> Closing | None:
-    """What a payload says if it is that of a closing."""
+    """The reconfiguration entry in a payload, or None if it is any other kind of entry."""
     if payload[:1] != CLOSING:
         return None
     try:
@@ -98,11 +97,11 @@ def read_closing(payload: bytes) -> Closing | None:
 
 
 class Outline(Row):
-    """A short description of a log: at which op each view begins.
+    """A summary of a log: the op at which each view's entries start.
 
-    Two logs that have the same view at an op are equal up to it, so two outlines are enough to find the
-    point where the logs part. `runs` are (first op, view), the newest last. Their number is limited;
-    `commit` is the fallback if they do not reach far enough back.
+    Two logs that have the same view at an op are identical up to that op (Raft's log matching property), so
+    an outline is enough to find where two logs diverge. `runs` holds (first op, view), oldest first. Its
+    length is limited; `commit` is the fallback if the runs do not reach back far enough.
     """
 
     base: Number
@@ -114,7 +113,7 @@ class Outline(Row):
 
 
 class Status(Enum):
-    """What a replica may take part in: see `gossip.consensus`."""
+    """A replica's protocol status; see "State" in `gossip.consensus`."""
 
     BLANK = "blank"
     FORMING = "forming"
@@ -124,24 +123,25 @@ class Status(Enum):
 
 
 TAKING_PART = (Status.NORMAL, Status.VIEW_CHANGE)
+"""The statuses of a replica that has a usable log and takes part in views."""
 
 
 class Outside(Enum):
-    """What is shown instead for a replica outside of the latest roster. It is never sent."""
+    """The status displayed for a replica outside the latest configuration. Replicas never send it."""
 
     FOLLOWING = "following"
 
 
 Grant = NewType("Grant", int)
-"""The right to execute, new for each start of the gossip process, view and attached worker. Only compared
-for equality."""
+"""A fencing token: one worker's right to execute (rule 5). It is new for each start of the gossip process,
+each view and each attached worker, and is only compared for equality."""
 
 NO_GRANT = Grant(0)
 
 
 def new_grant(generation: int, count: int, roster: int, index: int) -> Grant:
-    """The `count`-th grant since this start. The last numbers of the roster, and the index of the node in it,
-    keep the nodes' grants apart."""
+    """The `count`-th grant of this generation. The low bits of the configuration number and the node's index
+    in the configuration make it differ from the grants of other nodes."""
     return Grant(generation << 34 | count << 10 | roster % 256 << 2 | index)
 
 
@@ -149,7 +149,7 @@ def new_grant(generation: int, count: int, roster: int, index: int) -> Grant:
 
 
 class Positioned(Row):
-    """What every message begins with."""
+    """The fields that every message starts with."""
 
     group: Group
     era: Number
@@ -157,8 +157,10 @@ class Positioned(Row):
 
 
 class Prepare(Positioned, tag=1):
-    """From the primary: new entries, or a heartbeat. `archived` lets the backups truncate their logs. `calm`:
-    the next heartbeat may come late."""
+    """From the primary: new entries, or a heartbeat if there are none (Raft's AppendEntries).
+
+    `archived` lets the backups truncate their logs. `quiescent` announces the longer heartbeat interval.
+    """
 
     prev_op: Number
     prev_view: Number
@@ -170,7 +172,10 @@ class Prepare(Positioned, tag=1):
 
 
 class PrepareOk(Positioned, tag=2):
-    """From a backup: everything up to `head` is on its disk, and it received this barrier in this view."""
+    """From a backup: its log is durable up to `head`, and it has received `barrier` in this view.
+
+    `ready`: its worker could take over. The message also gives a lease promise (rule 12).
+    """
 
     head: Number
     barrier: Barrier
@@ -178,7 +183,7 @@ class PrepareOk(Positioned, tag=2):
 
 
 class Higher(Positioned, tag=3):
-    """The answer to a lower view or era. The receiver changes nothing yet, but asks with GetView."""
+    """The reply to a message of a lower view or era. The receiver keeps its state and sends GetView."""
 
 
 class GetView(Positioned, tag=4):
@@ -188,14 +193,14 @@ class GetView(Positioned, tag=4):
 
 
 class ExitView(Positioned, tag=5):
-    """A vote to leave the view."""
+    """A vote to leave the view (VR's StartViewChange, except that it does not bind its sender)."""
 
 
 class JoinView(Positioned, tag=6):
-    """To the primary of `view`: the sender's log, which does not change until the view begins.
+    """To the primary of `view`: the sender's log, which is frozen until the view starts (VR's DoViewChange).
 
-    `bound_ms`: how long its promises to earlier primaries still last, and `bound_view`: in which view they
-    were given, if in one (see `leases`).
+    `bound_ms` is the time that remains of the sender's lease promises, and `bound_view` the view in which
+    they were given, or -1 if that is unknown or there are several (rule 12).
     """
 
     log_view: LogView
@@ -205,22 +210,23 @@ class JoinView(Positioned, tag=6):
 
 
 class View(Positioned, tag=7):
-    """The view has begun. A replica that holds its log up to `inherited` may become NORMAL."""
+    """The view has started (VR's StartView). A replica that has its log up to `inherited` may become
+    NORMAL."""
 
     inherited: Number
     commit: Number
 
 
 class Fetch(Positioned, tag=8):
-    """A request for the entries that follow the point where the sender's log and the receiver's part."""
+    """A request for the entries after the common prefix of the sender's log and the receiver's."""
 
     outline: Outline
 
 
 class Entries(Positioned, tag=9):
-    """The answer to Fetch. With `jump` both logs have nothing in common.
+    """The reply to Fetch or GetView.
 
-    Then (prev_op, prev_view) is the new base.
+    With `jump`, the two logs have no op in common, and (prev_op, prev_view) is the receiver's new base.
     """
 
     log_view: LogView
@@ -245,7 +251,7 @@ generation."""
 
 
 class RecoverResponse(Positioned, tag=11):
-    """`recorded` is the generation of the asking node as it is on this disk."""
+    """The reply to Recover. `recorded` is the requester's generation as stored on the sender's disk."""
 
     nonce: Number
     recorded: Number
@@ -269,14 +275,14 @@ class FormOk(Positioned, tag=13):
 
 
 NOWHERE = 2**63 - 1
-"""The `closing` of a Roster whose sender does not have that entry any more."""
+"""The `reconfig_op` of a CurrentConfig whose sender has already truncated that entry."""
 
 
 class Roster(Positioned, tag=14):
-    """The answer to a message of an earlier roster or era: which nodes are in that of this view.
+    """The reply to a message of an earlier configuration or era: the nodes of the configuration of `view`.
 
-    `closing`: the op with which the earlier rosters ended, and the view in which it was written. A log that
-    has it is complete up to there.
+    `reconfig_op` and `reconfig_view` identify the reconfiguration entry that ended the previous
+    configuration. A log that contains that entry is complete up to it.
     """
 
     nodes: ReplicaNodes
@@ -314,7 +320,7 @@ class Write(Struct, frozen=True):
 
 
 class SendTo(Struct, frozen=True):
-    """One direct message to a node. `answered`: the last beat of it that has arrived, see `leases`."""
+    """One direct message to a node. `answered`: the last beat received from that node (see `leases`)."""
 
     node: str
     messages: tuple[ReplicaMessage, ...]
@@ -322,9 +328,9 @@ class SendTo(Struct, frozen=True):
 
 
 class Publish(Struct, frozen=True):
-    """One PUB message to all other nodes; a node ignores messages of groups that it does not hold.
+    """One PUB message to all other nodes. A node ignores the messages of groups that it does not hold.
 
-    `beat`: the number of this message. `acks`: acknowledgements for single nodes, which travel with it.
+    `beat` numbers this message. `acks` are acknowledgements for individual nodes, piggybacked on it.
     """
 
     messages: tuple[ReplicaMessage, ...]
@@ -347,7 +353,7 @@ class ReplicaAlert(Struct, frozen=True):
 
 
 class GivenUp(Struct, frozen=True):
-    """The log of an older era, up to op `head`, was dropped: `recover` has begun era `by` without it."""
+    """The log of `era`, up to op `head`, was discarded because `recover` started era `by` without it."""
 
     group: GroupId
     era: int

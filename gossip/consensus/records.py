@@ -1,7 +1,7 @@
-"""The records of the write-ahead log, and the state of a node that follows from them.
+"""The records of the write-ahead log, and the state of a node that results from replaying them.
 
-`replay` turns records into that state, without files. Invariant (rule 3): staged entries have no effect
-until the Install record that names them, with their checksum, has been read; without it the old log is kept.
+Replay does no I/O. Invariant (rule 3): staged entries have no effect until the Install record with their
+checksum has been read. Without that record the old log stays in place.
 """
 
 from __future__ import annotations
@@ -34,10 +34,10 @@ class PeerGeneration(Row):
 
 
 class Formed(Row):
-    """The bootstrap record: this era begins in `view`, with this placement.
+    """The bootstrap record: this era starts in `view`, with this placement.
 
-    `seeded`: the era was begun by `recover`. One replica, the `coordinator`, has the log with which it
-    begins: its old log or, if `base` is not KEEP_LOG, an empty one after that op.
+    `seeded` means that `recover` started the era. One replica, the `coordinator`, then has its initial log:
+    either its old log or, if `base` is not KEEP_LOG, an empty log after that op.
     """
 
     group: GroupId
@@ -50,15 +50,15 @@ class Formed(Row):
 
 
 class Opened(Row):
-    """All replicas have the bootstrap record; the group may work."""
+    """Enough replicas have the bootstrap record, so the group may serve (rule 9)."""
 
     group: GroupId
 
 
 class Lost(Row):
-    """This replica holds nothing of this era and must recover from both peers.
+    """This replica has no log of this era and must recover from both peers (rule 8).
 
-    A Promise after it names a later roster, which these nodes are.
+    If a Promise follows, its view identifies the configuration that `placement` belongs to.
     """
 
     group: GroupId
@@ -67,7 +67,7 @@ class Lost(Row):
 
 
 class Blank(Row):
-    """There is a newer era; the log of the old one is void."""
+    """A newer era exists, and the log of the old one is discarded."""
 
     group: GroupId
     era: int
@@ -118,9 +118,10 @@ class Install(Row):
 
 
 class Entered(Row):
-    """This replica goes by the roster of this view, with these nodes, and by no earlier one any more.
+    """This replica has entered the configuration of `view`, and has left all earlier ones (rule 14).
 
-    With `awaits_log` that counts from the next Install on: the log of the roster before is not complete.
+    With `awaits_log`, the record takes effect only with the next Install, because the replica's own log does
+    not reach the start of that configuration.
     """
 
     group: GroupId
@@ -130,7 +131,7 @@ class Entered(Row):
 
 
 class Left(Row):
-    """This replica holds no log, and was never in a later roster than that of this view."""
+    """This replica has no log, and was never in a later configuration than that of `view` (rule 16)."""
 
     group: GroupId
     era: int
@@ -163,7 +164,7 @@ class GroupState(Row):
 
 
 class DamagedLog(Row):
-    """Records of this node were lost earlier. A group without any record is therefore lost, not new."""
+    """This node has lost records, so a group without any record is lost rather than new (rule 10)."""
 
     why: str
 
@@ -211,7 +212,7 @@ class Phase(Enum):
 
 @dataclass(slots=True)
 class DurableGroup:
-    """What is on disk of one replica. `gap`: entries are missing."""
+    """The on-disk state of one replica. `gap` is set if entries are missing."""
 
     placement: ReplicaNodes
     era: int = 0
@@ -227,7 +228,7 @@ class DurableGroup:
     gap: bool = False
 
     def void(self, era: int, phase: Phase, placement: ReplicaNodes) -> None:
-        """Drop the log; `era` is the one that follows. What remains of a lost log is its roster."""
+        """Discard the log and continue in `era`. A replica whose log is lost remembers its configuration."""
         is_known = phase is Phase.LOST and self.phase is not Phase.FORMING
         self.view = first_view(roster_of(self.view)) if is_known else 0
         self.placement, self.era, self.phase, self.log_view = placement, era, phase, NEVER_INSTALLED
@@ -243,7 +244,7 @@ class DurableGroup:
 
 @dataclass(slots=True)
 class DurableNode:
-    """What is on disk of one node. `generation` is 0 if it is unknown: the log is new or `damaged`."""
+    """The on-disk state of a node. `generation` is 0 if unknown, because the log is new or `damaged`."""
 
     generation: int = 0
     peer_generations: dict[str, int] = field(default_factory=dict)
@@ -279,7 +280,7 @@ class Replay:
         match record:
             case NodeGeneration(generation):
                 self.node.generation = max(self.node.generation, generation)
-                self._entering.clear()  # the process before ended before its Install
+                self._entering.clear()  # rule 14: the previous process exited before its Install
             case PeerGeneration(name, generation):
                 known = self.node.peer_generations.get(name, 0)
                 self.node.peer_generations[name] = max(known, generation)
@@ -352,7 +353,7 @@ class Replay:
         count = record.head - record.prev_op
         entries = staged[len(staged) - count :] if count else []
         if len(entries) != count or staged_crc(entries) != record.crc:
-            group.gap = True  # Install is there and its entries are not: the disk lost them
+            group.gap = True  # rule 10: an Install without its staged entries is damage
             return
         if record.jump:
             group.entries.clear()
@@ -375,14 +376,14 @@ class Replay:
 
 
 def open_group(group: DurableGroup) -> None:
-    """The end of forming. Without a seed all replicas agreed on an empty log: the log of this view."""
+    """Finish bootstrapping. Without a seed, the replicas have agreed on an empty log for this view."""
     group.phase = Phase.OPEN
     if not group.seeded:
         group.log_view = group.view
 
 
 def replay(records: Iterable[Record]) -> DurableNode:
-    """The state that follows from these records."""
+    """The state of a node after these records."""
     state = Replay()
     for record in records:
         state.apply(record)

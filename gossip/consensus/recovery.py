@@ -1,7 +1,8 @@
-"""Replicas without a log: a first start, a lost disk, and new eras.
+"""The recovery protocol, for replicas without a log: bootstrap, lost disks, and new eras.
 
-Guards rules 8 and 9. The only replica of a group has no peers to ask, so its empty disk counts as a first
-start. A new era (`begin_era`) is formed like a new group, but by a majority, and with one replica's log.
+Upholds rules 8 and 9. The only replica of a group has no peers to ask, so its empty disk counts as a first
+start. A new era (`begin_era`) is bootstrapped like a new group, except that a majority is enough and one
+replica supplies the initial log.
 """
 
 from __future__ import annotations
@@ -29,13 +30,14 @@ from gossip.consensus.view_change import ViewChange
 
 FIRST_ERA = 1
 ERAS_OF_MOVED = 1 << 16
-"""Eras from here on began after their group had moved. Their remainder stands for their first nodes."""
+"""Eras from this number on were started after their group had been reconfigured. The remainder is a hash of
+the era's first configuration; see `Recovery._next_era`."""
 OPENED = (Status.NORMAL, Status.VIEW_CHANGE, Status.RECOVERING)
-"""States of a replica whose group was formed earlier."""
+"""The statuses of a replica whose group has been bootstrapped."""
 
 
 class Recovery(ViewChange):
-    """The layer for replicas that do not take part yet."""
+    """The layer for replicas that cannot take part in views yet."""
 
     def __init__(self, group: GroupId, host: Host, durable: DurableGroup, now: float) -> None:
         super().__init__(group, host, durable, now)
@@ -50,7 +52,7 @@ class Recovery(ViewChange):
     # --- asking ---
 
     def tick_recovery(self) -> None:
-        """Ask the peers again after each suspicion timeout, unless a transfer is under way."""
+        """Query the peers again after each suspicion timeout, unless a transfer is in progress."""
         timing = self.host.timing
         if self.status is Status.FORMING:
             if not self.form_write:
@@ -68,7 +70,7 @@ class Recovery(ViewChange):
 
     def _tick_forming(self) -> None:
         if self.seeded and self.is_bound:
-            return
+            return  # rule 12: the primary of the old era may still hold a lease
         if self.coordinator != self.me:
             self.send(self.coordinator, FormOk(self.group, self.era, self.view, self.placement))
             return
@@ -109,7 +111,7 @@ class Recovery(ViewChange):
     # --- answering ---
 
     def on_recover(self, sender: str, message: Recover) -> None:
-        """Answer with this replica's status and the generation of the asker that is on disk here."""
+        """Reply with this replica's status and the requester's generation as stored here (rule 8)."""
         if self.form_write:
             return
         self._respond(sender, message.nonce)
@@ -119,7 +121,7 @@ class Recovery(ViewChange):
             )
 
     def status_for_others(self) -> Status:
-        """The status as far as others may rely on it."""
+        """The status to report to a replica that sent Recover."""
         return self.status
 
     def _respond(self, node: str, nonce: int) -> None:
@@ -132,15 +134,16 @@ class Recovery(ViewChange):
         )  # fmt: skip
 
     def send_recorded_generation(self, node: str, now: float) -> None:
-        """Tell a node that its generation is too low, so that its messages are dropped here."""
+        """Tell a node that its messages are being dropped because its generation is too low."""
         self.now = now
         if not self.form_write and self.may_answer(node):
             self._respond(node, UNASKED)
 
     def on_recover_response(self, sender: str, message: RecoverResponse) -> None:
-        """Collect the answers of a round, then continue as far as they allow."""
+        """Collect the replies of one Recover round, and proceed as far as they allow."""
         if message.nonce == UNASKED:
-            # A peer that is still in an older era knows the generations from before a lost disk.
+            # Rule 8: a peer knows a higher generation than this disk does, so the disk is stale. A peer in an
+            # older era proves nothing, because it remembers generations from before a disk was lost.
             if message.recorded > self.host.generation and message.era >= self.era and self._trusts_log():
                 self.host.distrust_disk()
             self.host.ensure_generation(message.recorded)
@@ -148,6 +151,7 @@ class Recovery(ViewChange):
         if message.nonce != self.nonce or self.status not in (Status.BLANK, Status.RECOVERING):
             return
         newer = message.era >= self.era if self.status is Status.BLANK else message.era > self.era
+        # Rule 9: the group has been bootstrapped, so an empty disk means a lost log, not a first start.
         if message.status in OPENED and newer:
             if message.status in TAKING_PART:
                 self.lose_log(message.era, message.placement, roster_of(message.view))
@@ -161,7 +165,7 @@ class Recovery(ViewChange):
         self._proceed()
 
     def _proceed(self) -> None:
-        """Continue as far as this round's answers allow."""
+        """Bootstrap or recover, if this round's replies allow it."""
         if self.transfer or self.install_write or self.form_write:
             return
         seeded = self.offer is not None and self.offer.seeded
@@ -170,7 +174,7 @@ class Recovery(ViewChange):
         recorded = [answer.recorded for answer in self.answers.values()]
         known = self.host.ensure_generation(max(recorded, default=0))
         if not known or any(number != self.host.generation for number in recorded):
-            return  # the peers must have this generation on disk first: ask again
+            return  # rule 8: the peers must have stored this generation first, so ask again
         if self.offer is not None:
             self._take_offer(self.offer)
         elif self.status is Status.RECOVERING:
@@ -179,7 +183,10 @@ class Recovery(ViewChange):
             self._form_first()
 
     def lose_log(self, era: int, placement: ReplicaNodes, roster: int = 0) -> None:
-        """The group exists, and this replica has no valid log of it. `roster`: of these nodes, if known."""
+        """Record that the group exists and this replica has no valid log of it.
+
+        `config` is the number of the configuration that `placement` belongs to, if known.
+        """
         self._void(era, Status.RECOVERING)
         self.adopt_placement(placement)
         self.write(Lost(self.group, era, placement), sync=True)
@@ -193,11 +200,12 @@ class Recovery(ViewChange):
         return self.status in TAKING_PART or (self.status is Status.FORMING and not self.seeded)
 
     def distrust_log(self) -> None:
-        """The disk is older than another one that this node has used since: the log is lost."""
+        """Treat the log as lost, because this node has since run with a different disk (rule 8)."""
         if self._trusts_log():
             self.lose_log(self.era, self.placement, roster_of(self.view))
 
     def _recover_from_answers(self) -> None:
+        """If all peers are NORMAL, fetch the longest log of the highest view (rule 8)."""
         answers = self.answers
         if any(answer.status is not Status.NORMAL or answer.era != self.era for answer in answers.values()):
             return
@@ -214,7 +222,7 @@ class Recovery(ViewChange):
         self.begin_transfer(name, view, answers[name].head)
 
     def finish_recovery(self) -> None:
-        """The peer's log is on disk: take part again."""
+        """Become NORMAL, now that the peer's log is durable here."""
         self.status = Status.NORMAL
         self.resigned = self.silent = False
         self.alerted = ""
@@ -224,9 +232,10 @@ class Recovery(ViewChange):
         self.host.count("recoveries")
         self.mark()
 
-    # --- a group comes to be ---
+    # --- bootstrap ---
 
     def _form_first(self) -> None:
+        """On the group's first node, write the bootstrap record if every replica is blank (rule 9)."""
         new = not self.era and not any(
             answer.era or answer.status is not Status.BLANK for answer in self.answers.values()
         )
@@ -234,10 +243,10 @@ class Recovery(ViewChange):
             self._write_formed(FIRST_ERA, 0, self.placement, False, self.me)
 
     def on_form(self, sender: str, message: Form) -> None:
-        """The bootstrap record, which this replica asked for; it is used once all answers have arrived.
+        """Accept the bootstrap record that this replica asked for. It is used once all peers have replied.
 
-        The coordinator sends it only while its era is not open, so this replica cannot have acknowledged
-        anything in that era.
+        The coordinator sends it only before the era opens, so this replica cannot have acknowledged anything
+        in that era.
         """
         if self.status not in (Status.BLANK, Status.RECOVERING):
             return
@@ -269,7 +278,7 @@ class Recovery(ViewChange):
         self.wake()
 
     def on_form_ok(self, sender: str, message: FormOk) -> None:
-        """A peer has the bootstrap record on disk."""
+        """Record that a peer has stored the bootstrap record."""
         if self.status is not Status.FORMING or self.coordinator != self.me or self.form_write:
             if self.status is Status.NORMAL:
                 self.send_view(sender)  # it does not know yet that the group is open
@@ -282,14 +291,17 @@ class Recovery(ViewChange):
             self._open_if_agreed()
 
     def _open_if_agreed(self) -> None:
-        """All (for a seeded era, a majority) have the record on disk: open the group."""
+        """Open the group once all replicas have the bootstrap record (rule 9).
+
+        A seeded era needs only a majority, but waits for this replica's lease promise to expire (rule 12).
+        """
         needed = self.majority - 1 if self.seeded else len(self.peers)
         if len(self.formed) >= needed and not self.open_write and not (self.seeded and self.is_bound):
             self.open_write = self.write(Opened(self.group), sync=True)
             self.mark()
 
     def opened_by(self, sender: str) -> None:
-        """A message that only a replica of an open group sends has arrived, so the group is open."""
+        """Handle a message that only a replica of an open group can have sent."""
         if self.coordinator == self.me:
             # the same era was also begun on another node, which found a majority for its own log
             self.host.effect(GivenUp(self.group, self.era, self.log.head, self.era))
@@ -299,7 +311,7 @@ class Recovery(ViewChange):
             self.open_group()
 
     def open_group(self) -> None:
-        """Forming has ended. Unless the era has a seed, its first view begins with an empty log."""
+        """Finish bootstrapping. Unless the era is seeded, its first view starts with an empty log."""
         self.primary_seen_at = self.now
         self.alerted = ""
         self.host.count("groups_opened")
@@ -316,12 +328,12 @@ class Recovery(ViewChange):
             self.ack_due = True
         self.mark()
 
-    # --- a newer era ---
+    # --- new eras ---
 
     def begin_era(
         self, now: float, base: int | None, above: tuple[int, int], nodes: ReplicaNodes | None = None
     ) -> str:
-        """`cs-cluster recover`, see ReplicaSet.begin_era."""
+        """Start a new era for `cs-cluster recover`; see `ReplicaHost.begin_era`."""
         self.now = now
         refusal = self._era_refusal(base, above[0], nodes or self.placement)
         if refusal:
@@ -329,15 +341,16 @@ class Recovery(ViewChange):
         is_moved = nodes not in (None, self.placement)
         if nodes:
             self.adopt_placement(nodes)
-        beyond = self.closing.view if self.closing else 0  # a closing of the era before closes nothing here
+        # Start beyond a reconfiguration entry of the old era, so that it does not end the new configuration.
+        beyond = self.closing.view if self.closing else 0
         view = self.next_view_of(self.me, max(above[1], beyond))
         era = self._next_era(above[0], roster_of(view), is_moved)
         self.host.count("eras_begun")
-        # if this disk was lost, too; a peer that knows a higher one will send it
+        # This disk may have been lost too. A peer that knows a higher generation will report it.
         self.host.ensure_generation(max((answer.recorded for answer in self.answers.values()), default=0))
         if base is None:
             self.forget_view()
-            self.era = era  # the worker is sent it
+            self.era = era  # set first, because Rebase carries it
             self.rebase_worker()
         else:
             self._void(era, Status.FORMING)
@@ -348,14 +361,14 @@ class Recovery(ViewChange):
         return ""
 
     def _next_era(self, known_era: int, roster: int, is_moved: bool) -> int:
-        """The number of a new era on the present nodes, above all known ones. `roster`: its first one.
+        """Choose a number above all known eras for an era that starts in configuration `config`.
 
-        Two nodes can choose one at the same time. If both mean the first nodes of the group, only one of them
-        finds a majority. After a move they may mean different nodes, and then both do. So the number depends
-        on the nodes and the roster, and the greater era ends the other one.
+        Two nodes can choose at the same time. If both use the group's original nodes, only one of them finds
+        a majority. After a reconfiguration they may use disjoint nodes and both succeed. The number therefore
+        depends on the configuration, and the greater era ends the other.
         """
         era = max(self.era, known_era) + 1
-        is_new = self.leads and self.log.head == self.log.base  # it comes from a division and is unused
+        is_new = self.leads and self.log.head == self.log.base  # created by a split, and still unused
         if is_new or not (is_moved or roster or era >= ERAS_OF_MOVED):
             return era
         later = era // ERAS_OF_MOVED + 1
@@ -371,7 +384,7 @@ class Recovery(ViewChange):
             return f"{self.me} holds no log of it ({self.status.value})"
         if base is None and self._is_working() and known_era <= self.era:
             return "it works, there is nothing to recover"
-        # what an older era had committed was dropped when the next one began
+        # If a later era exists, it has already discarded what this replica's era committed.
         if base is not None and holds and base < self.commit and known_era <= self.era:
             return f"{self.me} holds committed entries up to op {self.commit}, above the archive's {base}"
         return ""
@@ -384,7 +397,7 @@ class Recovery(ViewChange):
         return not self.is_primary and self.now - self.primary_seen_at <= self.host.timing.suspicion
 
     def end_era(self, era: int) -> None:
-        """`recover` has begun a new era on another node: drop the log."""
+        """Discard the log, because `recover` has started a new era on another node."""
         self.host.count("eras_ended")
         if self.log.head:
             self.host.effect(GivenUp(self.group, self.era, self.log.head, era))
@@ -407,5 +420,5 @@ class Recovery(ViewChange):
         self.wake()
 
     def promise_recovered_view(self) -> None:
-        """Write the view together with its log."""
+        """Promise the view in the same write as its log (rule 8)."""
         self.write(Promise(self.group, self.view))

@@ -1,7 +1,7 @@
-"""Groups of which this node has no replica any more, and what its disk still says about them.
+"""What a node remembers of the groups whose replicas it has dropped.
 
-Guards the second half of rule 16. Without it a node that was away could wait for ever: if the present nodes
-of the group have lost their disks, only those that left earlier know that its roster is over.
+Upholds the second half of rule 16. Without it, a node that was offline could wait forever: if the group's
+current members have lost their disks, only former members know that the node's configuration has ended.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from gossip.consensus.records import DurableGroup, Phase
 
 
 class Released:
-    """By group. A group that is LOST here has told this node of no later roster."""
+    """The last known configuration of each dropped group. A group whose log was LOST answers nothing."""
 
     def __init__(self) -> None:
         self._groups: dict[GroupId, DurableGroup] = {}
@@ -20,20 +20,20 @@ class Released:
 
     @staticmethod
     def holds_nothing(node: str, durable: DurableGroup) -> bool:
-        """Whether the disk of a node says only that it has left, or has not begun to copy."""
+        """Whether the disk records only that the node has left the group, or has not copied its log yet."""
         is_empty = (durable.phase, durable.log_view) == (Phase.OPEN, NEVER_INSTALLED)
         return is_empty and node not in durable.placement
 
     def add(self, group: GroupId, durable: DurableGroup) -> None:
-        """There is no replica of this group any more."""
+        """Remember a group whose replica was dropped."""
         self._groups[group] = durable
 
     def take(self, group: GroupId) -> DurableGroup | None:
-        """There will be a replica again."""
+        """Forget a group that is getting a replica again, and return its state."""
         return self._groups.pop(group, None)
 
     def answer(self, sender: str, message: ReplicaMessage, now: float, period: float) -> Roster | None:
-        """The present roster as far as this node knows it, for a sender that goes by an earlier one."""
+        """The latest known configuration, for a sender in an earlier one; at most once per `period`."""
         known = self._groups.get(message.group)
         if known is None or known.phase is not Phase.OPEN:
             return None

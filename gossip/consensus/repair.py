@@ -1,8 +1,8 @@
-"""Repair of missing entries, transfer of a whole log, the atomic install, and truncation.
+"""State transfer: repair of missing entries, transfer of a whole log, atomic install, and truncation.
 
-Guards rule 3: the old log stays until its replacement is complete in memory, and one Install record makes
-the change on disk. And rule 11: a replica whose log ends below the base of a peer's gets base and entries
-together.
+Upholds rule 3: the old log stays until its replacement is complete in memory, and a single Install record
+makes the change on disk. Also upholds rule 11: a replica whose log ends below a peer's base receives the base
+and the entries together.
 """
 
 from __future__ import annotations
@@ -15,13 +15,13 @@ from gossip.consensus.replica_state import Host
 from gossip.consensus.worker_side import WorkerSide
 
 QUEUED_S = 0.5
-"""After a part of a long log has arrived twice, no question for entries is repeated for so long."""
+"""How long retries are suspended after a chunk of a long log has arrived twice."""
 
 
 class Transfer:
-    """A log that is being fetched: this replica's own up to prev_op, then `entries`.
+    """A log that is being fetched: this replica's own log up to `prev_op`, followed by `entries`.
 
-    With `jump`, prev_op is a new base instead.
+    With `jump`, `prev_op` is a new base instead.
     """
 
     __slots__ = ("entries", "jump", "log_view", "prev_op", "prev_view", "source", "target")
@@ -33,7 +33,7 @@ class Transfer:
         self.begin_again()
 
     def begin_again(self) -> None:
-        """Drop what was received."""
+        """Discard everything received so far."""
         self.prev_op = -1  # nothing received yet
         self.prev_view = 0
         self.jump = False
@@ -46,7 +46,7 @@ class Transfer:
 
     @property
     def head_view(self) -> int:
-        """The view of that op."""
+        """The view of the entry at `head`."""
         return self.entries[-1].view if self.entries else self.prev_view
 
     @property
@@ -56,7 +56,7 @@ class Transfer:
 
 
 class Repair(WorkerSide):
-    """The layer that makes logs equal."""
+    """The layer that brings a replica's log into line with a peer's."""
 
     def __init__(self, group: GroupId, host: Host, durable: DurableGroup, now: float) -> None:
         super().__init__(group, host, durable, now)
@@ -67,7 +67,7 @@ class Repair(WorkerSide):
     # --- answering ---
 
     def on_fetch(self, sender: str, message: Fetch) -> None:
-        """Answer a replica of the same view, if this one is NORMAL or joined the view that it is forming."""
+        """Answer a Fetch of the same view, if this replica is NORMAL or the sender is forming that view."""
         elect = self.status is Status.VIEW_CHANGE and sender == self.primary_of(self.view)
         if elect:
             self.primary_seen_at = self.now  # it is forming the view
@@ -99,12 +99,15 @@ class Repair(WorkerSide):
             self._fetch_now(source)
 
     def may_repeat(self, asked_at: float, after: float) -> bool:
-        """Whether a question for entries, or its answer, counts as lost `after` so many seconds."""
+        """Whether a request for entries that was sent at `asked_at` has timed out after `after` seconds."""
         return self.now - asked_at >= after and self.now >= self.repeats_from
 
     def _came_twice(self, message: Entries) -> None:
-        """The answers to later questions wait behind this one. If it is large, reading it has taken time, and
-        a node that took that for a loss would ask for more than it can ever read."""
+        """Suspend retries if a duplicate reply is one chunk of a long transfer.
+
+        Replies to later requests queue behind large ones. A replica that mistook this delay for loss would
+        request entries faster than it could ever read them.
+        """
         if message.entries and message.prev_op + len(message.entries) < message.head:
             self.repeats_from = self.now + QUEUED_S
 
@@ -113,7 +116,7 @@ class Repair(WorkerSide):
         self.send(source, Fetch(self.group, self.era, self.view, self.outline_with(self.transfer)))
 
     def outline_with(self, transfer: Transfer | None) -> Outline:
-        """The outline of this log as it will be after a transfer under way."""
+        """The outline that this log will have once the entries received in `transfer` are installed."""
         outline = self.log.outline(self.commit)
         if transfer is None or transfer.prev_op < 0:
             return outline
@@ -128,7 +131,7 @@ class Repair(WorkerSide):
         self._fetch_now(source)
 
     def on_entries(self, sender: str, message: Entries) -> None:
-        """Repair the log, or add to the transfer under way. A full disk accepts no entries."""
+        """Repair the log, or extend the transfer in progress. A full disk accepts no entries (rule 10)."""
         self.peers[sender].is_asked = False
         if self.takes_no_entries and message.entries:
             return
@@ -143,6 +146,7 @@ class Repair(WorkerSide):
         if not self.stage(transfer, message):
             return
         self.primary_seen_at = self.now
+        # Rule 3: nothing is replaced until the whole transfer has arrived.
         if transfer.complete:
             self.install_transfer(transfer, message.commit)
         elif message.entries:  # otherwise the source has no more yet, and tick_view_change asks again
@@ -151,6 +155,7 @@ class Repair(WorkerSide):
     def _repair(self, sender: str, message: Entries) -> None:
         before = self.log.head
         if message.jump:
+            # Rule 11: the peer has truncated past this log's head, so replace base and entries together.
             if message.prev_op > self.log.head:
                 self.install(self.view, message.prev_op, message.prev_view, list(message.entries), jump=True)
         elif self.append_matching(message.prev_op, message.prev_view, message.entries):
@@ -163,7 +168,7 @@ class Repair(WorkerSide):
         self.set_commit(min(message.commit, self.log.head))
 
     def append_matching(self, prev_op: int, prev_view: int, entries: tuple[Entry, ...]) -> bool:
-        """Append what is new if the sender's log and this one are equal at prev_op; False if they are not."""
+        """Append the new entries if both logs match at `prev_op`. Returns whether they do."""
         if not self.prev_matches(prev_op, prev_view, entries):
             return False
         for entry in entries[max(0, self.log.head - prev_op) :]:
@@ -183,7 +188,7 @@ class Repair(WorkerSide):
         return self.log.view_at(last) == known
 
     def stage(self, transfer: Transfer, message: Entries) -> bool:
-        """Add to a transfer; False if this message does not continue it."""
+        """Add a chunk to a transfer. Returns False if the chunk does not continue it."""
         if transfer.prev_op < 0:
             if message.jump:
                 if message.prev_op < self.commit:
@@ -195,8 +200,8 @@ class Repair(WorkerSide):
         elif (message.prev_op, message.prev_view) != (transfer.head, transfer.head_view):
             if not message.jump or message.prev_op <= transfer.head:
                 self._came_twice(message)
-                return False  # a late answer; nodes have different bases, so it must not undo what is here
-            transfer.begin_again()  # the source has deleted what would come next
+                return False  # a stale reply, perhaps from a node with another base: keep what is staged
+            transfer.begin_again()  # the source has truncated the entries that come next
             return self.stage(transfer, message)
         transfer.entries.extend(message.entries)
         return True
@@ -204,7 +209,7 @@ class Repair(WorkerSide):
     # --- installing ---
 
     def install_transfer(self, transfer: Transfer, commit: int) -> None:
-        """The transfer is complete: use its log."""
+        """Install the log of a completed transfer."""
         self.install(
             self.view,
             transfer.prev_op,
@@ -215,7 +220,7 @@ class Repair(WorkerSide):
         self.set_commit(min(commit, self.log.head))
 
     def install(self, log_view: int, prev_op: int, prev_view: int, entries: list[Entry], jump: bool) -> None:
-        """Replace everything above prev_op (with `jump`: everything) in one step, in memory and on disk."""
+        """Atomically replace the entries above `prev_op`, or with `jump` the whole log (rule 3)."""
         assert prev_op >= self.commit, f"group {self.group}: an install would drop committed ops"
         if jump:
             self.host.count("base_jumps")
@@ -236,7 +241,7 @@ class Repair(WorkerSide):
         if self.status is not Status.NORMAL:
             self.inherited = head  # what the view began with, or more, but never less
         self.log_view = log_view
-        self.durable_head = -1
+        self.durable_head = -1  # rule 2: acknowledge nothing until the Install record is durable
         self.writing.clear()
         self.written_bytes = self.appended_bytes
         self.note_write(number, sum(len(entry.payload) for entry in entries))
@@ -258,7 +263,7 @@ class Repair(WorkerSide):
             self.mark()
 
     def truncate(self) -> None:
-        """Raise the base, by at least a quarter of the kept tail so that it happens rarely."""
+        """Advance the base (rule 11). To keep this rare, it moves by at least a quarter of the kept tail."""
         if self.status is not Status.NORMAL or self.install_write:
             return
         tail = self.host.timing.tail_entries

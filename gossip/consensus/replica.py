@@ -1,7 +1,7 @@
-"""One replica of one partition group: its entry points, and the primary's stream of entries.
+"""One replica of one partition group: its entry points and the protocol's normal operation.
 
-`ReplicaSet` calls `handle`, `written`, `tick` and `flush`, and the methods for workers in `worker_side`.
-This is the uppermost of the eight layers listed in `gossip.consensus`.
+`ReplicaHost` calls `handle`, `written`, `tick` and `flush`, and the methods in `worker_side` on behalf of
+workers. This is the top layer of those listed in `gossip.consensus`.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ NEVER = float("-inf")
 
 
 class ReplicaStatus(Struct, frozen=True):
-    """For `status` and metrics."""
+    """A snapshot of a replica's state, for `status` and metrics."""
 
     group: GroupId
     era: int
@@ -57,16 +57,19 @@ class ReplicaStatus(Struct, frozen=True):
     placement: ReplicaNodes
     problem: str
     waits: str = ""
-    """What a change of its nodes waits for, if it takes long."""
+    """What a slow reconfiguration is waiting for."""
 
 
 class Replica(Succession):
+    """The top layer: message dispatch, Prepare and PrepareOk, and timers."""
+
     def __init__(self, group: GroupId, host: Host, durable: DurableGroup, now: float) -> None:
         super().__init__(group, host, durable, now)
-        self._prepared: Prepare | None = None  # the last ones sent: an equal one is sent as the same object,
-        self._acked: PrepareOk | None = None  # which `wire` recognises
+        # The last messages sent. An equal message reuses the object, whose encoding `wire` has cached.
+        self._prepared: Prepare | None = None
+        self._acked: PrepareOk | None = None
         self._acked_at = NEVER
-        self.was_free = False  # whether the worker of this view may answer
+        self.was_free = False  # whether the worker of this view may reply
         self._heartbeat: Prepare | None = None  # the last one received in this view
         self._ahead_op = 0  # the next primary was sent entries up to here, the other backup up to sent_op
         self._entries_at = NEVER  # when entries were sent last
@@ -74,14 +77,14 @@ class Replica(Succession):
     # --- messages ---
 
     def handle(self, sender: str, message: ReplicaMessage, now: float, answered_at: float = NEVER) -> bool:
-        """Process one message of a peer whose generation has been checked.
+        """Process one message from a peer whose generation has been checked.
 
-        `answered_at`: when this node sent the last bundle that the peer had received (on the boot clock).
-        Returns True if it equals the last one and so shows only that its sender is alive (see
-        `idle_bundles`).
+        `answered_at` is the boot clock time at which this node sent the last bundle that the peer had
+        received. Returns True if the message repeats the previous one and only shows that its sender is alive
+        (see `idle_bundles`).
         """
         self.now = now
-        if sender not in self.peers:
+        if sender not in self.peers:  # rule 15
             self.on_stranger(sender, message)
             return False
         if message.view == self.view and message.era == self.era and self.status is Status.NORMAL:
@@ -104,15 +107,15 @@ class Replica(Succession):
         return False
 
     def note_alive(self, sender: str, message: ReplicaMessage, at: float, acked_at: float = NEVER) -> None:
-        """The peer sent the same message again at this time, and it was last acknowledged at `acked_at`."""
+        """Record that a peer repeated its last message at `at`, and was last acknowledged at `acked_at`."""
         if type(message) is PrepareOk:
-            peer = self.known(sender)  # it may have left the roster meanwhile
+            peer = self.known(sender)  # it may have left the configuration meanwhile
             peer.contact_at = max(peer.contact_at, at)
             peer.vote_until = NEVER
         else:
             self.primary_seen_at = max(self.primary_seen_at, at)
             if acked_at > NEVER:
-                self.promise(message.view, acked_at)
+                self.promise(message.view, acked_at)  # rule 12: a repeated acknowledgement promises too
 
     def _handle_rare(self, sender: str, message: ReplicaMessage) -> None:
         match message:
@@ -141,7 +144,7 @@ class Replica(Succession):
         if self.status is Status.FORMING and type(message) is not Higher:
             self.opened_by(sender)  # (Higher also announces an era that is not open yet)
         if self.status in TAKING_PART:
-            if self.is_outside or roster_of(message.view) != roster_of(self.view):
+            if self.is_outside or roster_of(message.view) != roster_of(self.view):  # rule 15
                 self.on_stranger(sender, message)
             else:
                 self._handle_in_group(sender, message)
@@ -181,23 +184,23 @@ class Replica(Succession):
         if type(message) is not Higher and type(message) is not Entries:
             self.send_higher(sender)
 
-    # --- the primary's stream ---
+    # --- normal operation ---
 
     def on_prepare(self, sender: str, message: Prepare) -> None:
-        """Append what follows the log, or ask for what is missing. Acknowledged at the end of the turn."""
+        """Append the entries that continue the log, or fetch the gap. PrepareOk follows at the next flush."""
         if sender != self.primary_of(message.view) or self.install_write:
             return
         self.primary_seen_at = self.now
-        self.peers[sender].vote_until = NEVER
+        self.peers[sender].vote_until = NEVER  # rule 7: taking part in the view withdraws a vote
         if message.calm != self.primary_is_calm:
             self.primary_is_calm = message.calm
-            self.tick_soon()  # another time without a heartbeat is suspicious now
+            self.tick_soon()  # the suspicion timeout has changed
         if message.barrier > self.barrier_seen:
             self.barrier_seen = message.barrier
         self.ack_due = True
         self.mark()
         if self.takes_no_entries and message.prev_op + len(message.entries) > self.log.head:
-            return
+            return  # rule 10
         if not self.append_matching(message.prev_op, message.prev_view, message.entries):
             self.fetch(sender)
             return
@@ -210,7 +213,7 @@ class Replica(Succession):
             self._heartbeat = message
 
     def on_prepare_ok(self, sender: str, message: PrepareOk) -> None:
-        """A backup has entries up to this op on disk, in this view."""
+        """Record that a backup's log is durable up to `message.head` in this view."""
         if not self.leads:
             return
         peer = self.peers[sender]
@@ -218,9 +221,9 @@ class Replica(Succession):
         peer.vote_until = NEVER
         peer.ready = message.ready
         if message != peer.last_ok:
-            self.mark()  # see idle_bundles: an earlier message sent again must be processed again
+            self.mark()  # invalidates idle bundles, in case the peer returns to its previous message
         peer.last_ok = message
-        if self.barriers and message.barrier[0] == self.host.generation:
+        if self.barriers and message.barrier[0] == self.host.generation:  # rule 6: this process's barrier
             self.pass_barriers(message.barrier[1])
         if peer.match < message.head <= self.log.head:
             peer.match = message.head
@@ -230,7 +233,7 @@ class Replica(Succession):
 
     @property
     def _has_spare(self) -> bool:
-        """Whether the backup that would be primary after the next one can wait for the next heartbeat."""
+        """Whether the next primary alone can commit new entries, so that the other backup may wait."""
         if (
             not self.peers
             or self.is_outside
@@ -246,14 +249,15 @@ class Replica(Succession):
         return self.primary_of(self.view + 1)
 
     def advance_commit(self) -> None:
-        """Rule 1: entries are committed that a majority has on disk, acknowledged in this view."""
+        """Rule 1: commit the entries that a majority has acknowledged as durable in this view."""
         heads = sorted([self.durable_head, *(peer.match for peer in self.peers.values())])
         self.set_commit(heads[-self.majority])
 
     # --- the shell's reports ---
 
     def written(self, upto: int, now: float) -> None:
-        """Everything up to write number `upto` is on disk, in the sense of the durability mode."""
+        """Handle the completion of all writes up to number `upto`, and send what was waiting for them (rule
+        2)."""
         self.now = now
         before = self.durable_head
         while self.writing and self.writing[0][0] <= upto:
@@ -297,11 +301,11 @@ class Replica(Succession):
 
     @property
     def is_settled(self) -> bool:
-        """Whether nothing is to be done here until something happens."""
+        """Whether this replica has nothing to do until the next event."""
         return self.status is Status.NORMAL and not (self.resigned or self.silent or self.wants_successor)
 
     def tick(self, now: float) -> None:
-        """Time passes. Called at least every tick_ms, unless `idle_until` is later."""
+        """Check timeouts. Called at least every `tick_ms`, unless `idle_until` is later."""
         self.now = now
         self.alert_if_left_behind()
         match self.status:
@@ -324,7 +328,7 @@ class Replica(Succession):
                 self.tick_recovery()
 
     def _look_at_leases(self) -> None:
-        """Rule 12: a new worker may answer from the moment when the leases of earlier ones are over."""
+        """Rule 12: let a new primary's worker reply once the leases of earlier primaries have expired."""
         if not self.leads or self.was_free:
             return
         self.was_free = self.now >= self.free_at
@@ -336,15 +340,18 @@ class Replica(Succession):
             self.idle_until = min(self.idle_until, self.free_at)
 
     def loop_was_late(self, seconds: float, now: float) -> None:
-        """Rule 7: this process was itself blocked for so long; do not count that as silence of its peers."""
+        """Rule 7: this process was blocked for `seconds`, which must not count as silence of its peers."""
         self.now = now
         self.primary_seen_at = min(self.now, self.primary_seen_at + seconds)
         for peer in self.peers.values():
             peer.contact_at = min(self.now, peer.contact_at + seconds)
 
     def hears(self, node: str, now: float) -> None:
-        """A part of a long message of a peer has arrived. It is alive, and need not be asked again for what
-        it is sending. If it is the primary, it must know that this replica is alive, too."""
+        """Handle a chunk of a long message from a peer.
+
+        The peer is alive, and need not be asked again for what it is sending. If it is the primary, it is
+        sent an acknowledgement, so that it knows this replica is alive too.
+        """
         self.now = now
         peer = self.peers.get(node)
         if peer is None:
@@ -359,7 +366,7 @@ class Replica(Succession):
                 self.host.mark_idle(self.group)
 
     def peer_restarted(self, node: str) -> None:
-        """A peer has a new generation. What the old one acknowledged may be lost with its disk."""
+        """Forget what a restarted peer has acknowledged, since it may have lost its disk (rule 8)."""
         super().peer_restarted(node)
         peer = self.peers.get(node)
         if peer:
@@ -390,7 +397,7 @@ class Replica(Succession):
                     self._ack()
             elif not self._hand_off():
                 self.change_roster()
-                self.heartbeat_due |= is_closed  # so that the others enter the next roster, too
+                self.heartbeat_due |= is_closed  # so that the backups learn of the commit too
                 self._publish_stream()
         if self.worker_op is not None:
             self.flush_worker()
@@ -398,7 +405,7 @@ class Replica(Succession):
             self.enter_next()
 
     def _hand_off(self) -> bool:
-        """Leave the view if a successor is ready; whether that happened."""
+        """Leave the view if a successor is ready. Returns whether it did."""
         if not self.wants_successor:
             return False
         successor = self.successor()
@@ -414,7 +421,7 @@ class Replica(Succession):
         if self.silent or not (for_all or first_sent < self.log.head):
             return
         if self.barrier > self.barrier_sent:
-            self.host.stir()  # the next reads shall have a lease
+            self.host.stir()  # frequent heartbeats keep a lease alive for the next reads
         elif first_sent < self.log.head:
             self.host.use()
             is_frequent = self.now - self._entries_at < self.host.timing.heartbeat / 2
@@ -424,7 +431,7 @@ class Replica(Succession):
         self.heartbeat_due = False
         self.barrier_sent = self.barrier
         if not self.peers:
-            self.pass_barriers(self.barrier)  # no other node can have become primary
+            self.pass_barriers(self.barrier)  # rule 6: no other node can have become primary
             if not self.followers:
                 self.sent_op = self.log.head
                 return
@@ -464,6 +471,7 @@ class Replica(Succession):
 
     def _ack(self) -> None:
         self.ack_due = False
+        # No acknowledgement before an install is durable (rule 2), or while leaving the group (rule 16).
         if self.durable_head < 0 or self.is_primary or self.is_leaving:
             return
         message = PrepareOk(
@@ -472,15 +480,14 @@ class Replica(Succession):
         if self._acked is None or message != self._acked:
             self._acked = message
         elif self.writing and self.now - max(self._acked_at, self.writing_since) < self.host.timing.retry:
-            return  # it says nothing new, and the end of the write is acknowledged anyway
+            return  # nothing new, and the pending write will trigger an acknowledgement anyway
         self._acked_at = self.now
         self.send(self.primary_of(self.view), self._acked)
-        self.promise(self.view, self.now)
+        self.promise(self.view, self.now)  # rule 12
 
     # --- status ---
 
     def describe(self) -> ReplicaStatus:
-        """For `status`."""
         return ReplicaStatus(
             self.group, self.era, self.view, self.log_view,
             Outside.FOLLOWING if self.is_outside or self.later else self.status,
@@ -490,7 +497,7 @@ class Replica(Succession):
         )  # fmt: skip
 
     def check_invariants(self) -> None:
-        """What must hold between any two events."""
+        """Assert the invariants that hold between any two events."""
         self.log.check_invariants()
         assert self.log.base <= self.commit <= self.log.head
         assert self.log.base <= self.archived_op

@@ -1,8 +1,8 @@
-"""The log of one replica in memory: a base, the entries above it, and where each view begins.
+"""The in-memory log of one replica: a base, the entries above it, and the op at which each view starts.
 
-Invariant: one primary wrote all entries of a view, in order. So two logs that have the same view at an op
-are equal up to it, and `meeting_point` finds the last op that two logs have in common from their outlines
-alone.
+Invariant (log matching): a single primary wrote all entries of a view, in order. Two logs that have the same
+view at an op are therefore identical up to that op, and `common_prefix_end` needs only an outline to find the
+last op that they share.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from connserver.protocol.records import replace
 from gossip.consensus.protocol import CLOSING, Entry, Outline
 
 OUTLINE_RUNS = 64
-"""Views in an outline: more than a log contains between two truncations. Otherwise `commit` is used."""
+"""The most views in an outline. A log rarely spans more; if it does, `commit` is the fallback."""
 
 
 class ReplicaLog:
@@ -35,7 +35,7 @@ class ReplicaLog:
         self.base_view = base_view
         self.payload_bytes = 0
         self.ends_closed = False
-        """Whether the last entry is a closing."""
+        """Whether the last entry is a reconfiguration entry."""
         self._entries: list[Entry] = []
         self._run_ops: list[int] = []
         self._run_views: list[int] = []
@@ -130,7 +130,7 @@ class ReplicaLog:
         self.__init__(base, base_view)  # type: ignore[misc]
 
     def outline(self, commit: int) -> Outline:
-        """`commit` must be within base … head."""
+        """Summarize the log. `commit` must be within base … head."""
         commit_view = self.view_at(commit)
         assert commit_view is not None
         runs = tuple(zip(self._run_ops[-OUTLINE_RUNS:], self._run_views[-OUTLINE_RUNS:], strict=True))
@@ -157,7 +157,7 @@ class ReplicaLog:
 
 
 def extended(outline: Outline, prev_op: int, prev_view: int, entries: list[Entry]) -> Outline:
-    """The outline of a log cut after prev_op, with `entries` appended (for a transfer under way)."""
+    """The outline of a log after it is cut at `prev_op` and `entries` are appended."""
     runs = [run for run in outline.runs if run[0] <= prev_op]
     last = prev_view
     for entry in entries:

@@ -1,8 +1,8 @@
-"""All replicas of one node: the interface for the shell, the node's generation, and one write per turn.
+"""All replicas of one node: the interface for the shell, generations, heartbeats, and one write per turn.
 
-Guards the generation rule: messages of an old generation are dropped, and those of a new one are processed
-only when it is on disk (`peer_generations`). Whatever the number of active groups, `flush` returns at most
-one Write, one Publish and one SendTo per peer.
+Upholds the first part of rule 8: messages of an old generation are dropped, and those of a new one are
+processed only once it is durable (`peer_generations`). However many groups are active, `flush` returns at
+most one Write, one Publish and one SendTo per peer.
 """
 
 from __future__ import annotations
@@ -46,23 +46,23 @@ from gossip.consensus.replica_state import ReplicaTiming
 from gossip.consensus.requests import Requests
 
 GENERATION_STRIDE = 4_096
-"""After its disk was lost a node continues at the next multiple of this. That is above every start that the
-peers may not know of, so messages that the node sent before are not taken for new ones."""
+"""After losing its disk, a node continues at the next multiple of this. That skips any restarts that its
+peers have not heard of, so its old messages cannot be mistaken for new ones (rule 8)."""
 NEAR = 0.8
-"""A heartbeat may be sent so early, as a part of the period, if there is another reason to wake up."""
+"""After this fraction of the interval, a heartbeat is sent early if the process is awake anyway."""
 FOLLOWING = 1.1
-"""Who sent its heartbeat as an answer waits a little longer for the next, to answer again."""
+"""A node whose heartbeat answered a peer's waits this many intervals, so that it answers next time too."""
 FLUSH_PASSES = 8
 """Flushing a group may mark it again, a few times at most."""
 
 
 def _is_exempt(message: ReplicaMessage) -> bool:
-    """Accepted in any generation: a node learns its own from these, and they have no other effect."""
+    """Whether a message is accepted from any generation. A node learns its own generation from these."""
     return type(message) is Recover or (type(message) is RecoverResponse and message.nonce == UNASKED)
 
 
 class ReplicaSet(Outgoing, Requests):
-    """The replicas of one node."""
+    """The replicas of one node. Every public method is an event, and takes the current time."""
 
     def __init__(
         self,
@@ -86,7 +86,7 @@ class ReplicaSet(Outgoing, Requests):
         self._random = random
         self._restored = restored
         self.due = now
-        """When `tick` must be called next. Events may make it earlier, so look at it after each flush."""
+        """When `tick` must next be called. Events can move it forward, so read it after each flush."""
         self._last_beat = self._next_beat = self._stirred_at = self.calm_until = now
         self.calm = False
         self._used_at: deque[float] = deque(maxlen=timing.calm_uses)
@@ -98,7 +98,7 @@ class ReplicaSet(Outgoing, Requests):
         self._touched: set[GroupId] = set()
         self._owed: dict[str, IdleBundle] = {}  # by sender: to be acknowledged with the next heartbeat
         self._acknowledged: list[IdleBundle] = []  # in this turn
-        self._supported: dict[GroupId, None] = {}  # whose leases may reach further now
+        self._supported: dict[GroupId, None] = {}  # groups whose lease must be recomputed
         self._leases = NodeLeases()
         self._idle = IdleBundles(self._note_alive)
         self._clocks_updated_at = now
@@ -118,11 +118,11 @@ class ReplicaSet(Outgoing, Requests):
     def add_group(
         self, group: GroupId, placement: ReplicaNodes, now: float, since: Since = FIRST_ROSTER
     ) -> None:
-        """Hold this group, which has been on these nodes since this roster, as far as the caller knows.
+        """Host a replica of a group that, as far as the caller knows, is on `placement` since `since`.
 
-        Repeat it when that changes. A replica with a log knows more. A group that has moved is never new.
-
-        A node that is not in the roster gets an empty follower, which copies the log.
+        Call this again whenever that changes; a replica with a log ignores older information. A node outside
+        the configuration gets an empty learner. A group that has been reconfigured is never bootstrapped
+        again (rule 9).
         """
         self._now = now
         if group not in self.replicas:
@@ -139,8 +139,11 @@ class ReplicaSet(Outgoing, Requests):
         self.tick_soon()
 
     def keep_time_of(self, peer: str, heartbeat_ms: int, suspicion_ms: int) -> None:
-        """A peer has these settings. While they change, nodes can have different ones: then all send
-        heartbeats as often as the one with the shortest time, and are as patient as the most patient one."""
+        """Take a peer's timing settings into account.
+
+        They differ between nodes while they are being changed. All nodes then use the shortest heartbeat
+        interval and the longest suspicion timeout.
+        """
         self._beats_of[peer] = heartbeat_ms, suspicion_ms
         own = self._own_timing
         times = [(own.heartbeat_ms, own.suspicion_ms), *self._beats_of.values()]
@@ -149,10 +152,11 @@ class ReplicaSet(Outgoing, Requests):
             self.timing = replace(self.timing, heartbeat_ms=shortest, suspicion_ms=longest)
 
     def want_roster(self, group: GroupId, nodes: ReplicaNodes, now: float) -> None:
-        """These nodes are to hold the group. Call it on every node that has a replica, and repeat it.
+        """Set the nodes that should hold a group. Call this repeatedly, on every node with a replica.
 
-        The primary goes there by itself, and the next one continues. A node that is released has no replica
-        any more once that is safe. Another wish before the roster is closed calls the change off.
+        The primary reconfigures the group, and after a failover the next primary continues. A node that is
+        removed drops its replica once that is safe (rule 16). A different target cancels the change, unless
+        the reconfiguration entry has been appended.
         """
         if len(nodes) not in (1, 3) or len(set(nodes)) != len(nodes):
             raise ValueError(f"group {group}: one node or three different ones can hold it, not {nodes}")
@@ -161,10 +165,9 @@ class ReplicaSet(Outgoing, Requests):
             self._now = now
             replica.want(nodes, now)
 
-    # --- what replicas share (see replica_state.Host) ---
+    # --- services for replicas (documented in replica_state.Host) ---
 
     def drop(self, group: GroupId) -> None:
-        """This node has no replica of the group any more."""
         replica = self.replicas.pop(group)
         phase = Phase.OPEN if replica.left_write else Phase.LOST
         if replica.era:
@@ -177,25 +180,21 @@ class ReplicaSet(Outgoing, Requests):
         self._touched.discard(group)
 
     def mark(self, group: GroupId) -> None:
-        """The group has changed: flush it, and process its next messages even if they are repeated."""
+        """Flush a changed group, and process its next messages even if they are repeats."""
         self._marked[group] = None
         self._touched.add(group)
         self._idle.invalidate(group)
 
     def support(self, group: GroupId) -> None:
-        """Look at the lease of this group at the end of the turn."""
         self._supported[group] = None
 
     def mark_idle(self, group: GroupId) -> None:
-        """Flush the group for its heartbeat or the acknowledgement of one."""
         self._marked[group] = None
 
     def tick_soon(self) -> None:
-        """For a replica that cannot wait for the next heartbeat."""
         self.due = min(self.due, self._now + self._tick_s)
 
     def stir(self) -> None:
-        """Something is going on: send heartbeats at the ordinary rate."""
         self._stirred_at = self._now
         if self.calm:
             self._set_calm(False)
@@ -206,7 +205,6 @@ class ReplicaSet(Outgoing, Requests):
             self.due = min(self.due, self._now + self._tick_s)
 
     def use(self) -> None:
-        """A worker has submitted entries."""
         self._used_at.append(self._now)
         if len(self._used_at) == self._used_at.maxlen and self._now - self._used_at[0] <= 1:
             self.stir()
@@ -214,7 +212,7 @@ class ReplicaSet(Outgoing, Requests):
     def _set_calm(self, calm: bool) -> None:
         self.calm = calm
         self.count("calmed" if calm else "stirred")
-        self._idle.heartbeats = ()  # they say whether it is calm
+        self._idle.heartbeats = ()  # the cached heartbeats carry the old flag
 
     def _is_calm(self, now: float) -> bool:
         after = self.timing.calm_after_ms
@@ -224,19 +222,16 @@ class ReplicaSet(Outgoing, Requests):
 
     @property
     def _period(self) -> float:
-        """From one heartbeat to the next."""
+        """The current heartbeat interval, in seconds."""
         return self.timing.heartbeat * (self.timing.calm_factor if self.calm else 1)
 
     def count(self, what: str) -> None:
-        """For metrics and the simulator's coverage."""
         self.counters[what] += 1
 
     def recorded(self, node: str) -> int:
-        """The generation of a peer that is on disk."""
         return self._peers.on_disk(node)
 
     def ensure_generation(self, recorded: int) -> bool:
-        """Whether this node's generation is known to be at least `recorded`; if not, it is being raised."""
         if self._known and recorded <= self.generation:
             return True
         if not self._raising:
@@ -247,19 +242,17 @@ class ReplicaSet(Outgoing, Requests):
         return False
 
     def distrust_disk(self) -> None:
-        """Another disk was in use under this node's name after this one: treat all logs as lost (rule 8)."""
         self.count("old_disks")
         for replica in self.replicas.values():
             replica.now = self._now
             replica.distrust_log()
 
     def next_grant(self, roster: int, index: int) -> Grant:
-        """Different from all grants of all nodes."""
         self._grants += 1
         return new_grant(self.generation, self._grants, roster, index)
 
     def nonce(self) -> int:
-        """Random, so that an answer to an earlier process cannot match."""
+        """A random number, so that a reply to an earlier process cannot match."""
         return self._random.getrandbits(63)
 
     # --- from peers ---
@@ -286,10 +279,11 @@ class ReplicaSet(Outgoing, Requests):
             self._acknowledge([sender])
 
     def _keep_time_with(self, peer: str, answered: int, now: float) -> None:
-        """Send the next heartbeat early, together with the answer to that of a peer.
+        """Send the next heartbeat early, together with the acknowledgement of a peer's.
 
-        So all nodes are woken by one burst per period and not by each other's timers. The first to send is
-        answered by the others; it answers them at once, and they each other with their next heartbeat.
+        This wakes the nodes with one burst per interval instead of three separate timers. The others answer
+        the first sender, which acknowledges them at once. They acknowledge each other with their next
+        heartbeats.
         """
         if now >= self.beats_from:
             self._pass_time(now, FOLLOWING)
@@ -320,7 +314,7 @@ class ReplicaSet(Outgoing, Requests):
     ) -> None:
         self._now = now
         if self._starting:
-            return  # this node's own generation is not on disk yet
+            return  # rule 8: this node's own generation is not durable yet
         peers = self._peers
         if peers.is_current(sender, generation):
             idle = self._idle.match(sender, messages, now)
@@ -336,6 +330,7 @@ class ReplicaSet(Outgoing, Requests):
             self._send_recorded_generation(sender, messages)
             messages = tuple(message for message in messages if _is_exempt(message))
         else:
+            # Rule 8: hold the messages of a new generation until it is durable.
             if peers.is_new(sender, generation):
                 peers.written_by(sender, generation, self.write(PeerGeneration(sender, generation)))
             peers.hold(sender, generation, messages)
@@ -383,8 +378,10 @@ class ReplicaSet(Outgoing, Requests):
     # --- from the shell ---
 
     def hears(self, node: str, now: float) -> bool:
-        """A part of a long message of a peer has arrived; its heartbeats wait behind it. Returns whether
-        something must be flushed."""
+        """Handle a chunk of a long message from a peer, whose heartbeats are queued behind it.
+
+        Returns whether a flush is needed.
+        """
         if now - self._heard_at.get(node, -inf) < self.timing.retry:
             return False
         self._now = self._heard_at[node] = now
@@ -393,13 +390,13 @@ class ReplicaSet(Outgoing, Requests):
         return True
 
     def peer_down(self, node: str, now: float) -> None:
-        """The gossip process of a node seems to be dead. If it is not, no harm is done."""
+        """Report that a node's gossip process appears dead. A false report is harmless (rule 7)."""
         self._now = now
         for replica in self.replicas.values():
             replica.peer_down(node, now)
 
     def written(self, upto: int, now: float) -> None:
-        """The Write with this number, and all before it, are on disk."""
+        """Report that all writes up to number `upto` are durable."""
         self._now = now
         if 0 < self._starting <= upto:
             self._starting = 0
@@ -423,11 +420,13 @@ class ReplicaSet(Outgoing, Requests):
             self._dispatch(sender, messages)
 
     def tick(self, now: float) -> None:
-        """To be called at `due`. More often does no harm; much later, this process was itself blocked."""
+        """Call this at `due`. Calling it earlier is harmless; a late call means that the process was
+        blocked."""
         self._pass_time(now, 1)
 
     def _pass_time(self, now: float, periods: float) -> None:
-        """`periods`: from a heartbeat that is sent now to the next."""
+        """Tick the replicas and send any heartbeat that is due. The next follows after `periods`
+        intervals."""
         late = now - self.due - self._tick_s
         self._now = now
         self.due = now + self.timing.heartbeat
@@ -460,7 +459,7 @@ class ReplicaSet(Outgoing, Requests):
         self.due = self._next_tick(now)
 
     def _replace_heartbeat(self, now: float) -> None:
-        """The entries that are published say that the only group is alive: its next heartbeat can wait."""
+        """Postpone the next heartbeat, because the only group's published entries serve as one."""
         is_due = self.due == self._next_beat
         self._last_beat, self._next_beat = now, now + self._period
         if is_due:
@@ -468,7 +467,7 @@ class ReplicaSet(Outgoing, Requests):
 
     @property
     def beats_from(self) -> float:
-        """From when on `tick` sends heartbeats, if it is called before `due` because the process is awake."""
+        """The time from which `tick` sends heartbeats if it is called before `due`."""
         return self._last_beat + NEAR * self._period
 
     def _next_tick(self, now: float) -> float:
@@ -483,9 +482,10 @@ class ReplicaSet(Outgoing, Requests):
         return due
 
     def flush(self, now: float, boot_time: float | None = None) -> list[ReplicaEffect]:
-        """The effects of this turn, in the order in which to perform them, after `take_leases`.
+        """Return this turn's effects, to be performed in order after the result of `take_leases` is applied.
 
-        `boot_time`: a clock that does not stand still while the machine is suspended; by default the same.
+        `boot_time` comes from a clock that keeps running while the machine is suspended. It defaults to
+        `now`.
         """
         self._now = now
         for _ in range(FLUSH_PASSES):
@@ -515,7 +515,7 @@ class ReplicaSet(Outgoing, Requests):
         return self.take_effects(self.generation, now if boot_time is None else boot_time)
 
     def take_leases(self) -> dict[GroupId, Lease]:
-        """What has changed. Workers must know it before anything that this turn sends leaves the node."""
+        """Return the changed leases. Workers must see them before this turn's messages are sent (rule 12)."""
         return self._leases.take()
 
     # --- status ---
@@ -526,7 +526,7 @@ class ReplicaSet(Outgoing, Requests):
         return touched
 
     def status(self, group: GroupId) -> ReplicaStatus:
-        """For the operator, as of the last turn."""
+        """The state of a group's replica as of the last turn."""
         if self._clocks_updated_at != self._now:
             self._clocks_updated_at = self._now
             self._idle.update_clocks()
@@ -535,7 +535,6 @@ class ReplicaSet(Outgoing, Requests):
         return replica.describe()
 
     def check_invariants(self) -> None:
-        """Of all replicas and of `peer_generations`."""
         self._peers.check_invariants()
         for replica in self.replicas.values():
             replica.check_invariants()

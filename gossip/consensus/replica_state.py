@@ -1,8 +1,8 @@
-"""The lowest layer of a replica: its state, writing, sending, and the commit.
+"""The lowest layer of a replica: its state, and helpers for writing, sending and committing.
 
-A replica is one class in eight layers, listed in `gossip.consensus`. This one guards the first half of rule
-2: what a message promises is on disk before. A message that depends on a write is created when `written`
-reports the write, and is never queued together with it.
+`gossip.consensus` lists the layers. This one upholds the first half of rule 2: whatever a message promises is
+durable before the message is sent. A message that depends on a write is created only when `written` reports
+that write, and is never queued together with it.
 """
 
 from __future__ import annotations
@@ -42,17 +42,16 @@ class ReplicaTiming:
     heartbeat_ms: int = 20
     suspicion_ms: int = 120
     read_leases: bool = False
-    """Whether primaries rely on acknowledgements for reads (rule 12). Backups promise in any case, because
-    the setting can differ while it changes."""
+    """Whether primaries serve reads under a lease (rule 12). Backups give promises regardless, because the
+    setting differs between nodes while it is being changed."""
     calm_after_ms: int = 0
-    """When the workers of a node have hardly used its logs for so long, it sends heartbeats less often; 0:
-    never."""
+    """A node becomes quiescent after its logs have been nearly idle for this long; 0 disables that."""
     calm_uses: int = 1
-    """So many turns with entries within a second are more than that, and so is one barrier."""
+    """The number of turns with new entries, within one second, that wakes a node. One barrier also does."""
     retry_ms: int = 20
-    """Questions to a peer are repeated so often at most."""
+    """The minimum interval between repeated requests to a peer."""
     tick_ms: int = 10
-    """A replica that waits for more than the next heartbeat looks at the time so often."""
+    """The tick interval of a replica that is waiting for anything but the next heartbeat."""
     handoff_ms: int = 2_000
     """A planned handoff that takes longer than this is cancelled."""
     first_worker_ms: int = 2_000
@@ -65,17 +64,17 @@ class ReplicaTiming:
     """Entries kept below archived_op, so that a replica that was away for a short time is repaired from
     memory."""
     tail_bytes: int = 16 << 20
-    """Payload of one group's log above which fewer are kept."""
+    """Fewer entries are kept if the payload of a group's log exceeds this."""
     chunk_bytes: int = 1 << 20
-    """Payload in one Prepare, Entries or Deliver: far below the largest message, above the entries of any
-    turn."""
+    """The payload limit of one Prepare, Entries or Deliver: far below the message size limit, and above the
+    entries of any turn."""
     log_bytes: int = 1 << 30
-    """Payload of all logs of a node. Above it new entries are refused as `overloaded`."""
+    """The payload limit of all logs of a node. Beyond it, new entries are refused as `overloaded`."""
     unwritten_bytes: int = 64 << 20
-    """Payload of one group that waits to be written. It corresponds to some seconds of a disk that hangs."""
+    """The limit on a group's payload that is waiting to be written: a few seconds of a stalled disk."""
     waiting_barriers: int = 8_192
-    """Barriers of one group that wait for an acknowledgement. A turn needs one, so this is some seconds of
-    silence."""
+    """The limit on a group's unacknowledged barriers. A turn needs at most one, so this allows for a few
+    seconds of silence."""
 
     @property
     def heartbeat(self) -> float:
@@ -94,30 +93,30 @@ class ReplicaTiming:
 
     @property
     def calm_factor(self) -> float:
-        """How much longer heartbeats and suspicion take while all is calm."""
+        """The factor by which quiescence lengthens the heartbeat interval and the suspicion timeout."""
         return min(CALM_FACTOR, max(1.0, LONGEST_CALM_SILENCE_S / self.suspicion))
 
 
 HIGHEST_VIEW = 2**63 - 1
 CALM_FACTOR = 5.0
 LONGEST_CALM_SILENCE_S = 1.0
-"""The factor is smaller if a lost machine would otherwise be noticed only after this time."""
+"""The factor is reduced if detecting a lost machine would otherwise take longer than this."""
 
 
 class Host(Protocol):
-    """What a replica uses of its node; `replica_set` implements it."""
+    """The services that a replica needs from its node. `ReplicaHost` implements them."""
 
     node: str
     generation: int
     boot: int
     """The number by which workers recognise this start of the gossip process."""
     cluster_id: str
-    """For workers, which find the cluster's archive by it."""
+    """Passed on to workers, which identify the cluster's archive by it."""
     level: int
-    """What may be sent and written: the level that the cluster uses (`connserver.cluster.feature_levels`)."""
+    """The cluster's active feature level, which limits what may be sent and written."""
     timing: ReplicaTiming
     payload_bytes: int
-    """Of the logs of all replicas of the node, at the last tick."""
+    """The total payload of the node's logs, as of the last tick."""
 
     def write(self, record: Record, sync: bool = False) -> int:
         """Add a record to this turn's write. Returns the number that `written` will report for it."""
@@ -138,56 +137,56 @@ class Host(Protocol):
         """Add an effect for the shell; the order is kept."""
 
     def mark(self, group: GroupId) -> None:
-        """This group has changed; flush it at the end of the turn."""
+        """Flush a changed group at the end of the turn."""
 
     calm: bool
-    """Whether heartbeats of this node are rare, because its workers hardly use its logs."""
+    """Whether this node sends heartbeats at the longer interval, because its logs are nearly idle."""
     calm_until: float
-    """When that was last so. Silence of the others counts from then on."""
+    """When this node was last quiescent. The silence of backups counts from then on."""
 
     @property
     def beats_from(self) -> float:
-        """From when on entries for all nodes serve as the next heartbeat."""
+        """The time from which published entries also serve as the next heartbeat."""
 
     def stir(self) -> None:
-        """Something is going on here, so the node is not calm."""
+        """Leave quiescence and return to the normal heartbeat interval."""
 
     def use(self) -> None:
-        """A worker has submitted entries. Many of them end the calm."""
+        """Record that a worker has submitted entries. Frequent submissions wake the node."""
 
     def tick_soon(self) -> None:
-        """A replica has something to do at the next tick: make it due `tick_ms` from now at the latest."""
+        """Schedule the next tick at most `tick_ms` from now."""
 
     def support(self, group: GroupId) -> None:
-        """The lease of this group is another one now: look at it at the end of the turn."""
+        """Recompute the group's lease at the end of the turn."""
 
     def mark_idle(self, group: GroupId) -> None:
-        """Flush this group for a heartbeat or the acknowledgement of one; nothing has changed."""
+        """Flush an unchanged group, to send a heartbeat or acknowledge one."""
 
     def count(self, what: str) -> None:
-        """Raise a counter, for metrics, `status` and the simulator's coverage."""
+        """Increment a counter, for metrics and the simulator's coverage."""
 
     def recorded(self, node: str) -> int:
-        """The generation of a peer that is on disk here."""
+        """A peer's generation as stored on this node's disk."""
 
     def ensure_generation(self, recorded: int) -> bool:
         """Whether this node's generation is known to be at least `recorded`; if not, it is raised."""
 
     def distrust_disk(self) -> None:
-        """Another disk was in use under this node's name after this one: treat all logs as lost."""
+        """Treat all logs as lost, because the node has since run with a different disk (rule 8)."""
 
     def next_grant(self, roster: int, index: int) -> Grant:
         """A new grant, different from all earlier ones."""
 
     def drop(self, group: GroupId) -> None:
-        """This node has no replica of the group any more."""
+        """Remove this node's replica of the group."""
 
     def nonce(self) -> int:
         """A random number."""
 
 
 class PeerReplica:
-    """What a replica knows about one of the others."""
+    """A replica's view of one of its peers (Raft's per-follower progress)."""
 
     __slots__ = (
         "asked_at",
@@ -210,7 +209,7 @@ class PeerReplica:
         self.contact_at = now
         self.asked_at = self.higher_at = float("-inf")
         self.is_asked = False
-        """Whether it has not answered the last Fetch yet."""
+        """Whether the last Fetch sent to it is unanswered."""
         self.vote_view = -1
         self.vote_until = float("-inf")
 
@@ -233,19 +232,19 @@ class ReplicaState:
             self.log.append(entry)
         self.placement: ReplicaNodes = durable.placement
         self.peers = {name: PeerReplica(name, now) for name in self.placement if name != self.me}
-        self.strangers: dict[str, PeerReplica] = {}  # nodes outside of the roster that have sent something
+        self.strangers: dict[str, PeerReplica] = {}  # senders outside the configuration
         self.status = self._status_of(durable)
 
         self.commit = self.log.base
         self.archived_op = self.log.base
         self.inherited = self.log.head
         self.durable_head = self.log.head  # of log_view; -1 while an install is being written
-        self.writing: deque[tuple[int, int, int]] = deque()  # (write number, head and bytes by then)
+        self.writing: deque[tuple[int, int, int]] = deque()  # (write number, head, total bytes)
         self.writing_since = now
         self.appended_bytes = self.written_bytes = 0
-        self.view_write = 0  # the write that makes `view` durable; 0: it is
+        self.view_write = 0  # the pending write that makes `view` durable; 0 if none
         self.install_write = 0
-        self.form_write = 0  # of a bootstrap record; until it is done no message mentions its era
+        self.form_write = 0  # the pending bootstrap record; no message mentions its era meanwhile
 
         # Rule 2: a primary that restarts leaves its view. It may have published entries that its disk
         # never had, and would use their ops again.
@@ -253,7 +252,7 @@ class ReplicaState:
         self.silent = False
         self.sent_op = self.log.head
         self.primary_seen_at = now
-        self.primary_is_calm = False  # its next heartbeat may come later
+        self.primary_is_calm = False  # its next heartbeat may come late
         self.barrier = 0
         self.barrier_sent = 0
         self.barriers: deque[tuple[int, int]] = deque()  # (number, the worker's token)
@@ -267,12 +266,13 @@ class ReplicaState:
         self.alerted = ""
         self.grant: Grant = NO_GRANT
 
-        self.supported_at = float("-inf")  # when the latest beat was sent that a backup answered in this view
+        self.supported_at = float("-inf")  # send time of the latest beat answered in this view
         self.bond = Bond()
+        # Rule 12: promises are not durable, so assume that one was given just before the restart.
         if self.peers:
             self.bond.forgotten(self.log_view if self.log_view == self.view else -1, now)
-        self.joined_free_at = float("-inf")  # when the promises of those that joined this view are over
-        self.joined_bound_view = HIGHEST_VIEW  # the lowest one in which they gave them
+        self.joined_free_at = float("-inf")  # when the promises reported in JoinViews expire
+        self.joined_bound_view = HIGHEST_VIEW  # the lowest view in which those were given
 
     @staticmethod
     def _status_of(durable: DurableGroup) -> Status:
@@ -299,12 +299,12 @@ class ReplicaState:
 
     @property
     def majority(self) -> int:
-        """How many replicas, including this one, are needed for a decision: two of three, or the only one."""
+        """The quorum size, including this replica: two of three, or one of one."""
         return len(self.placement) // 2 + 1
 
     @property
     def leads(self) -> bool:
-        """Whether it acts as primary: NORMAL, and not restarted in this view."""
+        """Whether this replica acts as primary: it is NORMAL and has not restarted in this view."""
         return self.status is Status.NORMAL and self.is_primary and not self.resigned
 
     def next_view_of(self, node: str, above: int = 0) -> int:
@@ -315,13 +315,13 @@ class ReplicaState:
         return view
 
     def adopt_placement(self, placement: ReplicaNodes) -> None:
-        """Use the placement that others have on disk instead of the one known here."""
+        """Switch to the placement of another configuration, or to one learned from a peer."""
         self.placement = placement
         self.peers = {name: self.known(name) for name in placement if name != self.me}
         self.strangers = {}
 
     def known(self, node: str) -> PeerReplica:
-        """What is known about a node, in the roster or outside."""
+        """The state kept for a node, whether or not it is in the configuration."""
         found = self.peers.get(node) or self.strangers.get(node)
         if found is None:
             found = self.strangers[node] = PeerReplica(node, self.now)
@@ -329,12 +329,12 @@ class ReplicaState:
 
     @property
     def is_outside(self) -> bool:
-        """Whether this replica follows a roster without being in it: it copies the log and never counts."""
+        """Whether this replica is outside the configuration: it copies the log but is in no quorum."""
         return self.me not in self.placement
 
     @property
     def closing(self) -> Closing | None:
-        """The last entry of this roster, if the log has it, committed or not."""
+        """The reconfiguration entry that ends this configuration, if the log has one, committed or not."""
         if not self.log.ends_closed:
             return None
         closing = read_closing(self.log.entry(self.log.head).payload)
@@ -345,36 +345,36 @@ class ReplicaState:
 
     @property
     def is_bound(self) -> bool:
-        """Whether a promise of this replica to a primary still lasts."""
+        """Whether a lease promise of this replica is still in force."""
         return self.now < self.bond.until
 
     def promise(self, view: int, at: float) -> None:
-        """An acknowledgement in this view was sent at this time: no other worker gets a grant for a while."""
+        """Record the lease promise given by an acknowledgement sent in `view` at time `at`."""
         self.bond.promise(view, at)
 
     @property
     def free_at(self) -> float:
-        """From when on the worker of this primary may answer: no earlier one has a lease any more."""
+        """When the leases of all earlier primaries have expired, so that this one's worker may reply."""
         return max(self.bond.until, self.joined_free_at)
 
     @property
     def may_execute_early(self) -> bool:
-        """Whether the worker may execute before `free_at`, without being told of a commit.
+        """Whether the worker may execute before `old_leases_until`, without being told of any commit.
 
-        Its state then contains nothing that a worker with a lease has not executed itself.
+        That is safe if its state contains nothing that the worker with the old lease has not executed itself.
         """
         own = self.bond.only_view(self.now) if self.is_bound else HIGHEST_VIEW
         return self.log.head_view <= min(own, self.joined_bound_view)
 
     def support(self, at: float) -> None:
-        """A backup has answered a beat that was sent at this time."""
+        """Extend the lease, because a backup has answered a beat that was sent at time `at`."""
         if at > self.supported_at:
             self.supported_at = at
             self.host.support(self.group)
 
     @property
     def lease(self) -> Lease:
-        """What the worker may rely on."""
+        """The lease under which the worker may serve reads."""
         if not self.grant or not self.host.timing.read_leases or self.now < self.free_at:
             return NO_LEASE
         return Lease(self.grant, self.supported_at + LEASE_S if self.peers else inf)
@@ -390,10 +390,11 @@ class ReplicaState:
     def append(self, record: Append) -> None:
         """Add an entry to the log in memory and to the write, in the same order."""
         self.log.append(record.entry)
+        # A reconfiguration entry is synced in every durability mode.
         self.note_write(self.write(record, sync=self.log.ends_closed), len(record.entry.payload))
 
     def note_write(self, number: int, size: int) -> None:
-        """When this write is done, everything up to the present head is on disk."""
+        """Record that write `number` makes the log durable up to the current head."""
         self.appended_bytes += size
         if not self.writing:
             self.writing_since = self.now
@@ -412,12 +413,12 @@ class ReplicaState:
         self.host.mark(self.group)
 
     def tick_soon(self) -> None:
-        """Let the next tick look at this replica; `idle_until` is void."""
+        """Have the next tick visit this replica, regardless of `idle_until`."""
         self.idle_until = float("-inf")
         self.host.tick_soon()
 
     def wake(self) -> None:
-        """Mark the group and let the next tick look at it."""
+        """Flush this replica at the end of the turn, and have the next tick visit it."""
         self.tick_soon()
         self.mark()
 
@@ -428,20 +429,20 @@ class ReplicaState:
             self.host.effect(ReplicaAlert(self.group, text))
 
     def set_commit(self, op: int) -> None:
-        """Raise the commit; it never falls."""
+        """Advance the commit index, which never decreases."""
         if op > self.commit:
             assert op <= self.log.head, (op, self.log.head)
             self.commit = op
             self.mark()
 
     def send_higher(self, node: str) -> None:
-        """Answer a lower view or era, at most once per `retry_ms`."""
+        """Reply to a message of a lower view or era, at most once per `retry_ms`."""
         if self.form_write or not self.may_answer(node):
             return
         self.send(node, Higher(self.group, self.era, self.view))
 
     def may_answer(self, node: str) -> bool:
-        """Whether a peer that is behind may be told so again."""
+        """Rate-limit replies to a peer that is behind. Returns whether one may be sent now."""
         peer = self.known(node)
         if self.now - peer.higher_at < self.host.timing.retry:
             return False
@@ -449,7 +450,7 @@ class ReplicaState:
         return True
 
     def ask_view(self, node: str) -> None:
-        """Ask a peer that is in a higher view how that view began, at most once per `retry_ms`."""
+        """Send GetView to a peer that is in a higher view, at most once per `retry_ms`."""
         peer = self.known(node)
         if self.now - peer.asked_at >= self.host.timing.retry:
             peer.asked_at = self.now

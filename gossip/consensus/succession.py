@@ -1,6 +1,7 @@
-"""The primary's way to another roster: wait for the new nodes, drain the worker, close.
+"""The primary's part in a reconfiguration: wait for the learners, drain the worker, append the entry.
 
-Guards rule 13. Nothing of a change is stored but its closing, so any primary can continue or drop it.
+Upholds rule 13. The reconfiguration entry is the only thing stored, so until it exists any primary can
+continue or abandon the change.
 """
 
 from __future__ import annotations
@@ -22,41 +23,41 @@ from gossip.consensus.replica_state import Host, PeerReplica
 from gossip.consensus.worker_side import Handoff
 
 IN_STEP = 256
-"""The roster is closed when the nodes that are new in the next one lack fewer entries than this."""
+"""A reconfiguration proceeds once the new nodes are at most this many entries behind."""
 LOST_S = 3.0
-"""A follower that was silent for so long does not count as one."""
+"""A learner that has been silent for this long is forgotten."""
 
 
 class Succession(Following):
-    """The layer that changes the roster."""
+    """The layer that moves the group to another configuration."""
 
     def __init__(self, group: GroupId, host: Host, durable: DurableGroup, now: float) -> None:
         super().__init__(group, host, durable, now)
         self.wanted_at = self.next_drain_at = now
-        self.counts_from = NO_BARRIER  # only acknowledgements of this barrier count for a closing
+        self.counts_from = NO_BARRIER  # rule 13: acknowledgements of older barriers do not count
 
-    # --- what the node wants ---
+    # --- the target configuration ---
 
     def want(self, nodes: ReplicaNodes, now: float) -> None:
-        """These nodes are to hold the group: see `ReplicaSet.want_roster`."""
+        """Set the nodes that should hold the group; see `ReplicaHost.set_target_config`."""
         self.now = now
         if nodes != self.wanted:
             self.wanted, self.wanted_at, self.next_drain_at = nodes, now, now
             self.wake()
         if nodes == self.placement:
-            self.wanted = self.placement  # the same object is found to be equal at once
+            self.wanted = self.placement  # so that `wants_successor` can compare by identity
         for name in [name for name in self.followers if self._follower(name) is None]:
             del self.followers[name]
         self.leave_if_released()
 
     @property
     def new_nodes(self) -> ReplicaNodes:
-        """Those that are wanted and not in the roster."""
+        """The target nodes that are not in the current configuration."""
         return tuple(name for name in self.wanted or () if name not in self.placement)
 
     @property
     def is_changing(self) -> bool:
-        """Whether this primary is on the way to another roster, and all new nodes are there."""
+        """Whether this primary has a different target configuration, and every new node is a learner."""
         if self.wanted is None or self.wanted == self.placement or not self.leads:
             return False
         return all(self._follower(name) is not None for name in self.new_nodes)
@@ -73,7 +74,7 @@ class Succession(Following):
 
     @property
     def waits(self) -> str:
-        """What a change waits for, if it takes long."""
+        """What a slow reconfiguration is waiting for, or ""."""
         if self.wanted in (None, self.placement) or not self.leads or self.now - self.wanted_at < PATIENCE_S:
             return ""
         behind = [name for name in self.wanted or () if not self._is_in_step(name)]
@@ -86,17 +87,18 @@ class Succession(Following):
             return f"group {self.group} moves as soon as one of {', '.join(self.wanted or ())} has a worker"
         return f"group {self.group} moves as soon as its worker has finished what it is executing"
 
-    # --- the primary: drain, then close ---
+    # --- the primary: drain, then append the reconfiguration entry ---
 
     def _match(self, name: str) -> int:
-        """Up to where a node has the log on disk, as it has acknowledged in this view."""
+        """The op up to which a node has acknowledged the log in this view (Raft's matchIndex)."""
         if name == self.me:
             return self.durable_head
         peer = self._heard(name)
         return -1 if peer is None else peer.match
 
     def _heard(self, name: str) -> PeerReplica | None:
-        """What is known of another node; while the worker drains, only if it has acknowledged since then."""
+        """A peer's or learner's progress. While the worker drains, None until it sends a fresh
+        acknowledgement."""
         peer = self.peers.get(name) or self._follower(name)
         if peer is None or not self._is_draining:
             return peer
@@ -107,19 +109,20 @@ class Succession(Following):
         return self.handoff is not None and self.handoff.closes
 
     def _count_anew(self) -> None:
-        """Rule 13: what was acknowledged before counts for no closing, even if it arrives later."""
+        """Rule 13: start a new barrier, so that earlier acknowledgements do not count even if they arrive
+        late."""
         self.barrier += 1
         self.counts_from = self.host.generation, self.barrier
         self.mark()
 
     def on_recover(self, sender: str, message: Recover) -> None:
-        """Its sender has lost its log, or is about to drop it, so the next roster cannot count on it."""
+        """Forget the sender's progress: it has lost its log or is about to drop it (rules 13 and 16)."""
         super().on_recover(sender, message)
         self.followers.pop(sender, None)
         peer = self.peers.get(sender)
         if peer is not None:
             peer.match, peer.last_ok = -1, None
-            self.mark()  # so that its next acknowledgement is processed even if it is an earlier one again
+            self.mark()  # so that its next acknowledgement is processed even if it repeats the last one
         if self._is_draining:
             self._count_anew()
 
@@ -131,12 +134,12 @@ class Succession(Following):
         return self._match(name) >= self._near_head
 
     def _have(self, op: int) -> bool:
-        """Whether a majority of the wanted nodes has the log up to here."""
+        """Whether a majority of the target nodes has the log up to `op`."""
         nodes = self.wanted or ()
         return sum(self._match(name) >= op for name in nodes) > len(nodes) // 2
 
     def _first_primary(self, op: int) -> str | None:
-        """The wanted node that takes over soonest: one with a ready worker, or this one. None: wait."""
+        """The target node that can take over soonest: one with a ready worker, or this one. None: wait."""
         nodes = self.wanted or ()
         for name in nodes:
             peer = self._heard(name)
@@ -149,10 +152,10 @@ class Succession(Following):
         return next((name for name in nodes if self._match(name) >= op), None)
 
     def change_roster(self) -> None:
-        """One step towards the wanted roster, if this primary can make one."""
+        """Take the next step towards the target configuration, if there is one."""
         if not self.is_changing:
             if self.handoff and self.handoff.closes:
-                self._go_on_serving()  # another wish has called the change off, or a new node is gone
+                self._go_on_serving()  # the target has changed, or a learner is gone
             return
         if self.closing is not None or self.takes_no_entries:
             return
@@ -178,8 +181,9 @@ class Succession(Following):
             self.send_to_worker(self.role)
 
     def _close(self) -> None:
-        """Rule 13."""
+        """Append the reconfiguration entry, if the conditions of rule 13 hold."""
         head = self.log.head
+        # Everything has committed, no earlier lease is in force, and the next majority has the log.
         if self.commit != head or self.now < self.free_at or not self._have(head):
             return
         first = self._first_primary(head)
@@ -209,15 +213,15 @@ class Succession(Following):
         else:
             super().call_off_handoff()
 
-    # --- the next roster ---
+    # --- the next configuration ---
 
     @property
     def is_closed(self) -> bool:
-        """Whether the closing has committed."""
+        """Whether the reconfiguration entry has committed."""
         return self.commit == self.log.head and self.closing is not None
 
     def enter_next(self) -> None:
-        """The closing has committed, so this log is complete."""
+        """Enter the next configuration, now that the reconfiguration entry has committed (rule 14)."""
         closing = self.closing
         assert closing is not None
         self.enter(closing.view, closing.nodes)

@@ -1,9 +1,9 @@
-"""Longer suspicion timeouts for a group whose views end soon after they begin.
+"""Longer suspicion timeouts for a group whose views end soon after they start (rule 7).
 
-On an overloaded machine processes are late, are taken for dead, and each change of view makes more work:
-workers are replaced, state is loaded, streams are opened again. So each short view after the first doubles
-the silence that the next one allows. A single crash, or a second one right after it, is still noticed after
-the usual timeout. Times in seconds.
+On an overloaded machine, late processes are suspected, and each view change adds load: workers are replaced,
+state is loaded and streams are reopened. Each short view after the first therefore doubles the timeout of the
+next. A single crash, or a second one right after it, is still detected within the usual timeout. Times are in
+seconds.
 """
 
 from __future__ import annotations
@@ -15,11 +15,11 @@ from connserver.util.backoff import Backoff
 REST_S = 5.0
 """A view that lasted this long was not short, and resets the count."""
 FACTOR = Backoff(1, 8)
-"""Of the usual suspicion timeout."""
+"""The multiplier of the usual suspicion timeout."""
 
 
 class SuspicionBackoff:
-    """For one replica."""
+    """Counts the consecutive short views of one replica."""
 
     def __init__(self) -> None:
         self._short = 0

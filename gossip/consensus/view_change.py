@@ -1,6 +1,6 @@
-"""Who is primary: suspicion, votes, joins, and the log with which a view begins.
+"""The view change protocol: suspicion, votes, joins, and choosing the log with which a view starts.
 
-Guards rules 1, 2 and 7; `gossip.consensus` describes the steps.
+Upholds rules 1, 2 and 7. "View changes" in `gossip.consensus` describes the steps.
 """
 
 from __future__ import annotations
@@ -26,11 +26,10 @@ from gossip.consensus.replica_state import HIGHEST_VIEW, Host
 from gossip.consensus.suspicion_backoff import SuspicionBackoff
 
 VOTES_PER_SUSPICION = 3
-"""How often a vote is sent in the time after which it would expire."""
+"""How many times a vote is sent within one suspicion timeout, after which it expires."""
 FORMING_FACTOR = Backoff(1, 8)
-"""A view that fails although its primary was forming it (on slow disks, for example) gives the next one
-twice the time, up to this many suspicion timeouts. If the primary of the new view is dead or recovering, one
-timeout is enough."""
+"""The time allowed for forming a view, in suspicion timeouts. It doubles each time a view fails although its
+primary was forming it, for example on slow disks. If the new primary is dead or recovering, it does not."""
 
 
 class ViewChange(Repair):
@@ -48,14 +47,14 @@ class ViewChange(Repair):
 
     @property
     def silence_timeout(self) -> float:
-        """How long the others may be silent in a view that has begun, in seconds."""
+        """The seconds of silence after which a view that has started is suspected."""
         timing = self.host.timing
         is_calm = self.host.calm if self.is_primary else self.primary_is_calm
         return timing.suspicion * (timing.calm_factor if is_calm else 1) * self.backoff.factor(self.now)
 
     @property
     def forming_timeout(self) -> float:
-        """How long the new primary may be silent in a view that is forming, in seconds."""
+        """The seconds of silence after which the primary of a view that is forming is suspected."""
         return self.host.timing.suspicion * FORMING_FACTOR.delay(self.stuck_views + 1)
 
     def suspicious(self) -> bool:
@@ -63,13 +62,13 @@ class ViewChange(Repair):
         if self.status is Status.NORMAL and self.is_primary:
             return self.resigned or self.has_lost_contact()
         if self.view_write or self.install_write:
-            return False  # this node's own disk is slow
+            return False  # the delay is this node's own disk, not the primary
         if self.status is Status.NORMAL:
             return self.now - self.primary_seen_at > self.silence_timeout
         return self.now - self.primary_seen_at > self.forming_timeout
 
     def peer_down(self, node: str, now: float) -> None:
-        """The process of a node seems to be dead. If it is the primary, vote without waiting."""
+        """Handle a node whose process appears dead: if it is the primary, vote without waiting."""
         self.now = now
         if node == self.primary_of(self.view) and self.status in TAKING_PART:
             self._suspect_primary()
@@ -84,9 +83,9 @@ class ViewChange(Repair):
         return self.now - self.last_contact() > self.silence_timeout
 
     def last_contact(self) -> float:
-        """When a primary last received something from a backup, or was calm while it still could expect that.
+        """When this primary last heard from a backup; infinity if it has none.
 
-        Infinity for the only replica of a group.
+        Time spent quiescent counts as contact, up to one quiescent suspicion timeout.
         """
         if not self.peers:
             return float("inf")
@@ -102,6 +101,8 @@ class ViewChange(Repair):
 
     def vote_if_suspicious(self) -> None:
         """Vote to leave the view, repeatedly while the suspicion lasts."""
+        # Rule 7: a primary that gets no acknowledgements stops its heartbeats, so that backups that can still
+        # hear it vote too.
         silent = self.leads and self.has_lost_contact()
         if silent != self.silent:
             self.silent = silent
@@ -119,9 +120,9 @@ class ViewChange(Repair):
         self.host.publish(ExitView(self.group, self.era, self.view))
 
     def _ask_third(self) -> None:
-        """If only the link to the primary is down, the third replica has what is missing here.
+        """Ask the other backup for what is missing, in case only the link to the primary is down.
 
-        That is entries, or, if the view has begun without this replica, View.
+        A NORMAL replica asks for entries. One in a view change asks whether the view has started without it.
         """
         if self.is_primary:
             return
@@ -131,7 +132,7 @@ class ViewChange(Repair):
                 ask(name)
 
     def on_exit_view(self, sender: str, message: ExitView) -> None:
-        """Count a vote. One from a higher view is joined at once: its sender cannot come back to this one."""
+        """Count a vote. A vote from a higher view is seconded at once, since its sender cannot return."""
         peer = self.peers[sender]
         peer.vote_view = message.view
         peer.vote_until = self.now + self.host.timing.suspicion
@@ -146,7 +147,7 @@ class ViewChange(Repair):
         self.count_votes()
 
     def live_votes(self) -> list[int]:
-        """The views of all votes that have not expired, including this replica's."""
+        """The views of all unexpired votes (rule 7), including this replica's own."""
         votes = [peer.vote_view for peer in self.peers.values() if self.now <= peer.vote_until]
         if self.now - self.voted_at <= self.host.timing.suspicion and self._vote_stands():
             votes.append(self.view)
@@ -158,10 +159,10 @@ class ViewChange(Repair):
         )
 
     def count_votes(self) -> None:
-        """Leave the view if a majority votes for it, for the view above the highest vote.
+        """If a majority has voted (rule 1), move to the view above the highest vote.
 
-        At least one vote must be for this view or a higher one. A node that was paused finds old votes in
-        its sockets after it has learnt of the next view; these must not end that view, too.
+        At least one vote must be for this view or a higher one. A node that was paused may find old votes in
+        its sockets after it has learned of the next view, and those must not end that view too.
         """
         votes = self.live_votes()
         if len(votes) >= self.majority and max(votes) >= self.view:
@@ -170,7 +171,7 @@ class ViewChange(Repair):
     # --- leaving and joining ---
 
     def leave_for(self, view: int) -> None:
-        """Promise never to act below `view`, and join it as soon as the promise is on disk."""
+        """Promise never to act below `view`, and join it once that promise is durable (rule 2)."""
         assert view > self.view
         self.revoke()
         self.host.count("views_left")
@@ -186,12 +187,12 @@ class ViewChange(Repair):
         self.mark()
 
     def forget_view(self) -> None:
-        """Drop everything that was received or begun in the view."""
+        """Reset all state that belongs to the current view."""
         self.stuck_views = 0
         self.forming_seen = False
         self.transfer = None
         self.view_write = 0
-        self.install_write = 0  # rule 3: an install under way stays the log, but begins no later view
+        self.install_write = 0  # rule 3: a pending install remains the log, but starts no later view
         self.joins = {}
         self.resigned = self.silent = False
         self.barrier_seen = NO_BARRIER
@@ -200,6 +201,7 @@ class ViewChange(Repair):
         self.joined_bound_view = HIGHEST_VIEW
         self.primary_seen_at = self.now
         self.voted_at = float("-inf")
+        # Rule 1: only acknowledgements given in the new view count towards a commit.
         for peer in self.peers.values():
             peer.match = -1
             peer.ready = False
@@ -207,7 +209,7 @@ class ViewChange(Repair):
             peer.vote_until = float("-inf")
 
     def view_is_durable(self) -> None:
-        """The promise is on disk: send JoinView."""
+        """Join the view, now that the promise is durable (rule 2)."""
         if self.status is Status.VIEW_CHANGE:
             self._join()
 
@@ -241,13 +243,14 @@ class ViewChange(Repair):
             self.send_view(sender)
             return
         self.joins[sender] = message
+        # Rule 12: the new primary waits for the lease promises of every replica that joins.
         if message.bound_ms:
             self.joined_free_at = max(self.joined_free_at, self.now + message.bound_ms / 1000)
             self.joined_bound_view = min(self.joined_bound_view, message.bound_view)
         self.form_view()
 
     def form_view(self) -> None:
-        """With the joins of a majority, including this replica: begin with the best of their logs."""
+        """Once a majority has joined, counting this replica, adopt the best of their logs (rule 1)."""
         if self.view_write or self.install_write or self.status is not Status.VIEW_CHANGE:
             return
         if len(self.joins) + 1 < self.majority:
@@ -262,7 +265,8 @@ class ViewChange(Repair):
             )
             return
         if winner != self.me and self.disk_full:
-            self.leave_for(self.next_view_of(winner))  # this disk takes no entries, and that node needs none
+            # Rule 10: this disk cannot take the missing entries, so pass the view to the node that has them.
+            self.leave_for(self.next_view_of(winner))
         elif winner == self.me:
             self.install(self.view, self.log.head, self.log.head_view, [], jump=False)
         elif self.transfer is None or self.transfer.source != winner:
@@ -283,12 +287,15 @@ class ViewChange(Repair):
     # --- the outcome ---
 
     def end_bond_if_left(self, message: ReplicaMessage) -> None:
-        """The primary that has the promise has left the view itself, and has ended its lease before that."""
+        """End the lease promise early if its primary is heard in a later view (rule 12).
+
+        That primary ended its worker's lease before it sent any such message.
+        """
         if isinstance(message, ExitView | JoinView | View) and message.view > self.bond.view:
             self.bond.end()
 
     def install_is_durable(self) -> None:
-        """The log of this view is on disk: take part in the view."""
+        """Become NORMAL, now that the log of this view is durable (rule 2)."""
         self.alerted = ""
         if self.status is Status.NORMAL:
             self.ack_due = True  # a base jump within the view
@@ -306,7 +313,7 @@ class ViewChange(Repair):
         self.mark()
 
     def become_primary(self) -> None:
-        """The view begins. Rule 4: nothing is executed before its whole log has committed."""
+        """Start the view. Nothing executes until the whole inherited log has committed (rule 4)."""
         self.status = Status.NORMAL
         self.backoff.view_begins(self.now)
         self.stuck_views = 0
@@ -326,7 +333,7 @@ class ViewChange(Repair):
         self.mark()
 
     def send_view(self, node: str) -> None:
-        """Any NORMAL replica may send this; what it has inherited is never less than the view began with."""
+        """Send View. Any NORMAL replica may, since its `inherited` is at least the view's initial head."""
         self.send(node, View(self.group, self.era, self.view, self.inherited, self.commit))
 
     def on_get_view(self, sender: str, message: GetView) -> None:
@@ -337,12 +344,12 @@ class ViewChange(Repair):
         self.send(sender, self.entries_for(sender, message.outline))
 
     def on_view(self, sender: str, message: View) -> None:
-        """A view has begun: fetch its log, then become NORMAL in it."""
+        """Fetch the log of a view that has started, in order to become NORMAL in it."""
         if message.view < self.view:
             self.send_higher(sender)
             return
         if self.primary_of(message.view) == self.me:
-            return  # this node began the view before it restarted
+            return  # rule 2: this node started the view before it restarted, and must not resume it
         if message.view > self.view:
             self.leave_for(message.view)
         if self.status is not Status.VIEW_CHANGE or self.install_write:
@@ -362,7 +369,7 @@ class ViewChange(Repair):
             if self.now - self.joined_at >= 2 * timing.retry:
                 self._join()
         elif self.disk_full and self.voted_at == float("-inf"):
-            # The promise, and so JoinView, can take until there is space. A vote promises nothing.
+            # Rule 10: the promise, and so JoinView, must wait for disk space. A vote needs no write.
             self.voted_at = self.now
             self.host.publish(ExitView(self.group, self.era, self.view - 1))
 

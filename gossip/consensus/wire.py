@@ -1,9 +1,9 @@
-"""Bundles of replica messages as bytes, and back with every field checked.
+"""Encodes bundles of replica messages, and decodes them with every field validated.
 
-`Decoder` accepts only messages of the right shape, with bounded numbers, consecutive ops and entries that
-match their checksums. The messages for all nodes, and those for each single node, are packed by themselves.
-`Encoder` and `Decoder` cache the last of them, because the heartbeats and acknowledgements of idle groups are
-the same each time: with 64 idle groups this, and the same in `replica`, saves nine tenths of the CPU time.
+`Decoder` accepts only well-formed messages with bounded numbers, consecutive ops and matching entry
+checksums. The messages for all nodes and those for each individual node are packed separately. `Encoder` and
+`Decoder` cache the most recent of these, because idle groups repeat the same heartbeats and acknowledgements.
+With 64 idle groups, this cache and the one in `replica` save nine tenths of the CPU time.
 """
 
 from __future__ import annotations
@@ -20,19 +20,19 @@ BUNDLE = 3
 """The tag of a bundle. Bundles of the first releases had others."""
 NODE_NAME_CHARS = 64
 REMEMBERED = 16
-"""Groups of messages: per peer two streams of heartbeats and two of acknowledgements, and a few more."""
+"""Cached message tuples: two of heartbeats and two of acknowledgements per peer, plus a few spare."""
 REMEMBERED_BYTES = 65_536
-"""The size of the heartbeats of a thousand groups. Longer ones contain entries and are never sent
-twice."""
+"""The size of a thousand groups' heartbeats. Anything longer contains entries and never repeats."""
 
 Messages = tuple[p.ReplicaMessage, ...]
 NodeName: TypeAlias = Annotated[str, Meta(min_length=1, max_length=NODE_NAME_CHARS)]
 
 
 class Bundle(NamedTuple):
-    """What one node sent in one turn, as one receiver reads it.
+    """What one node sent in one turn, as one receiver sees it.
 
-    `own`: the messages for this receiver alone. `answered`: the last beat of the receiver that had arrived.
+    `own` holds the messages for this receiver alone. `answered` is the receiver's last beat that the sender
+    had seen.
     """
 
     sender: str
@@ -44,7 +44,7 @@ class Bundle(NamedTuple):
 
 
 class PackedPart(Row):
-    """The messages of a bundle for a single node. `answered`: the last beat of it that had arrived."""
+    """The messages of a bundle for a single node. `answered`: the last beat received from that node."""
 
     node: NodeName
     answered: Number
@@ -52,7 +52,7 @@ class PackedPart(Row):
 
 
 class PackedBundle(Row, tag=BUNDLE):
-    """A bundle as it is sent. `beat`: see `leases`. `messages`: those for all nodes."""
+    """A bundle on the wire. `messages` are for all nodes; for `beat`, see `leases`."""
 
     sender: NodeName
     generation: Number
@@ -100,7 +100,7 @@ class Decoder:
         self._recent: dict[bytes, Messages] = {}
 
     def decode(self, data: bytes) -> Bundle:
-        """WireError if the bytes are not a valid bundle."""
+        """Decode a bundle. Raises WireError if it is invalid."""
         if len(data) > WIRE_MESSAGE_BYTES:
             raise WireError(f"bundle of {len(data)} bytes, at most {WIRE_MESSAGE_BYTES} are read")
         packed = _read_bundle(data)
@@ -143,7 +143,7 @@ def decode_messages(data: bytes) -> Messages:
 
 
 def _check_entries(message: p.Prepare | p.Entries) -> None:
-    """One loop without calls, because every committed entry passes here."""
+    """Validate ops, views and checksums in a single loop, because every entry passes through here."""
     prev_op, prev_view = message.prev_op, message.prev_view
     for entry in message.entries:
         prev_op += 1

@@ -1,7 +1,7 @@
-"""A replica and its worker: grants, delivery of committed entries, handoff.
+"""The interface between a replica and its worker: grants, delivery of committed entries, and handoff.
 
-Guards rules 4 and 5. Both rely on order: a worker receives Deliver, Committed and Role in the order in which
-they are created here, so a Role(PRIMARY) arrives after everything that the worker must apply first.
+Upholds rules 4 and 5. Both depend on ordering: a worker receives Deliver, Committed and Role in the order in
+which they are created here, so Role(PRIMARY) arrives after everything that the worker must apply first.
 """
 
 from __future__ import annotations
@@ -44,13 +44,13 @@ from gossip.consensus.records import Append, DurableGroup
 from gossip.consensus.replica_state import Host, PeerReplica, ReplicaState
 
 NO_CHANGE = encode(log.Entry([]))
-"""What a worker applies instead of a closing."""
+"""The empty entry that a worker applies in place of a reconfiguration entry."""
 
 
 class Handoff(Struct, frozen=True):
-    """A planned handoff under way. `target` None: to any backup that is ready.
+    """A leadership transfer in progress. If `target` is None, any ready backup may take over.
 
-    `closes`: to the next roster.
+    With `reconfigures`, the worker is being drained for a reconfiguration instead.
     """
 
     target: str | None
@@ -60,7 +60,7 @@ class Handoff(Struct, frozen=True):
 
 
 class WorkerSide(ReplicaState):
-    """The layer between the log and the worker."""
+    """The layer that connects the log to the worker."""
 
     def __init__(self, group: GroupId, host: Host, durable: DurableGroup, now: float) -> None:
         super().__init__(group, host, durable, now)
@@ -76,7 +76,7 @@ class WorkerSide(ReplicaState):
 
     @property
     def role(self) -> Role:
-        """The present role of the worker, as it is sent."""
+        """The Role message that describes the worker's current role."""
         name = BACKUP
         if self.grant:
             name = DRAINING if self.handoff else PRIMARY
@@ -89,10 +89,10 @@ class WorkerSide(ReplicaState):
     # --- attaching and detaching ---
 
     def attach(self, after: int, state: int, now: float) -> None:
-        """A worker is ready. Its state is that after op `state` and contains nothing uncommitted.
+        """Attach a worker whose state includes op `state` and nothing uncommitted.
 
-        It is delivered the entries after `after` (at most `state`). Both may be above the commit known here,
-        and above the head, because a snapshot can be newer than a replica that was away.
+        The worker receives the entries after `after`, which is at most `state`. Both may exceed this
+        replica's commit index and head, because a snapshot can be newer than a replica that was offline.
         """
         assert after <= state, (after, state)
         self.now = now
@@ -104,10 +104,9 @@ class WorkerSide(ReplicaState):
         self.mark()
 
     def detach(self, now: float, final_payloads: tuple[bytes, ...] = ()) -> bool:
-        """The worker process has exited.
+        """Handle the exit of the worker process, and return whether this replica is still the primary.
 
-        If this replica is still primary, it commits `final_payloads`, which say what was running at the
-        crash. Returns whether it is.
+        If it is, it appends `final_payloads`, which record what was running at the time of the crash.
         """
         self.now = now
         is_primary = bool(self.grant) and self.leads
@@ -115,7 +114,7 @@ class WorkerSide(ReplicaState):
             for payload in final_payloads:
                 self._append_own(payload)
         self.forget_worker()
-        self.ack_due = self.heartbeat_due = True  # a backup that may wait answers the heartbeat at once
+        self.ack_due = self.heartbeat_due = True  # so that both backups report their position now
         self.handoff_due = now
         self.wake()
         return is_primary
@@ -130,7 +129,7 @@ class WorkerSide(ReplicaState):
             self.handoff = replace(self.handoff, drained=True)
 
     def revoke(self) -> None:
-        """The view is over: take the grant back. What the worker executed after the commit is void."""
+        """Revoke the grant (rule 5). Whatever the worker executed beyond the commit index is void."""
         self.handoff = None
         self.barriers.clear()
         if self.grant:
@@ -140,7 +139,7 @@ class WorkerSide(ReplicaState):
             self.send_to_worker(self.role)
 
     def rebase_worker(self) -> None:
-        """The log that the worker followed is void: make the worker load a new snapshot."""
+        """Make the worker load a new snapshot, because the log that it followed was discarded."""
         attached = self.worker_op is not None
         self.revoke()
         if attached:
@@ -150,9 +149,9 @@ class WorkerSide(ReplicaState):
     # --- entries and barriers from the worker ---
 
     def submit(self, grant: Grant, first_op: int, payloads: tuple[bytes, ...], now: float) -> None:
-        """Append what the worker executed. Entries that are in the log already are skipped.
+        """Append the entries that the worker executed, skipping those already in the log (rule 5).
 
-        If it was told before that the first one has committed, it has missed that, and is told again.
+        If the first one was already reported as committed, the worker missed that report, so it is repeated.
         """
         self.now = now
         refusal = self.refusal(grant, first_op)
@@ -167,11 +166,13 @@ class WorkerSide(ReplicaState):
     def refusal(self, grant: Grant, first_op: int) -> str:
         """Why submitted entries cannot be accepted, as `Refused.reason`; "" if they can."""
         if not grant or grant != self.grant or not self.leads:
-            return STALE_GRANT
+            return STALE_GRANT  # rule 5
         if first_op > self.log.head + 1:
             return GAP
         if self.handoff:
-            return ""  # executed before it began: the group cannot move without it, and the backups commit it
+            # Rule 10: a draining worker's entries are accepted even with a full disk. The handoff cannot
+            # finish without them, and the backups commit them.
+            return ""
         if self.takes_no_entries or self.host.payload_bytes > self.host.timing.log_bytes:
             return OVERLOADED
         return ""
@@ -198,10 +199,10 @@ class WorkerSide(ReplicaState):
             self.mark()
 
     def pass_barriers(self, number: int) -> None:
-        """A backup acknowledged this barrier in this view."""
+        """Release the barriers up to `number`, which a backup has acknowledged in this view (rule 6)."""
         self.barrier_passed = max(self.barrier_passed, number)
         if self.now < self.free_at:
-            return
+            return  # rule 12: an earlier primary may still hold a lease
         while self.barriers and self.barriers[0][0] <= number:
             self.send_to_worker(BarrierPassed(self.grant, self.barriers.popleft()[1]))
 
@@ -212,10 +213,12 @@ class WorkerSide(ReplicaState):
         if self.worker_op is None:
             return
         if self.grant:
+            # Rule 12: report no commit while an earlier primary may still hold a lease.
             if self.commit > self.worker_op and self.now >= self.free_at:
                 self.worker_op = self.commit
                 self.send_to_worker(Committed(self.grant, self.commit))
             return
+        # Rule 11: the entries that the worker needs were truncated, so it must load a newer snapshot.
         if self.worker_op < self.log.base:
             self.worker_op = None
             self.send_to_worker(Rebase(self.group, self.era, self.log.base))
@@ -234,10 +237,10 @@ class WorkerSide(ReplicaState):
             self.host.count("grants")
 
     def may_grant(self) -> bool:
-        """Rules 4 and 13: the whole log is committed and applied by the worker, and goes on.
+        """Whether the whole log is committed and applied (rule 4) and its configuration is open (rule 13).
 
-        With a full disk a grant is given only if no other replica could take over for a while. Then reads go
-        on, and writes are refused.
+        With a full disk, a grant is given only after no other replica has been able to take over for a while.
+        The worker then serves reads, and writes are refused.
         """
         return (
             self.leads
@@ -270,15 +273,15 @@ class WorkerSide(ReplicaState):
 
     @property
     def problem(self) -> str:
-        """What is wrong with this replica until an operator acts."""
+        """A description of any problem that needs an operator, or ""."""
         return self.alerted or self.archive_problem
 
     # --- handoff ---
 
     def resign(self, target: str | None, now: float) -> str:
-        """Begin a planned handoff, or change its target. Returns an error text, or "" if it began.
+        """Start a handoff, or change its target. Returns an error message, or "" on success.
 
-        A worker reports only once that it has drained, so a repeated call keeps what it reported.
+        A worker reports only once that it has drained, so a repeated call preserves that report.
         """
         self.now = now
         if not self.leads:
@@ -293,12 +296,12 @@ class WorkerSide(ReplicaState):
         self.handoff = Handoff(target, until, drained)
         if self.grant:
             self.send_to_worker(self.role)
-        self.heartbeat_due = True  # any backup may be the successor, also one that may wait
+        self.heartbeat_due = True  # bring both backups up to date, since either may be the successor
         self.wake()
         return ""
 
     def drained(self, grant: Grant, now: float) -> None:
-        """The worker has submitted everything that it executed, and accepts nothing new."""
+        """Record that the worker has submitted everything it executed and accepts no more requests."""
         self.now = now
         if self.handoff and grant == self.grant:
             self.handoff = replace(self.handoff, drained=True)
@@ -349,16 +352,16 @@ class WorkerSide(ReplicaState):
                 self.send_to_worker(self.role)
 
     def back_off(self) -> None:
-        """Wait before handing the group over for lack of a worker, longer each time."""
+        """Delay the next handoff for lack of a worker, with exponential backoff."""
         first = self.host.timing.first_worker_ms / 1000 if self.view == 0 else 0.0
         self.handoffs_in_a_row += 1
         backoff = Backoff(self.host.timing.suspicion, self.host.timing.handoff_backoff_max_ms / 1000)
         self.handoff_due = self.now + max(backoff.delay(self.handoffs_in_a_row), first)
 
     def set_disk_full(self, full: bool, now: float) -> None:
-        """A full disk refuses new entries and hands the group over. View changes use reserved space.
+        """Refuse new entries and hand the group off while the disk is full (rule 10).
 
-        While no other replica can take over, the group stays, so that reads go on.
+        View changes use reserved space. If no other replica can take over, this one keeps serving reads.
         """
         self.now = now
         if full and not self.disk_full and self.grant:

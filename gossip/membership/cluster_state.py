@@ -18,7 +18,7 @@ from gossip.placement.placement import Placement
 
 LIVING = frozenset({"alive", "suspect"})
 UNREACHABLE = "unreachable"
-"""State of the other nodes as an isolated one sees them: they may be well."""
+"""The state of the other nodes as an isolated node sees them. They may be healthy."""
 UNKNOWN = "unknown"
 """State of a process that no living node reports about."""
 
@@ -50,12 +50,12 @@ class ClusterState:
     cuts: tuple[Cut, ...] = ()
     """Living nodes that cannot reach each other (`gossip.routing.partial_outages`)."""
     level: int = Level.FIRST
-    """What the cluster uses (`connserver.cluster.feature_levels`)."""
+    """The active feature level (`connserver.cluster.feature_levels`)."""
     leaving: frozenset[str] = frozenset()
-    """Nodes that must give away what they hold."""
+    """Nodes that must give up their replicas."""
 
     def settings_of(self, node: str) -> SettingsUse | None:
-        """Which settings a living node uses; None if it does not say it."""
+        """Which settings a live node uses; None if it does not report them."""
         record = self.current(node) if self.states.get(node) == "alive" else None
         return record.settings if record else None
 
@@ -75,18 +75,18 @@ class ClusterState:
 
     @cached_property
     def move(self) -> Move | None:
-        """The group that moves now, and its next nodes."""
+        """The group to reconfigure now, and its target nodes."""
         if self.placement is None or self.is_isolated or self.level < Level.ROSTERS:
             return None
         holders = [name for name in self.states if name not in self.leaving]
         able = [name for name in holders if self._can_take(name)]
-        placed = self.placement.groups[: len(self.groups)]  # not one that waits for its division
+        placed = self.placement.groups[: len(self.groups)]  # excludes a group that is prepared for a split
         return next_move(placed, holders, able, even=self.placement.even)
 
     def _can_take(self, node: str) -> bool:
-        """Whether a node is ready for groups: it serves, and all living nodes know and reach it.
+        """Whether a node can be given a replica: it serves, and all live nodes know and reach it.
 
-        What it copies already it goes on copying, as long as it lives.
+        A node that is already copying a log stays eligible for as long as it is alive.
         """
         records = {name: self.current(name) for name, state in self.states.items() if state in LIVING}
         own = records.pop(node, None)
@@ -100,12 +100,12 @@ class ClusterState:
         )
 
     def current(self, node: str) -> NodeRecord | None:
-        """A node's record, if it is of the node's present incarnation."""
+        """A node's record, if it belongs to the node's current incarnation."""
         record = self.records.get(node)
         return record if record and record.incarnation == self.incarnations[node] else None
 
     def worker(self, node: str, group: int) -> WorkerRecord | None:
-        """A node's worker of a group, also one that has exited in the node's present incarnation."""
+        """A node's worker for a group, even one that has exited during the node's current incarnation."""
         return self._workers.get((node, group))
 
     @cached_property

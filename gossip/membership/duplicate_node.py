@@ -1,11 +1,12 @@
-"""Finds out whether another process has the name of this node, from what the other nodes say about it. Pure.
+"""Detects another process that claims this node's name, from what the other nodes report. No I/O.
 
-A node is the process that the others hear at its address in their cluster.toml; of several, the one with the
-highest incarnation. No process takes the name from one that lives.
+A node is the process that the others hear at its address in their cluster.toml or, if there are several, the
+one with the highest incarnation. No process takes the name from one that is alive:
 
-    An earlier process of this node, or one on a machine that this one replaces, is only remembered: the
-    number of its heartbeats does not rise. Then this process raises its incarnation above it.
-    If the number rises, that process is alive, and it is the node unless an accepted node hears this one.
+* If the other process's heartbeat number has stopped, it is an earlier run or a machine that has been
+  replaced, and this process takes over with a higher incarnation.
+* If the number keeps rising, the other process is alive and keeps the name, unless an accepted peer is
+  receiving this one's heartbeats.
 """
 
 from __future__ import annotations
@@ -16,9 +17,12 @@ from connserver.cluster.messages import Sighting
 
 
 class Namesake:
-    """`own`: the `process_id` of this process. `proof_s`: numbers that rise for so long prove that their
-    sender lives, because what it sent before its end arrives sooner. `silent_s`: the silence after which it
-    is gone. Times in seconds."""
+    """Watches the heartbeat numbers that are reported for another process with this node's name.
+
+    `own` is this process's `process_id`. Numbers that keep rising for `proof_s` prove that their sender is
+    alive, because messages sent before an exit arrive sooner. After `silent_s` without progress the process
+    is gone.
+    """
 
     def __init__(self, own: str, *, proof_s: float, silent_s: float) -> None:
         self.own = own
@@ -29,7 +33,7 @@ class Namesake:
         self._first_at = self._risen_at = self._named_at = -inf
 
     def reported(self, sighting: Sighting, now: float, *, accepted: bool) -> None:
-        """Another node, which this one has accepted or not, knows this process as the node of this name."""
+        """Record which process a peer, `accepted` or not, knows by this node's name."""
         if sighting.process == self.own:
             if accepted:
                 self._named_at = now
@@ -40,14 +44,14 @@ class Namesake:
             self._first_at, self._risen_at = now, -inf
         elif newest > self._newest:
             if self.is_silent(now):
-                self._first_at = now  # another node may have said late what it had heard before the end
+                self._first_at = now  # may be a late report of a heartbeat sent before the exit
             self._newest, self._risen_at = newest, now
 
     def is_silent(self, now: float) -> bool:
-        """Whether the other process, which was just reported, has sent nothing for long enough."""
+        """Whether the other process has made no progress for long enough to be superseded."""
         return now - max(self._first_at, self._risen_at) >= self._proof_s
 
     def has_name(self, now: float) -> bool:
-        """Whether the other process is the node of this name, and not this one."""
+        """Whether the other process, rather than this one, holds the node's name."""
         is_alive = self._risen_at - self._first_at >= self._proof_s and now - self._risen_at < self._silent_s
         return is_alive and now - self._named_at >= self._silent_s

@@ -1,6 +1,6 @@
-"""The last reports of this node's gateways and of its host's supervisor, which come regularly.
+"""The latest periodic reports from this node's gateways and from its host's supervisor.
 
-Invariant: a report that is not repeated is dropped. Pure; times in monotonic seconds.
+Invariant: a report that is not repeated expires. No I/O; times are in monotonic seconds.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from gossip.workers.worker_processes import Urgency
 
 
 class LocalReports(Struct):
-    """Reports are processed by `gateway` and `table`; ValueError if one makes no sense."""
+    """`gateway` and `table` process the reports, and raise ValueError for an invalid one."""
 
     names: Collection[str]
     processes: list[ProcessRecord] = field(default_factory=list)
@@ -55,7 +55,7 @@ class LocalReports(Struct):
 
     @property
     def host_node(self) -> str:
-        """The node that stands for the host in alerts, so that each of its nodes raises the same."""
+        """The node that represents the host in alerts, so that all nodes of a host raise identical ones."""
         return next((row.node for row in self.processes if row.role == "supervisor"), "")
 
     def gateways(self) -> list[GatewayReport]:
@@ -63,7 +63,7 @@ class LocalReports(Struct):
         return [self._gateways[name][1] for name in sorted(self._gateways)]
 
     def tick(self, now: float) -> bool:
-        """Drop what was not repeated for REPORTER_SILENT_MS. Returns whether there was anything."""
+        """Expire the reports older than REPORTER_SILENT_MS. Returns whether there were any."""
         limit_s = REPORTER_SILENT_MS / 1000
         silent = [name for name, (at, _) in self._gateways.items() if now - at >= limit_s]
         for name in silent:
@@ -85,7 +85,7 @@ class LocalReports(Struct):
         return at is not None and now - at >= REPORTER_SILENT_MS / 1000
 
     def add_delay(self, late_s: float) -> None:
-        """This process was blocked for so long, which does not count as silence of others."""
+        """Discount `late_s` seconds for which this process was blocked, so they do not count as silence."""
         self._gateways = {name: (at + late_s, row) for name, (at, row) in self._gateways.items()}
         if self._supervisor_at is not None:
             self._supervisor_at += late_s

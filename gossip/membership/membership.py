@@ -1,11 +1,11 @@
-"""Detects failed nodes from heartbeats and the time (monotonic seconds). Pure.
+"""The failure detector: tracks which nodes are alive from their heartbeats. No I/O; monotonic seconds.
 
 Invariants:
 
 * A node is silent only if no node receives its heartbeats. Each heartbeat contains the newest (incarnation,
   number) that its sender knows of every node, so one broken link makes no node look dead.
 * Any newer heartbeat ends a suspicion, but a node that was declared dead stays dead in that incarnation. It
-  comes back by raising its incarnation, so nothing that was known of it before is taken for current.
+  comes back by raising its incarnation, so stale information about it is never mistaken for current.
 * A process that was itself blocked does not count that time as silence of the others.
 * An incarnation belongs to one process. Another one with the same name gets a higher one only when the first
   is gone (see `namesake`).
@@ -52,7 +52,7 @@ class MembershipTiming(Struct, frozen=True, kw_only=True):
 
 
 class NodeChanged(Struct, frozen=True):
-    """A node has another state or incarnation; `cause` is for the log."""
+    """A node's state or incarnation has changed. `cause` is for the log."""
 
     node: str
     state: NodeState
@@ -63,8 +63,8 @@ class NodeChanged(Struct, frozen=True):
 class MustRaise(Struct, frozen=True):
     """This node must store `incarnation` on disk and then call `raised`.
 
-    `overtaken`: an earlier process with this node's name had a higher one. Otherwise other nodes have
-    declared this one dead.
+    `overtaken` means that an earlier process with this node's name had a higher incarnation. Otherwise other
+    nodes have declared this one dead.
     """
 
     incarnation: int
@@ -81,7 +81,7 @@ class PeerNode(Struct):
     progress_at: float
     """When this node learned of its newest heartbeat."""
     received_at: float = float("-inf")
-    """When it last sent one to this node itself."""
+    """When its last heartbeat arrived here directly."""
     state: NodeState = NodeState.SUSPECT
     incarnation: int = 0
     number: int = 0
@@ -92,7 +92,7 @@ class PeerNode(Struct):
 
 
 class Membership:
-    """The other nodes of the cluster."""
+    """The state of every other node of the cluster."""
 
     def __init__(
         self,
@@ -136,7 +136,7 @@ class Membership:
         return [peer.name for peer in self.peers.values() if now - peer.received_at < self._timing.suspect_s]
 
     def raised(self, incarnation: int) -> None:
-        """The incarnation of MustRaise is on disk. Heartbeats are numbered from 1 again."""
+        """Adopt the incarnation of a MustRaise, which is now on disk. Heartbeat numbers restart at 1."""
         assert incarnation > self.incarnation
         self.incarnation = incarnation
         self.number = 0
@@ -162,7 +162,7 @@ class Membership:
         return outcomes
 
     def hears(self, sender: str, now: float) -> None:
-        """A part of a long message has arrived. The heartbeats of its sender wait behind it."""
+        """Handle a chunk of a long message, behind which its sender's heartbeats are queued."""
         peer = self.peers[sender]
         peer.progress_at = peer.received_at = now
 
@@ -207,7 +207,7 @@ class Membership:
         elif reported == known and state not in (NodeState.ALIVE, peer.state) and peer.state not in GONE:
             self._set_state(peer, state, cause, outcomes)
         if sighting.incarnation == peer.incarnation and peer.state not in GONE:
-            # that is final at the sender, so the node itself must learn of it and raise its incarnation
+            # The sender's verdict is final, so pass it on until the node hears of it and refutes it.
             peer.declared_dead = peer.declared_dead or sighting.declared_dead or state in GONE
 
     def _learn(
@@ -220,7 +220,7 @@ class Membership:
         now: float,
         outcomes: list[Outcome],
     ) -> None:
-        """Take over `newest`, an (incarnation, number) of this process, and the state if they are newer."""
+        """Adopt a process's (incarnation, number) and its state, if they are newer than the known ones."""
         if newest <= (peer.incarnation, peer.number):
             return
         is_new_incarnation = newest[0] > peer.incarnation
@@ -251,7 +251,6 @@ class Membership:
         outcomes.append(NodeChanged(peer.name, state, peer.incarnation, cause))
 
     def check_invariants(self) -> None:
-        """What holds after every event; called by the tests."""
         assert 0 < self.incarnation < INCARNATION_LIMIT
         for peer in self.peers.values():
             assert (peer.incarnation == 0) == (peer.number == 0), peer

@@ -1,9 +1,9 @@
-"""Node records: each node describes itself in one, and all gossip processes get the records of all nodes.
+"""Node records: each node describes itself in one, and gossip spreads them to all other nodes.
 
-Only a node itself changes its record. Of two records the one with the greater (incarnation, version) is
-newer, so they may arrive in any order. Lost messages do no harm: each heartbeat lists the versions that its
-sender has, and a node with an older one asks the sender for the record, until it gets it. Pure; times in
-monotonic seconds.
+Only its own node changes a record. Of two records, the one with the greater (incarnation, version) is newer,
+so they may arrive in any order. Anti-entropy repairs lost messages: each heartbeat lists the versions that
+its sender has, and a node with an older version keeps requesting the record until it has it. No I/O; times
+are in monotonic seconds.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ class OwnRecord:
     def __init__(self, node: str, incarnation: int, now: float) -> None:
         self.record = empty_record(node, incarnation)
         self.deferred = False
-        """Whether numbers of the last `update` still wait; call it again later."""
+        """Whether the last `update` was deferred, and must be repeated later."""
         self._changed_at = now
 
     def update(self, record: NodeRecord, now: float) -> bool:
@@ -89,10 +89,11 @@ class RecordBook:
         return [_version(record) for record in self.records.values()]
 
     def to_request(self, sender: str, versions: Iterable[RecordVersion], now: float) -> list[str]:
-        """Nodes of which the sender of these versions has a newer record; each once per GOSSIP_ASK_MS.
+        """The nodes whose records to request from `sender`, which has newer ones; each once per
+        GOSSIP_ASK_MS.
 
-        If there was no answer, other senders come first: those before may not receive requests, or ignore
-        them because their cluster.toml does not have this node yet.
+        After an unanswered request, other senders are preferred. The previous one may not be receiving
+        requests, or may ignore them because its cluster.toml does not list this node yet.
         """
         wanted = []
         for version in versions:
@@ -106,7 +107,7 @@ class RecordBook:
         return wanted
 
     def receive(self, record: NodeRecord) -> bool:
-        """Store a record if it is newer. Returns whether it was; ValueError if it makes no sense."""
+        """Store a record if it is newer, and return whether it was. Raises ValueError if it is invalid."""
         fault = record_fault(record, self._peers)
         if fault:
             raise ValueError(fault)
@@ -118,7 +119,6 @@ class RecordBook:
         return True
 
     def check_invariants(self) -> None:
-        """What holds after every event; called by the tests."""
         for name, record in self.records.items():
             assert name == record.node and name in self._peers
             assert not record_fault(record, self._peers)
@@ -133,9 +133,10 @@ def _version(record: NodeRecord) -> RecordVersion:
 
 
 def record_fault(record: NodeRecord, peers: frozenset[str]) -> str:
-    """What is wrong with a record from another node although its types are right, or "".
+    """Why a well-typed record from another node is invalid, or "".
 
-    It may name groups that this node does not know yet, because another one was divided."""
+    After a split, a valid record may name groups that this node does not know yet.
+    """
     if record.node not in peers:
         return f"a record of {record.node[:40]!r}, which is not another node of this cluster"
     if not (0 < record.incarnation < INCARNATION_LIMIT and record.version):

@@ -1,9 +1,10 @@
-"""Which settings are in force, as one node knows them: see `connserver.config.in_force`. Pure.
+"""Tracks the cluster's active settings on one node (see `connserver.config.in_force`). No I/O.
 
-Heartbeats say their number and hash, and a node with older ones asks the sender for them. A changed
-cluster.toml comes into force by itself once all living nodes that it names have it, and these are most of the
-cluster's nodes. Each of them finds that out by itself and makes the same next settings of it, so the nodes
-need no leader."""
+Heartbeats carry the number and digest of the active settings, and a node with older ones requests them from
+the sender. A changed cluster.toml becomes active by itself once all live nodes that it lists have it,
+provided that they are a majority of the cluster. Each of them detects that independently and derives the same
+next settings, so no leader is needed.
+"""
 
 from __future__ import annotations
 
@@ -24,14 +25,17 @@ from gossip.alerts.registry import Alert
 from gossip.membership.cluster_state import ClusterState
 
 SHOWN = 5
-"""Most differences that an alert names."""
+"""The most differences that an alert lists."""
 GONE = frozenset({"dead", "stopped"})
 
 
 class StartedWith(Struct, frozen=True):
-    """The settings of a gossip process. `stored`: from its folder. `running`: the text of those it runs with.
-    `uses(text)`: whether it would run with the same ones if it was started with this text. `is_fixed`: they
-    are of `cs-cluster dev`, and never change."""
+    """The settings with which a gossip process started.
+
+    `stored` comes from its folder, and `running` is the text of the settings that it runs with. `uses(text)`
+    tells whether starting with `text` would make no difference. `is_fixed` marks the settings of `cs-cluster
+    dev`, which never change.
+    """
 
     stored: NodeSettings = field(default_factory=NodeSettings)
     running: str = ""
@@ -40,7 +44,7 @@ class StartedWith(Struct, frozen=True):
 
 
 class SettingsBook:
-    """The settings in force, and the cluster.toml of this node."""
+    """The active settings, and this node's cluster.toml."""
 
     def __init__(self, node: str, started: StartedWith) -> None:
         self.known = started.stored
@@ -49,7 +53,7 @@ class SettingsBook:
         self._file = digest_of(self.known.file)
         self._asked_at = float("-inf")
         self._numbers: dict[str, int] = {}
-        """Those of the settings that each peer knows."""
+        """The number of each peer's active settings."""
         self.has_more_nodes = False
         """Whether a change of the settings has added a node that can hold groups."""
         self._update()
@@ -61,7 +65,7 @@ class SettingsBook:
 
     @property
     def is_other_file(self) -> bool:
-        """Whether the cluster.toml of this node has other settings than those in force."""
+        """Whether this node's cluster.toml differs from the active settings."""
         return bool(self.known.file) and self._file != self.in_force.digest
 
     def to_request(self, peer: str, number: int, digest: str, now: float) -> bool:
@@ -74,20 +78,23 @@ class SettingsBook:
         return True
 
     def receive(self, message: Settings) -> None:
-        """Another node has sent its settings. ValueError if they make no sense."""
+        """Adopt the settings that another node has sent, if newer. Raises ValueError if they are invalid."""
         with_shared(ClusterConfig(), message.text)
         self._asked_at = float("-inf")
         self._adopt(InForce(message.number, message.text, message.former))
 
     def read_file(self, text: str) -> None:
-        """An operator changes the settings with the cluster.toml of this node, which is no further change."""
+        """Record that an operator is applying this node's cluster.toml, so that it is not a further
+        change."""
         with_shared(ClusterConfig(), text)
         self.known = replace(self.known, file=text, is_edited=False)
         self._file = digest_of(text)
 
     def propose(self, text: str, number: int) -> InForce:
-        """Settings that an operator wants instead of those with this number. ClusterError if others are in
-        force, ValueError if they make no sense."""
+        """Replace the active settings, which must still have this `number`, or ClusterError is raised.
+
+        Raises ValueError if the new settings are invalid.
+        """
         with_shared(ClusterConfig(), text)
         if len(text) > TEXT_CHARS:
             raise ValueError(f"the settings have {len(text)} characters; the limit is {TEXT_CHARS}")
@@ -101,12 +108,12 @@ class SettingsBook:
         return self.in_force
 
     def follow_files(self, cluster: ClusterState) -> None:
-        """Use the cluster.toml of this node if all others have the same."""
+        """Activate this node's cluster.toml if all other live nodes have the same one."""
         if self.is_other_file and not self._started.is_fixed and self._is_agreed(cluster):
             self._adopt(self.in_force.followed_by(self.known.file))
 
     def _is_agreed(self, cluster: ClusterState) -> bool:
-        """Whether this node's file counts, because all living nodes that it names have the same."""
+        """Whether all live nodes that this node's cluster.toml lists have the same file."""
         named = nodes_in(self.known.file)
         living = {name for name in named if cluster.states.get(name, "dead") not in GONE}
         uses = [cluster.settings_of(name) for name in living]
@@ -134,21 +141,21 @@ class SettingsBook:
     def _update(self) -> None:
         number, text = self.in_force.number, self.in_force.text
         self.named = nodes_in(text)
-        """The nodes that the settings in force name."""
+        """The nodes that the active settings list."""
         self.leaving = leaving_in(text or self._started.running)
-        """Those that must give away their groups."""
+        """The nodes that must give up their replicas."""
         is_used = not number or self._started.uses(text)
         can_use = self._node in self.named and not self.known.is_failed and not self._started.is_fixed
         self.is_outdated = can_use and not is_used
-        """Whether this node must restart to use the settings in force."""
+        """Whether this node must restart to use the active settings."""
         self._running = self.in_force.digest if number and is_used else digest_of(self._started.running)
 
     def use(self, turn: str, waits: str) -> SettingsUse:
-        """For the record of this node."""
+        """The settings part of this node's record."""
         return SettingsUse(self._running, self._file, self.known.is_edited, turn, waits[:RECORD_TEXT_CHARS])
 
     def alerts(self, cluster: ClusterState) -> Iterable[Alert]:
-        """One for each changed cluster.toml that does not count yet, from the first living node that has
+        """An alert for each changed cluster.toml that is not applied, raised by the first live node with
         it."""
         uses = {name: use for name in cluster.states if (use := cluster.settings_of(name)) is not None}
         same = [name for name, use in uses.items() if use.file == self._file]

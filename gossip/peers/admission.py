@@ -1,12 +1,14 @@
-"""Decides which other nodes this one accepts: they must know the level that the cluster uses, and have their
-expected name and the same cluster: its name, its number of groups and its database. Pure; times in seconds.
+"""Decides which other nodes this one accepts. No I/O; times are in seconds.
 
-Nothing that a refused node sends has an effect, because two clusters that take each other's nodes for their
-own do more damage than a missing node. Everything else can differ while it changes on one node after the
-other, also which nodes there are (`settings_book`). A node that is not in this one's list is ignored.
+A peer must support the active feature level, have the expected name, and belong to the same cluster: the same
+cluster name, number of groups and database. Nothing that a refused node sends has any effect, because two
+clusters that mistake each other's nodes for their own do more damage than a missing node. All other settings,
+including the list of nodes, may differ during a rolling change. A node that is not in this one's list is
+ignored.
 
-A node is the process at its address in cluster.toml, from which its published messages come. What another
-process sends under its name is dropped (see `namesake` for what that process finds out).
+A node is the process at its address in cluster.toml, where its published messages come from. Messages that
+another process sends under its name are dropped; `gossip.membership.duplicate_node` describes how that
+process finds out.
 """
 
 from __future__ import annotations
@@ -32,9 +34,12 @@ _LARGEST = (1 << 63) - 1
 
 @dataclass(frozen=True, kw_only=True)
 class NodeIdentity:
-    """The configuration of a gossip process. `names`: all nodes in the order of the file, with this one.
-    `digest`: a hash of what must be equal on all nodes; `settings`: of all `sections`. `version`, `process`
-    and `level`: what it announces. `heartbeat_ms` and `suspicion_ms`: those of its logs."""
+    """The configuration that identifies a gossip process to its peers.
+
+    `names` lists all nodes, including this one, in the order of cluster.toml. `digest` hashes the settings
+    that must be equal on all nodes, and `settings` hashes all `sections`. `version`, `process` and `level` go
+    into the handshake. `heartbeat_ms` and `suspicion_ms` are the timing of its logs.
+    """
 
     cluster: str
     node: str
@@ -61,7 +66,7 @@ class NodeIdentity:
 
     @property
     def announcement(self) -> Announcement:
-        """What this process says of itself first."""
+        """This process's handshake."""
         return Announcement(self.node, self.version, self.process, self.level)
 
 
@@ -74,7 +79,7 @@ class _Refusal:
 
 @dataclass(slots=True)
 class _Stranger:
-    """A process that has the name of a node, and is not at its address."""
+    """A process that uses a node's name but is not at its address."""
 
     told: Announcement
     first_at: float
@@ -88,7 +93,7 @@ class Peering:
     identity: NodeIdentity
     refusal_s: float
     level: int = Level.FIRST
-    """The one that the cluster uses."""
+    """The active feature level."""
     placements: dict[str, str] = field(default_factory=dict)
     """The placement digest in the last heartbeat of each accepted peer; "" if it has none."""
     _accepted: set[str] = field(default_factory=set)
@@ -96,12 +101,15 @@ class Peering:
     _sections: dict[str, dict[str, str]] = field(default_factory=dict)
     _asked_at: dict[str, float] = field(default_factory=dict)
     _speakers: dict[str, bytes] = field(default_factory=dict)
-    """What the process at the address of each peer has announced."""
+    """The handshake of the process at each peer's address."""
     _strangers: dict[str, _Stranger] = field(default_factory=dict)
 
     def admits(self, peer: str, announced: bytes, now: float, *, published: bool) -> bool:
-        """Whether a message is read at all. `announced`: by its sender. `published`: it came from the address
-        of this peer, and not over a connection that its sender has made."""
+        """Whether to read a message at all, judging by its sender's handshake, `announced`.
+
+        `published` means that it came from the peer's address, rather than over a connection that its sender
+        opened.
+        """
         if announced == self._speakers.get(peer):
             return True
         told = handshake.read(announced)
@@ -120,14 +128,14 @@ class Peering:
         return True
 
     def use(self, level: int) -> None:
-        """The cluster uses a higher level. Peers that do not know it are refused from now on."""
+        """Activate a higher feature level. Peers that do not support it are refused from now on."""
         self.level = level
         self._speakers = {
             peer: told for peer, told in self._speakers.items() if handshake.read(told).level >= level
         }
 
     def common_level(self) -> int:
-        """The highest level that this node and all that it has heard know."""
+        """The highest feature level that this node and all the peers it has heard support."""
         levels = [handshake.read(told).level for told in self._speakers.values()]
         return min([self.identity.level, *levels])
 
@@ -157,7 +165,7 @@ class Peering:
         return False
 
     def compare_secret(self, peer: str, fits: bool, file: str) -> bool:
-        """Whether a peer accepts this node's secret, which is in `file`. Returns whether that has changed."""
+        """Record whether a peer accepts this node's secret, from `file`. Returns whether that changed."""
         before = self._refused.get(peer)
         if fits and before is not None and before.at == inf:
             del self._refused[peer]
@@ -173,7 +181,7 @@ class Peering:
         return True
 
     def differs(self, heartbeat: Heartbeat) -> bool:
-        """Whether only the configuration is another one, so that an Introduction can tell what differs."""
+        """Whether a member of this cluster has different settings, which an Introduction can pinpoint."""
         own, names = self.identity, self.identity.names
         is_member = (heartbeat.cluster, heartbeat.node in names) == (own.cluster, True)
         return is_member and heartbeat.digest != own.digest
@@ -184,7 +192,7 @@ class Peering:
             self._sections[peer] = dict(introduction.sections)
 
     def to_ask(self, peers: Iterable[str], now: float) -> list[str]:
-        """Those of `peers` that may be asked for an Introduction now."""
+        """Select the peers that may be asked for an Introduction now, and record the request."""
         asked = [
             peer for peer in peers if now - self._asked_at.get(peer, float("-inf")) >= GOSSIP_ASK_MS / 1000
         ]
@@ -202,12 +210,12 @@ class Peering:
         return bool(silent)
 
     def alerts(self, membership: Membership) -> Iterable[Alert]:
-        """One for each refused peer, and for each living one whose name another process uses, too."""
+        """An alert for each refused peer, and for each live peer whose name a second process also uses."""
         for peer, row in self._refused.items():
             yield Alert("node-refused", f"node:{peer}", row.text)
         for peer, stranger in self._strangers.items():
             node = membership.peers[peer]
-            # what a process sent before its end arrives for a moment after its successor has connected
+            # An exited process's messages keep arriving briefly after its successor has connected.
             both_until = min(node.progress_at, stranger.last_at)
             is_other = stranger.told.process != node.process  # others can hear a new process earlier
             long = both_until - stranger.first_at >= self.refusal_s / 2

@@ -1,10 +1,10 @@
-"""What a gossip process says of itself before everything else that it sends to other nodes.
+"""The handshake between gossip processes: the sender's node, version, process id and feature level.
 
-It is the name of each connection, and comes before each published message. So other nodes know the version of
-the sender and which process it is before they read anything that depends on the version.
+The announcement is the name of each connection and precedes each published message, so a receiver knows the
+sender's version and process before it reads anything that depends on them.
 
-Later versions must be able to read it: they keep the words and their order, and add new ones at the end.
-Versions that had no announcement sent the first word only.
+Every release must be able to read it: keep the words and their order, and add new ones at the end. Releases
+that predate it sent only the first word.
 """
 
 from __future__ import annotations
@@ -15,14 +15,13 @@ PREFIX = b"gossip:"
 BYTES = 255
 """The longest name of a connection in ZeroMQ."""
 HOST_CHARS = 100
-"""Longer names of hosts are cut off, which matters only to people."""
+"""Longer host names are truncated. They are only used for display."""
 LEVEL_DIGITS = 4
 
 
 class Announcement(NamedTuple):
-    """`version`: see `connserver.cluster.release`; "" if it announces none. `process`: see `process_id`.
-    `level`: the highest one that it knows (`connserver.cluster.feature_levels`); 0 if it knows none.
-    """
+    """`version` comes from `connserver.cluster.release`, and `process` from `process_id`. `level` is the
+    highest feature level that the process supports. Each is empty or 0 if the sender did not announce it."""
 
     node: str
     version: str = ""
@@ -30,12 +29,11 @@ class Announcement(NamedTuple):
     level: int = 0
 
     def encode(self) -> bytes:
-        """As it is sent."""
         return PREFIX + f"{self.node} {self.version} {self.process} {self.level}".encode()
 
 
 def read(data: bytes) -> Announcement:
-    """What a process has announced. Words that are missing have their default."""
+    """Parse an announcement. Missing words get their defaults."""
     words = data[len(PREFIX) : BYTES].decode("ascii", "replace").split(" ")
     node, version, process, level = [*words, "", "", ""][:4]
     is_number = level.isdecimal() and len(level) <= LEVEL_DIGITS
@@ -43,10 +41,10 @@ def read(data: bytes) -> Announcement:
 
 
 def process_id(host: str, port: int, boot: int) -> str:
-    """Names one run of a gossip process: the address that its cluster.toml gives it, and a random number."""
+    """Identify one run of a gossip process by its address in cluster.toml and a random number."""
     return f"{host[:HOST_CHARS]}:{port}#{boot:x}"
 
 
 def address_of(process: str) -> str:
-    """The address in a `process_id`, for people."""
+    """The address in a `process_id`, for display."""
     return process.rpartition("#")[0] or "an unknown address"

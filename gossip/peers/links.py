@@ -1,17 +1,17 @@
-"""The sockets between gossip processes on several machines: PUB/SUB between all, and a DEALER to the ROUTER
-of each. On one machine they use `peer_pipes`.
+"""The sockets between gossip processes on different machines; on one machine, `pipes` replaces them.
 
-A direct message uses this node's connection to the peer, or the peer's connection to this node if only that
-one works. The sockets to a silent peer are replaced with `reconnect`, because a SUB socket, which never
-sends, does not notice that the other end is gone.
+Every node has a PUB socket to which all others subscribe, and a ROUTER to which each of the others connects a
+DEALER. A direct message uses this node's connection to the peer, or the peer's connection to this node if
+only that one works. `reconnect` replaces the sockets to a silent peer, because a SUB socket never sends and
+so never notices that the other end is gone.
 
-If the process of a peer has exited, its host refuses connections; that is reported at once with `on_down`. If
-it accepts none of this node's secrets, `on_secret` reports that, and when it does.
+If a peer's process has exited, its host refuses connections, and `PeerEvents.down` reports that at once.
+`PeerEvents.secret` reports when a peer stops or resumes accepting this node's secrets.
 
-Frames: PUB [topic, announcement, payload]; DEALER [topic, payload], received by the ROUTER as [announcement,
-topic, payload], because the announcement is the identity of the DEALER. It is different for each process, so
-none takes over the connection of another one. The topic says which part of the process a payload is for.
-Gateways on machines without a node send [payload] to the same ROUTER.
+Frames: PUB sends [topic, announcement, payload]. A DEALER sends [topic, payload], which the ROUTER receives
+as [announcement, topic, payload], because the announcement is the DEALER's identity. It differs for each
+process, so no process takes over another's connection. The topic selects the part of the process that a
+payload is for. Gateways on machines without a node send [payload] to the same ROUTER.
 """
 
 from __future__ import annotations
@@ -31,23 +31,24 @@ if TYPE_CHECKING:
     from connserver.config import Locations
 
 GATEWAY = b"gateway:"
-"""The identities of gateways begin with it."""
+"""The prefix of a gateway's identity."""
 OTHER_SECRET_S = 3.0
-"""Handshakes that fail for so long mean that the peer has another secret. It takes a moment until all
-processes have noticed a new one."""
+"""Handshakes that keep failing for this long mean that the peer has a different secret. The delay gives all
+processes time to notice a new secret."""
 
 Receive = Callable[[str, bytes, bytes], None]
 """(peer, topic, payload)"""
 
 
 class PeerEvents(Struct, frozen=True):
-    """What a gossip process does when something arrives from its peers; called in the loop.
+    """The callbacks for whatever arrives from peers. All are called in the event loop.
 
-    `admits(peer, announcement, published)`: whether to pass a message on (see Peering). `arriving(peer)`: a
-    part of a long message has arrived. `down(peer)`: its
-    process has exited. `secret(peer, fits)`: it accepts this node's secret, or does not. `gateway(identity,
-    payload)`: a message of a gateway on a machine without a node. `stranger(payload)`: what to answer to a
-    gossip process that is no peer, or b"".
+    * `admits(peer, announcement, published)` decides whether a message is passed on (see Peering).
+    * `arriving(peer)`: a chunk of a long message has arrived.
+    * `down(peer)`: the peer's process has exited.
+    * `secret(peer, fits)`: the peer accepts or rejects this node's secret.
+    * `gateway(identity, payload)`: a message from a gateway on a machine without a node.
+    * `stranger(payload)` returns the reply to a gossip process that is not a peer, or b"".
     """
 
     published: Receive
@@ -61,7 +62,7 @@ class PeerEvents(Struct, frozen=True):
 
 
 class PeerLinks:
-    """Connections to all `peers`. `topics`: those of the published messages that it receives."""
+    """Connections to all `peers`, subscribed to `topics`."""
 
     def __init__(
         self,

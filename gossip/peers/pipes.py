@@ -1,10 +1,10 @@
-"""The connections between gossip processes of one machine: a pipe from each to each other.
+"""The connections between gossip processes on one machine: a pipe in each direction between every pair.
 
-They do what `peer_links` does between machines, with fewer wake-ups, because no threads of ZeroMQ take part.
-Only routes are published with ZeroMQ, to gateways and workers.
+They do the job of `links` with fewer wakeups, because no ZeroMQ threads are involved. Only routes, for
+gateways and workers, are still published with ZeroMQ.
 
-The name of a pipe is the announcement of the process that has connected.
-A message is its topic's length (plus PUBLISHED if it went to all peers), the topic, and the payload.
+A pipe's name is the announcement of the process that connected it. A message consists of its topic's length
+(plus PUBLISHED if it went to all peers), the topic, and the payload.
 """
 
 from __future__ import annotations
@@ -118,6 +118,6 @@ def connect_peers(
     topics: list[bytes],
     events: PeerEvents,
 ) -> PeerLinks | PeerPipes:
-    """Connect a gossip process to those of the other nodes, in the way that fits where they run."""
+    """Connect a gossip process to its peers: by pipes on one machine, and by ZeroMQ otherwise."""
     kind = PeerPipes if locations.is_one_machine else PeerLinks
     return kind(loop, context, locations, own, peers, topics, events)

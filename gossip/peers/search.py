@@ -1,9 +1,9 @@
-"""Decides when to connect to another node again, and at which address. Pure; times in seconds.
+"""Decides when to reconnect to another node, and at which address. No I/O; times are in seconds.
 
-While the `host` or port of a node changes, it is at the address of the former settings or of those in force.
-A silent node is looked for at both in turn. That takes longer than others need to call the link cut or the
-node dead, so what is known of it counts at once: one that has stopped comes back with the settings in force,
-and the record of a living one, which third nodes pass on, says which it uses.
+While a node's host or port is being changed, it is at the address in either the previous or the active
+settings. A silent node is tried at each in turn. That is slower than declaring the link cut or the node dead,
+so any available information is used at once: a stopped node will return with the active settings, and a live
+node's record, which third nodes pass on, says which settings it uses.
 """
 
 from __future__ import annotations
@@ -23,8 +23,9 @@ SILENT_S: Final = GOSSIP_RECONNECT_MS / 1000
 
 
 class Search(Struct):
-    """For one node. `settings`: those whose address is used. `since`: its last message, or the last
-    connection. `followed`: its incarnation and the settings that it was last known to use."""
+    """The search for one node. `settings` supply the address in use. `since` is the time of its last message
+    or the last connection attempt. `followed` is its incarnation and the settings it was last known to use.
+    """
 
     settings: str
     since: float
@@ -32,13 +33,13 @@ class Search(Struct):
 
 
 class PeerSearch:
-    """`running`: the settings with which this process has started."""
+    """Tracks the address to use for each peer. `running` are the settings that this process started with."""
 
     def __init__(self, peers: Iterable[str], running: str, now: float) -> None:
         self._searches = {peer: Search(running, now) for peer in peers}
 
     def heard(self, peer: str, now: float) -> None:
-        """Something has arrived from the address of this node."""
+        """Record that something has arrived from a peer's address."""
         self._searches[peer].since = now
 
     def update(
@@ -60,7 +61,7 @@ class PeerSearch:
 
 
 def _expected(cluster: ClusterState, known: InForce, peer: str, *, is_heard: bool) -> str:
-    """The settings at whose address a node is, or will be; "" if that is unknown or needs no search."""
+    """The settings that give a node's current or next address; "" if unknown or no search is needed."""
     if cluster.states[peer] == "stopped":
         return known.text
     use = cluster.settings_of(peer)
@@ -70,5 +71,5 @@ def _expected(cluster: ClusterState, known: InForce, peer: str, *, is_heard: boo
 
 
 def _elsewhere(peer: str, used: str, texts: Iterable[str]) -> str:
-    """The first of these settings in which a node has another address than in `used`, or ""."""
+    """The first of these settings that gives a node a different address than `used` does, or ""."""
     return next((text for text in texts if address_in(text, peer) not in (None, address_in(used, peer))), "")

@@ -1,13 +1,13 @@
-"""Finds the partition group that must move next, after the nodes of the cluster have changed. Pure.
+"""Rebalancing: finds the next partition group to move after the cluster's nodes have changed. No I/O.
 
-This follows from the nodes in force and from those that hold the groups now. So it is stored nowhere, all
-gossip processes find the same group, and a move that was interrupted goes on by itself.
+The result depends only on the active list of nodes and the current placement. It is stored nowhere, all
+gossip processes choose the same group, and an interrupted move resumes by itself.
 
-* A group has three nodes. If fewer than three can hold groups, one of them has all groups.
-* Groups are spread evenly, and no more copies are made than that needs. In a cluster that is not kept `even`,
-  they stay where they are as long as these nodes can hold them.
-* A node that is away keeps what it has, and gets nothing.
-* One group moves at a time, because a move costs its clients a handoff, and the nodes a copy.
+* A group has three replicas. If fewer than three nodes can hold groups, one node holds them all.
+* Groups are spread evenly, with as little copying as possible. In a cluster that is not kept `even`, they
+  stay where they are for as long as their nodes can hold them.
+* A node that is offline keeps its replicas and gets no new ones.
+* One group moves at a time, because a move costs its clients a handoff and the nodes a copy of the log.
 """
 
 from __future__ import annotations
@@ -21,16 +21,16 @@ REPLICAS = 3
 """Replicas of a group: if one node fails, the other two are still a majority."""
 
 Move = tuple[int, ReplicaNodes]
-"""A group and its next nodes. The first one leads it."""
+"""A group and its target nodes, the intended primary first."""
 
 
 def next_move(
     groups: Sequence[ReplicaNodes], nodes: Sequence[str], able: Collection[str], *, even: bool = True
 ) -> Move | None:
-    """The group that moves now, or None if all are where they should be.
+    """The group to move now, or None if all are where they belong.
 
-    `groups`: the present nodes of each group. `nodes`: those that may hold groups, in the order of the file.
-    `able`: those that can take one now.
+    `groups` has each group's current nodes. `nodes` are those that may hold groups, in the order of
+    cluster.toml, and `able` those that can take one now.
     """
     held = Counter(dict.fromkeys(nodes, 0))
     held.update(name for present in groups for name in present if name in held)
@@ -70,7 +70,7 @@ def _repair(
 def _spread(
     groups: Sequence[ReplicaNodes], nodes: Sequence[str], able: Collection[str], held: Counter[str]
 ) -> Move | None:
-    """A group of the node with the most groups, for the one with the fewest, if they differ by two."""
+    """Move a group from the node with the most to the node with the fewest, if they differ by two or more."""
     takers = [name for name in nodes if name in able]
     if len(nodes) < REPLICAS or not takers:
         return None
@@ -86,7 +86,7 @@ def _spread(
 def _led(
     groups: Sequence[ReplicaNodes], group: int, chosen: ReplicaNodes, nodes: Sequence[str]
 ) -> ReplicaNodes:
-    """The chosen nodes, with one in front that does not lead more groups than the others."""
+    """Order the chosen nodes so that the first, the primary, does not lead more than its share of groups."""
     leads = Counter(present[0] for other, present in enumerate(groups) if other != group)
     if chosen[0] == groups[group][0] and leads[chosen[0]] < -(-len(groups) // len(nodes)):
         return chosen

@@ -1,8 +1,9 @@
-"""Stores a node's incarnation, the placement, and the level that the cluster uses.
+"""Stores a node's incarnation, the placement and the active feature level.
 
-Invariant: a file is complete, or does not exist. It is written under another name, synced and renamed. A file
-whose checksum is wrong is damaged, and never treated as missing: a node that forgot its incarnation could be
-taken for its earlier run, and one that forgot the placement could place groups where their data is not.
+Invariant: a file is either complete or absent, because it is written under another name, synced and renamed.
+A file with a wrong checksum is damaged and is never treated as missing: a node that forgot its incarnation
+could be mistaken for its earlier run, and one that forgot the placement could place groups away from their
+data.
 """
 
 from __future__ import annotations
@@ -54,7 +55,7 @@ class NodeFolder:
         os.close(self._lock)
 
     def next_incarnation(self) -> int:
-        """The incarnation of this start, one above the last one. It is on disk already."""
+        """Increment the stored incarnation and return it."""
         path = self.path / INCARNATION_FILE
         try:
             document = _read(path)
@@ -74,8 +75,7 @@ class NodeFolder:
         _write(self.path / INCARNATION_FILE, {"incarnation": incarnation})
 
     def level(self) -> int:
-        """The level that the cluster uses, as far as this node knows. ClusterError if it is too high for this
-        release, or if the file is damaged."""
+        """The stored feature level. Raises ClusterError if this release is too old or the file is damaged."""
         path = self.path / LEVEL_FILE
         try:
             document = _read(path)
@@ -132,7 +132,8 @@ def stored_placement(folder: Path) -> Placement | None:
 
 
 def _write(path: Path, document: dict[str, Any]) -> None:
-    """Replace a file. The one before is kept for the next time, so that a full disk has space for it."""
+    """Replace a file atomically. The old one is reused for the next write, which then works on a full
+    disk."""
     line = json.dumps(document, separators=(",", ":")).encode()
     new, old = (path.with_name(path.name + end) for end in (".new", ".old"))
     descriptor = os.open(new, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600)
@@ -140,7 +141,7 @@ def _write(path: Path, document: dict[str, Any]) -> None:
         file.write(line + b"\n" + _checksum(line) + b"\n")
         file.truncate()
         system.fsync(file.fileno())
-    with contextlib.suppress(OSError):  # without links, or without space, there is none
+    with contextlib.suppress(OSError):  # no spare file if hard links or space are lacking
         old.unlink(missing_ok=True)
         if path.exists():
             old.hardlink_to(path)

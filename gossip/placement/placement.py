@@ -1,10 +1,11 @@
-"""Which nodes have replicas of which partition group, and the id of their cluster.
+"""Which nodes hold replicas of each partition group, and the id of their cluster.
 
-The first placement is made by one node at the cluster's first start (see `bootstrap`). From then on the
-replicas know their nodes, and each gossip process follows what they report (`followed`). What it has stored
-counts for groups whose replicas it does not hear.
+One node computes the initial placement at the cluster's first start (see `gossip.bootstrap`). From then on
+the replicas are the authority on their configuration, and each gossip process tracks what they report. Its
+stored placement applies to groups whose replicas it cannot hear.
 
-Invariant: the id is random and stays, so two clusters with the same name and the same cluster.toml differ.
+Invariant: the cluster id is random and permanent, so it distinguishes two clusters with the same
+cluster.toml.
 """
 
 from __future__ import annotations
@@ -24,19 +25,21 @@ from gossip.placement.moves import REPLICAS, all_moves
 
 CLUSTER_ID = re.compile("[0-9a-f]{16}")
 ABLE = ("normal", "view_change")
-"""States of a replica that is part of a majority."""
+"""The statuses of a replica that can be part of a quorum."""
 LOST = "recovering"
 
 
 @dataclass(frozen=True)
 class Placement:
-    """For each group the nodes of its replicas.
+    """The nodes that hold each group's replicas.
 
-    `cluster`: the cluster's name. `cluster_id`: 16 hex digits. `since`: the roster of each group that these
-    nodes are. `digest`: 32 hex digits, equal on all nodes of a cluster and different for each cluster; a
-    hash of the first placement. `even`: groups are kept evenly spread over the nodes. In a cluster that an
-    earlier version has begun, this starts with `cs-cluster balance`, or when it gets more nodes. `divided`:
-    how many groups came from others that were divided; they are the last ones.
+    * `cluster` is the cluster's name, and `cluster_id` has 16 hex digits.
+    * `since` identifies the configuration that each entry of `groups` describes.
+    * `digest` is a hash of the initial placement in 32 hex digits: equal on all nodes, different for each
+      cluster.
+    * `even` means that groups are kept evenly spread. A cluster created by an earlier release starts doing so
+      after `cs-cluster balance`, or when it gets more nodes.
+    * `divided` is the number of groups created by splits. They come last.
     """
 
     cluster: str
@@ -61,11 +64,11 @@ class Placement:
         return frozenset(group for group, nodes in enumerate(self.groups) if node in nodes)
 
     def rows(self) -> list[list[str]]:
-        """As it is sent and stored; `from_rows` reads it."""
+        """The form that is sent and stored, and that `from_rows` reads."""
         return [list(nodes) for nodes in self.groups]
 
     def followed(self, reports: Iterable[GroupPosition]) -> Placement:
-        """The placement after these reports of replicas; the same object if no group has other nodes."""
+        """The placement updated from replicas' reports; the same object if no configuration has changed."""
         since, groups = list(self.since), list(self.groups)
         for row in reports:
             change = row.era, roster_of(row.view)
@@ -77,7 +80,8 @@ class Placement:
         return self if since == [*self.since] else replace(self, groups=tuple(groups), since=tuple(since))
 
     def with_groups(self, groups: Groups) -> Placement:
-        """The placement if there are these groups: a new one is on the nodes of the one that was divided."""
+        """The placement extended to `groups`. A new group starts on the nodes of the one it was split
+        from."""
         placed = list(self.groups)
         for new in range(len(placed), len(groups)):
             placed.append(placed[Groups(groups.firsts[:new]).of(object_id(groups.firsts[new], 0))])
@@ -94,7 +98,7 @@ def new_cluster_id(number: int) -> str:
 
 
 def id_without_one(cluster: str, rows: Sequence[Sequence[str]]) -> str:
-    """The id of a cluster that was first started by a version without ids. All its nodes compute the same."""
+    """The id of a cluster created by a release without cluster ids. All its nodes derive the same one."""
     return _hash([cluster, *map(" ".join, rows)], 8)
 
 
@@ -111,7 +115,7 @@ def from_rows(
     even: bool = False,
     divided: int = 0,
 ) -> Placement:
-    """The placement with these rows; ValueError if there is none. By default it is a first one."""
+    """Build a placement, by default an initial one. Raises ValueError if the rows are invalid."""
     groups = tuple(map(tuple, rows))
     if not CLUSTER_ID.fullmatch(cluster_id):
         raise ValueError(f"{cluster_id[:40]!r} is not the id of a cluster with a placement")
@@ -128,10 +132,9 @@ def from_rows(
 
 
 def compute(cluster: str, cluster_id: str, nodes: Sequence[str], groups: int) -> Placement:
-    """The first placement: primaries and replicas are assigned to the nodes in turn, in the order of the
-    file, and then spread as evenly as later changes of the nodes do it.
+    """The initial placement: round-robin in the order of cluster.toml, then rebalanced like any later one.
 
-    Every second round swaps the backups, so that the groups of a failed node are taken over by two others.
+    Every second round swaps the backups, so that the groups of a failed node are taken over by two nodes.
     """
     count = REPLICAS if len(nodes) >= REPLICAS else 1
     placed = []
@@ -146,7 +149,7 @@ def compute(cluster: str, cluster_id: str, nodes: Sequence[str], groups: int) ->
 
 
 def misfit(placement: Placement, cluster: str, nodes: Sequence[str], groups: int) -> str:
-    """Why this host's cluster.toml does not fit this placement, or ""."""
+    """Why this host's cluster.toml conflicts with a placement, or ""."""
     if placement.cluster != cluster:
         return (
             f"the placement is of cluster {placement.cluster!r} and cluster.toml of {cluster!r}: "
@@ -169,7 +172,7 @@ def misfit(placement: Placement, cluster: str, nodes: Sequence[str], groups: int
 
 
 class Verdict(Struct, frozen=True):
-    """Whether this node's placement is to be used, and which nodes have another one."""
+    """Whether this node may serve with its placement, and which nodes have a different one."""
 
     serves: bool
     differing: tuple[str, ...]

@@ -1,10 +1,10 @@
-"""Decides when the clients of a gateway are better off at the gateways of other nodes. Pure.
+"""Decides when a gateway should send its clients to the gateways of other nodes. No I/O.
 
-Each gateway reports the partition groups that it does not reach. Its clients gain from another gateway only
-if that one reaches the same groups and more. So they stay while a group is served nowhere. They also stay
-while fewer than half of the other nodes are better: these could not take the clients of all others.
+Each gateway reports the partition groups that it cannot reach. Its clients benefit from another gateway only
+if that one reaches the same groups and more, so they stay while a group is served nowhere. They also stay
+while fewer than half of the other nodes are better, because those could not absorb everyone else's clients.
 
-If the link to the node of a primary is cut, or this node is isolated, the gateway leaves them at once.
+If the link to a primary's node is cut, or this node is isolated, the gateway drops its clients at once.
 """
 
 from __future__ import annotations
@@ -20,8 +20,7 @@ from gossip.routing.partial_outages import misplaced
 def gateway_advice(
     cluster: ClusterState, routes: Sequence[RouteEntry], missing: Collection[int], level: int = KNOWN
 ) -> GatewayAdvice:
-    """For a gateway of this node that does not reach the groups `missing`. `level`: the highest one that it
-    knows."""
+    """Advice for a local gateway that cannot reach the `missing` groups and supports feature `level`."""
     if level < cluster.level:
         reason = "its version of ConnServer is too old for this cluster: install that of the nodes"
         return GatewayAdvice(reason, cluster.settings, at_once=True, level=cluster.level)

@@ -1,12 +1,12 @@
-"""Links between nodes: which are cut, and where primaries must move then. Pure; times in seconds.
+"""Detects cut links between nodes, and decides where primaries must then move. No I/O; times are in seconds.
 
-Each node's record lists the nodes whose heartbeats it receives directly, so all gossip processes know the
-same links. A link counts only if both directions work, because every connection needs both.
+Each node's record lists the nodes whose heartbeats it receives directly, so all gossip processes see the same
+links. A link is up only if both directions work, because every connection needs both.
 
-While two living nodes cannot reach each other, the workers of their groups cannot call each other, and no
-gateway of theirs reaches all primaries. So one of them gives its primaries to nodes that reach all others
-with primaries, by planned handoffs. It is the one with fewer primaries or, of equal ones, the later in
-cluster.toml. Nothing moves back by itself when the link works again.
+While two live nodes cannot reach each other, their workers cannot call each other, and neither node's
+gateways reach all primaries. One of the two therefore hands its primaries off to nodes that reach every other
+node with primaries. That is the node with fewer primaries or, in a tie, the later one in cluster.toml.
+Nothing moves back automatically when the link recovers.
 """
 
 from __future__ import annotations
@@ -21,16 +21,15 @@ from gossip.membership.cluster_state import LIVING, ClusterState, Cut
 from gossip.routing.table import READY
 
 CUT_S = 1.0
-"""A link that is down for this time is cut. That is longer than a failover, which helps if a node is dead."""
+"""A link that is down for this long is cut. It exceeds a failover, which is the remedy if a node is dead."""
 MOVE_AGAIN_S = Backoff(3.0, 60.0)
-"""Time between two moves, doubled each time: links may come and go. A handoff that fails takes two
-seconds."""
+"""The backoff between moves, in case a link flaps. A handoff that fails takes two seconds."""
 REST_S = 60.0
-"""After so long without a move the next one is the first again."""
+"""The backoff is reset after this long without a move."""
 
 
 class Links:
-    """`cuts`: the links between living nodes that have been down for CUT_S."""
+    """Tracks `cuts`: the links between live nodes that have been down for CUT_S."""
 
     def __init__(self) -> None:
         self.cuts: tuple[Cut, ...] = ()
@@ -91,7 +90,7 @@ def misplaced(cluster: ClusterState, routes: Iterable[RouteEntry]) -> dict[int, 
 
 
 def _connected(cluster: ClusterState, primaries: Mapping[str, int]) -> list[str]:
-    """Nodes that all reach each other: those without which the fewest primaries must move."""
+    """A set of nodes that all reach each other, chosen so that few primaries have to move."""
     left = [name for name, state in cluster.states.items() if state in LIVING]
     while cuts := [cut for cut in cluster.cuts if cut[0] in left and cut[1] in left]:
         count = Counter(name for cut in cuts for name in cut)

@@ -1,4 +1,4 @@
-"""Computes the routing table, which says where each partition group is served. Pure.
+"""Computes the routing table, which says where each partition group is served. No I/O.
 
 Invariants: gossip processes with the same node records compute the same table, so it contains no times and
 nothing that only one of them knows. The era and view of an entry never decrease: they are the greatest of any
@@ -30,8 +30,7 @@ READY, STARTING, UNAVAILABLE = "ready", "starting", "unavailable"
 FIRST_POSITION = (1, 0)
 """Era and view of a group whose replicas have not been reported yet."""
 NEW, RECOVERING = ("blank", "forming"), "recovering"
-"""States of a replica: without a log, at the first start or because its disk was lost; known to have lost its
-log."""
+"""Replica statuses: without a log (a first start or an undetected lost disk), and known to have lost it."""
 SERVING = "serving"
 """State of a worker with a grant."""
 TARGET_CHARS = 300
@@ -52,19 +51,21 @@ def table(cluster: ClusterState) -> list[RouteEntry]:
 
 
 def prepared(cluster: ClusterState) -> list[list[str]]:
-    """The nodes of the groups that will come from divisions."""
+    """The nodes of the groups that pending splits will create."""
     return cluster.placement.rows()[len(cluster.groups) :] if cluster.placement else []
 
 
 def _entry(
     cluster: ClusterState, group: int, rows: dict[str, GroupPosition], unavailable: dict[str, str]
 ) -> RouteEntry:
-    """`unavailable`: why nodes take no part, by the name of the node."""
+    """The route of one group. `unavailable` maps each node that takes no part to the reason."""
     first, last = cluster.groups.partitions(group)
     if cluster.placement is None:
         return RouteEntry(group, first, last, *FIRST_POSITION, 0, "", "", [], STARTING, cluster.waiting)
     replicas = cluster.placement.replicas(group)
-    rows = {name: row for name, row in rows.items() if name in replicas}  # others copy it, or have left
+    rows = {
+        name: row for name, row in rows.items() if name in replicas
+    }  # without learners and former members
     able = [(row.era, row.view) for row in rows.values() if row.status in ABLE]
     era, view = max(able, default=FIRST_POSITION)
     node = cluster.placement.primary(group, view)

@@ -1,8 +1,8 @@
-"""Limits how often a task runs that costs the same for one event as for many.
+"""Coalesces the runs of a task that costs the same for one event as for many. No I/O; times are in seconds.
 
-After a quiet time it runs at once. While events continue, the interval doubles up to a limit, and one run
-covers all events since the last one. The interval also grows with the duration of the task, so that on an
-overloaded machine it leaves time for everything else. Pure; times in seconds.
+After a quiet period the task runs at once. While events continue, the interval doubles up to a limit, and one
+run covers all events since the last. The interval also grows with the task's duration, so that it leaves time
+for other work on an overloaded machine.
 """
 
 from __future__ import annotations
@@ -15,11 +15,11 @@ from connserver.util.backoff import Backoff
 COST_FACTOR: Final = 3.0
 """The interval is at least this many times the duration of the last run."""
 LONGEST_S: Final = 1.0
-"""Limit of that, because a run may have taken long only because the process was paused."""
+"""The cap on the duration-based interval, because a run may have been slow only due to a pause."""
 
 
 class Throttle:
-    """`due`: when to ask again for a delayed run, or inf."""
+    """`due` is when to call `may_run` again for a delayed run, or inf."""
 
     def __init__(self, interval_s: Backoff) -> None:
         self.due = inf
@@ -42,15 +42,15 @@ class Throttle:
         return True
 
     def ran(self, now: float) -> None:
-        """The task runs, whether it was delayed or not."""
+        """Record a run, whether or not it was delayed."""
         self.due, self._ran_at = inf, now
 
     def took(self, seconds: float) -> None:
-        """The duration of the last run."""
+        """Record the duration of the last run."""
         self._cost_s = min(COST_FACTOR * seconds, LONGEST_S)
 
     def cancel(self) -> None:
-        """The delayed run is not needed any more."""
+        """Cancel the delayed run."""
         self.due = inf
 
     def check_invariants(self) -> None:

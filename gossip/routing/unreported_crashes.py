@@ -1,10 +1,10 @@
-"""Reports crashes of workers to the primaries of their groups, if these do not have them in their logs.
+"""Reports crashes of workers to their groups' primaries, if the crashes are not in the groups' logs.
 
-These are crashes while no gossip process was running, or after the group had moved to another node. A
-primary must know of a crash before it executes requests, or it would run the one that crashed the other
-workers. So all nodes have the unreported crashes of all others in their node records, and each reports them
-to its own worker together with the grant. A crash is reported until it is answered, and to each new primary
-at once; the worker recognises a repetition. Pure; times in monotonic seconds.
+That is the case for crashes while no gossip process was running, or after the primary had moved to another
+node. A primary must know of a crash before it executes requests, or it would rerun the request that crashed
+the other worker. Every node therefore publishes its unreported crashes in its record, and each node reports
+them to its own worker together with the grant. A crash is reported until it is acknowledged, and at once to
+each new primary; the worker recognises duplicates. No I/O; times are in monotonic seconds.
 """
 
 from __future__ import annotations
@@ -17,11 +17,11 @@ from connserver.limits import ADMIN_FORWARD_MS
 from gossip.routing.table import READY
 
 REPEAT_S = ADMIN_FORWARD_MS / 1000
-"""Until the same primary gets a report again. By then it has answered, or will not."""
+"""The retry interval for the same primary. By then it has either answered or never will."""
 
 
 class UnreportedCrashes:
-    """`own`: those that this node found on its disk."""
+    """`own` are the crashes that this node found on its disk."""
 
     def __init__(self, node: str, own: Iterable[WorkerCrash]) -> None:
         self._node = node
@@ -30,19 +30,19 @@ class UnreportedCrashes:
         self._sent: dict[int, tuple[tuple[int, int, int], float]] = {}
 
     def add(self, crashes: Iterable[WorkerCrash]) -> None:
-        """Further ones of this node."""
+        """Add further crashes of this node's workers."""
         self._own |= {crash.worker: crash for crash in crashes}
 
     def all(self) -> list[WorkerCrash]:
-        """For this node's record."""
+        """This node's unreported crashes, for its record."""
         return list(self._own.values())
 
     def due(
         self, records: Iterable[NodeRecord], routes: Sequence[RouteEntry], now: float
     ) -> list[WorkerCrash]:
-        """The crashes to report to the primaries of their groups now.
+        """The crashes to report to their groups' primaries now.
 
-        Those in a group that this node does not know yet wait until it does.
+        A crash in a group that this node does not know yet waits until it does.
         """
         shown = {crash.worker: crash for record in records for crash in record.crashes}
         self._answered &= shown.keys()
@@ -67,6 +67,6 @@ class UnreportedCrashes:
         return True
 
     def answered(self, worker: int) -> WorkerCrash | None:
-        """A primary has committed this crash. Returns it if it is one of this node's."""
+        """Record that a primary has committed a crash. Returns the crash if it is one of this node's."""
         self._answered.add(worker)
         return self._own.pop(worker, None)

@@ -1,14 +1,12 @@
-"""Decides when changed routes are published, and which.
+"""Decides which changed routes to publish, and when. No I/O; times are in seconds.
 
 Each publication wakes every process of the cluster, so with many groups their number matters:
 
-* The first change after a quiet time is published at once. While changes continue, as when a node fails or a
-  cluster starts, each publication waits a little longer for more of them.
-* All gossip processes notice a change, but only one publishes it at once: that of the group's primary or, if
-  its node is down, the first living node. The others include it in their regular table.
-* That a group is not served is not published at once, because the clients can only wait.
-
-Pure; times in seconds.
+* The first change after a quiet period is published at once. While changes continue, as when a node fails or
+  a cluster starts, each publication waits a little longer to collect more of them.
+* All gossip processes notice a change, but only one publishes it at once: the one on the primary's node or,
+  if that is down, the first live node. The others include it in their periodic table.
+* A group becoming unavailable is not published at once, because its clients can only wait.
 """
 
 from __future__ import annotations
@@ -33,7 +31,7 @@ def published_by(node: str, entries: Iterable[RouteEntry], states: Mapping[str, 
 
 
 def _service(entry: RouteEntry) -> object:
-    """What changes when a group is served by another worker."""
+    """The fields that change when a different worker serves the group."""
     return entry.era, entry.view, entry.grant, entry.endpoint
 
 
@@ -50,7 +48,7 @@ class RouteUpdates:
         return self._throttle.due
 
     def take(self, entries: Iterable[RouteEntry], now: float) -> list[RouteEntry]:
-        """Those of all entries that must be published now."""
+        """Select the entries that must be published now, and record them as sent."""
         served = [entry for entry in entries if entry.state == READY]
         changed = [entry for entry in served if self._sent.get(entry.group) != _service(entry)]
         if not changed:
@@ -62,7 +60,7 @@ class RouteUpdates:
         return changed
 
     def all_sent(self, entries: Iterable[RouteEntry], now: float) -> None:
-        """The whole table was published."""
+        """Record that the whole table was published."""
         self._throttle.ran(now)
         self._set_sent(entries)
 

@@ -1,4 +1,5 @@
-"""Texts for the operator about a log that is damaged or cannot be written: what happened and what to do."""
+"""Messages for the operator about a log that is damaged or cannot be written: what happened and what to
+do."""
 
 from __future__ import annotations
 
@@ -9,13 +10,13 @@ from pathlib import Path
 from gossip.consensus.records import DurableNode
 
 NO_ROOM = (errno.ENOSPC, errno.EDQUOT)
-"""Errors of a full disk."""
+"""The error numbers of a full disk."""
 PROBLEM_CHARS = 600
-"""At most this much of the damage is described in an alert."""
+"""The length limit of a description of damage in an alert."""
 
 
 def describe_damage(damage: list[str], node: DurableNode, aside: Path) -> str:
-    """For an alert: the damage, its consequence and what to do, without a final dot."""
+    """Describe the damage, its consequence and the remedy, for an alert. No final period."""
     found = "; ".join(damage)
     if len(found) > PROBLEM_CHARS:
         found = found[:PROBLEM_CHARS] + " ..."
@@ -27,7 +28,7 @@ def describe_damage(damage: list[str], node: DurableNode, aside: Path) -> str:
 
 
 def describe_write_failure(folder: Path, error: OSError) -> str:
-    """The last line of a process that cannot write its log, without a final dot."""
+    """The last output of a process that cannot write its log. No final period."""
     text = f"the log in {folder} cannot be written: {failure(error)}"
     return f"{text}. Only what is on disk was confirmed; the other nodes continue. {advice(error)}"
 
@@ -39,7 +40,7 @@ def failure(error: OSError) -> str:
 
 
 def advice(error: OSError) -> str:
-    """What to do, as a sentence without a final dot."""
+    """The remedy for an error, as a sentence without a final period."""
     if error.errno in NO_ROOM:
         return "Free space on that disk, then start this node again"
     if error.errno in (errno.EACCES, errno.EPERM, errno.EROFS):

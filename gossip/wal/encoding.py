@@ -1,9 +1,11 @@
-"""The format of the write-ahead log: records to bytes and back, without files.
+"""The format of the write-ahead log: encoding, decoding and damage detection, without I/O.
 
-Guards rule 10. A segment is a header and records; a record is a header with a checksum of its own, then a
-body with another checksum. So a reader can distinguish three cases: a record cut off by the end of the last
-segment (torn, it was never reported as written), a damaged body after a good header (its group is known, and
-reading continues), and a damaged header (nothing after it can be trusted).
+Upholds rule 10. A segment is a header followed by records. A record has a header and a body, each with its
+own checksum, so a reader can distinguish three cases:
+
+* A record cut off by the end of the last segment is a torn write. It was never reported as written.
+* A damaged body after a good header affects only that record's group, and reading continues.
+* After a damaged header, nothing can be trusted.
 """
 
 from __future__ import annotations
@@ -47,9 +49,9 @@ from gossip.consensus.records import (
 )
 
 FORMAT = max(LOG_FORMATS.values())
-"""The newest one. It gets a successor, with a level, whenever an older reader would misread a segment."""
+"""The newest format. Any change that an older reader would misread needs a new one, and a feature level."""
 READABLE = range(2, FORMAT + 1)
-"""Format 2 had no `Copied` records, and format 3 no `Entered`, no `Left` and no closings."""
+"""Format 2 has no `Copied` records, and format 3 no `Entered`, `Left` or reconfiguration entries."""
 MAGIC = b"CSWAL\x00\x00"
 _SEGMENT = Struct("<8sQI")  # magic, segment number, crc of both
 _HEADER = Struct("<IIIQBI")  # body length, body crc, group, sequence, kind, crc of all before
@@ -120,10 +122,10 @@ def encode_record(record: Record, sequence: int) -> bytes:
 
 @dataclass(slots=True)
 class Reading:
-    """What a segment contains. `good_bytes`: it may be appended to after these.
+    """The result of reading one segment, which can be appended to after its first `good_bytes`.
 
-    `damaged_groups`: groups with a record that cannot be read. `broken_at`: a damaged header makes
-    everything from here on unreadable; -1 if there is none.
+    `damaged_groups` have a record that cannot be read. `broken_at` is the offset of a damaged header, after
+    which nothing can be read, or -1.
     """
 
     records: list[Record] = field(default_factory=list)
@@ -187,10 +189,10 @@ def _decode(kind: int, group: int, body: bytes) -> Record | None:
 
 @dataclass(frozen=True, slots=True)
 class Restored:
-    """The result of reading all segments. `damage`: descriptions for the operator.
+    """The result of reading all segments. `damage` has descriptions for the operator.
 
-    `last_format`: that of the last segment. `last_continues`: it begins with the complete state, so the older
-    ones can be deleted when their entries are not needed.
+    `last_format` is the format of the last segment. `last_has_checkpoint` is set if that segment's checkpoint
+    is complete, so that older segments can be deleted once their entries are not needed.
     """
 
     node: DurableNode
@@ -254,7 +256,7 @@ def restore(segments: Iterable[tuple[int, bytes]]) -> Restored:
 
 
 def _begins_with(records: list[Record], opening: list[Record]) -> bool:
-    """Whether a segment's opening is complete. Its records always have the same kinds in the same order."""
+    """Whether a segment's checkpoint is complete. It always has the same record types in the same order."""
     return [type(record) for record in records[: len(opening)]] == [type(record) for record in opening]
 
 
@@ -267,7 +269,7 @@ def _affected(groups: set[int]) -> str:
 
 
 def lose_all(node: DurableNode) -> None:
-    """Some records may be missing, and it is unknown which: no group and no generation can be trusted."""
+    """Mark every group and the node's generation as lost, because unknown records may be missing."""
     for durable in node.groups.values():
         durable.void(durable.era, Phase.LOST, durable.placement)
     node.generation = 0
@@ -284,7 +286,7 @@ def highest_ops(records: Iterable[Record]) -> dict[GroupId, int]:
 
 
 def survivors(node: DurableNode) -> list[Record]:
-    """The whole state with all entries, to begin a new log after a damaged one was moved away."""
+    """The whole state including entries, as the start of a new log that replaces a damaged one."""
     records = _node_state(node)
     for group, state in node.groups.items():
         records.append(replace(_group_state(group, state), head=state.base))
@@ -302,7 +304,7 @@ def _node_state(node: DurableNode) -> list[Record]:
 
 
 def opening(node: DurableNode) -> list[Record]:
-    """The whole state without the entries."""
+    """The records that a segment starts with: the node's whole state except for the entries."""
     return _node_state(node) + [_group_state(group, state) for group, state in node.groups.items()]
 
 

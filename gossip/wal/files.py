@@ -1,11 +1,14 @@
-"""The write-ahead log on disk: a folder of segments, a marker that it is complete, and reserved space.
+"""The write-ahead log on disk: a folder of segments, a marker that the log is complete, and reserved space.
 
-Guards rule 10 and the durability modes. The marker exists after a clean stop and, in `process` mode, while
-the log is at rest. After a reboot without it the log is not trusted in that mode. An fsync error ends the
-process, because the kernel may have dropped the data, and a second fsync would not report that. A full disk
-still accepts the records of view changes, as long as the reserved space lasts. After that, records wait in
-memory until there is space, and do not count as written. A log of another node or cluster is refused before
-anything in it is changed.
+Upholds rule 10 and the durability modes:
+
+* The marker exists after a clean shutdown and, in `process` mode, while the log is at rest (idle and synced).
+  In that mode, a log without the marker is not trusted after a reboot.
+* An fsync error ends the process, because the kernel may have dropped the data, and a second fsync would not
+  report that.
+* A full disk still accepts the records of view changes while the reserved space lasts. After that, records
+  wait in memory until there is space, and do not count as written.
+* The log of another node or cluster is refused before anything in it is changed.
 """
 
 from __future__ import annotations
@@ -36,10 +39,9 @@ from gossip.wal.encoding import (
 from gossip.wal.tracker import COPY_BYTES, Tracker
 
 SEGMENT_BYTES = 64 << 20
-"""A segment that has reached this size is closed: small enough to be deleted soon, large enough to be rare.
-"""
+"""The size at which a segment is closed: small enough to be deleted soon, large enough to be rare."""
 WRITE_BYTES = 1 << 20
-"""More is written in portions, because other threads stand still while one is put together."""
+"""Larger writes are split into chunks, because joining the bytes blocks all other threads."""
 RESERVE_BYTES = 4 << 20
 """Space that is allocated in advance, so that a full disk still accepts the records of view changes."""
 MARKER = "clean"
@@ -67,7 +69,7 @@ class WalFiles:
         self.full = False
         self._waiting = bytearray()  # encoded records for which the disk has no space
         self.at_rest = False
-        """Everything is on disk and marked complete, until the next record is written."""
+        """Whether everything is synced and marked complete. The next write ends that."""
         self._descriptor = -1
         self._segment = self._format = 0
         self._next_format = at(level, LOG_FORMATS)
@@ -152,10 +154,10 @@ class WalFiles:
             )
 
     def _go_on(self, paths: list[tuple[int, Path]], restored: Restored, *, rewrite: bool) -> None:
-        """Append to the last segment, or begin a new one.
+        """Append to the last segment, or start a new one.
 
-        Also begin a new one if the state at the beginning of the last was cut off: the missing part is only
-        in the older segments, which are deleted as soon as their entries are not needed.
+        A new segment is also needed if the last one's checkpoint was cut off. The missing part exists only in
+        older segments, which are deleted as soon as their entries are not needed.
         """
         self._tracker = Tracker(restored.node, restored.highest)
         self._sequence = restored.next_sequence
@@ -208,9 +210,9 @@ class WalFiles:
         return self._size >= SEGMENT_BYTES or self._format != self._next_format
 
     def use(self, level: int) -> None:
-        """The cluster uses this level. If it has a newer format, the next record begins a segment.
+        """Adopt the format of a feature level. If it is newer, the next record starts a new segment.
 
-        The format never falls, because each segment begins with the present state.
+        The format never decreases, because each segment starts with a checkpoint of the current state.
         """
         self._next_format = max(at(level, LOG_FORMATS), self._format)
 
@@ -220,7 +222,7 @@ class WalFiles:
             self._tracker.forget(segment)
 
     def _write_records(self, records: Sequence[Record]) -> int:
-        """Returns how many bytes they take."""
+        """Encode and write records, and return their size in bytes."""
         parts, size, before = [], 0, self._size
         for record in records:
             parts.append(encode_record(record, self._sequence))
@@ -248,7 +250,7 @@ class WalFiles:
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
     def _fits(self, data: bytes | bytearray) -> bool:
-        """Write this; False, and nothing is written, if the disk has no space for it."""
+        """Write `data`. Returns False, having written nothing, if the disk has no space for it."""
         try:
             self._write_all(data)
         except OSError as error:
@@ -276,7 +278,7 @@ class WalFiles:
             view, at = view[count:], at + count
 
     def look_for_room(self) -> None:
-        """Write what waits for space, and reserve some again if a full disk has enough."""
+        """Retry the records that are waiting for space, and restore the reserve if there is enough room."""
         if self._waiting:
             if not self._fits(self._waiting):
                 return
@@ -329,10 +331,10 @@ class WalFiles:
         return sorted((int(path.stem), path) for path in paths if path.stem.isdecimal())
 
     def _continue(self, number: int, path: Path, good_bytes: int, *, rewrite: bool) -> None:
-        """Open a segment to append to it.
+        """Open a segment for appending.
 
-        `rewrite`: the process before may have ended with an fsync error. Then there are bytes that can be
-        read but that no later fdatasync would write, so they are written again.
+        `rewrite` is for when the previous process may have ended with an fsync error. That can leave bytes
+        that are readable but that no later fdatasync would write, so the whole segment is written again.
         """
         self._segment, self._size = number, good_bytes
         self._descriptor = os.open(path, os.O_RDWR | os.O_CLOEXEC)
@@ -345,9 +347,9 @@ class WalFiles:
             system.fsync(self._descriptor)
 
     def _roll(self, number: int) -> None:
-        """Begin a segment. The one before is synced first, so that only the last can be torn.
+        """Start a new segment. The previous one is synced first, so that only the last segment can be torn.
 
-        If the disk has no space for another file, the present segment goes on.
+        If the disk has no space for another file, the current segment is continued.
         """
         before = self._descriptor
         if before >= 0:
@@ -400,7 +402,7 @@ class WalFiles:
     def _make_reserve(self) -> None:
         path = self.folder / RESERVE
         try:
-            with path.open("ab") as reserve:  # what an earlier process has reserved stays so
+            with path.open("ab") as reserve:  # append mode keeps what an earlier process reserved
                 system.allocate(reserve.fileno(), RESERVE_BYTES)
         except OSError as error:
             if error.errno not in NO_ROOM:
@@ -429,7 +431,7 @@ def _header_of(path: Path) -> bytes:
 
 
 def _bytes_of(path: Path) -> bytes:
-    """A segment. One that the disk cannot read counts as damaged."""
+    """Read a segment. One that the disk cannot read counts as damaged."""
     try:
         return path.read_bytes()
     except OSError as error:

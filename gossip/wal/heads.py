@@ -8,7 +8,7 @@ from gossip.wal.encoding import restore
 
 
 def stored_heads(folder: Path) -> dict[int, tuple[int, int, int]]:
-    """Group → (era, log_view, head) of the log in this folder; groups without entries are left out."""
+    """Read a stopped node's log, and return (era, log_view, head) for each group that has entries."""
     paths = sorted(path for path in folder.glob("????????????.wal") if path.stem.isdecimal())
     node = restore((int(path.stem), path.read_bytes()) for path in paths).node if paths else None
     groups = node.groups if node else {}

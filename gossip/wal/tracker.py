@@ -1,7 +1,7 @@
-"""Which segments of the log are still needed, and the copying that frees the oldest one.
+"""Tracks which segments are still needed, and compacts the log by copying entries out of the oldest one.
 
-Invariant: copying never stops the process for long. Entries are copied a portion at a time, with the writes
-that follow, and a segment is deleted only when everything in it that is needed has been copied.
+Invariant: compaction never blocks the process for long. Entries are copied in small batches along with
+ordinary writes, and a segment is deleted only when everything that is still needed has been copied out of it.
 """
 
 from __future__ import annotations
@@ -22,17 +22,16 @@ from gossip.consensus.records import (
 from gossip.wal.encoding import ENTRY_RECORDS, opening
 
 SPARE_SEGMENTS = 4
-"""When there are more segments than this and twice what the entries need, the entries in the oldest segment
-are copied, so that it can be deleted."""
+"""Compaction starts when the log has this many segments more than twice what its entries need."""
 COPY_BYTES = 512 << 10
-"""Entries copied with one write, unless that is larger itself: less than a millisecond."""
+"""The bytes copied along with one write (less than a millisecond), or as many as that write had."""
 
 
 class Tracker:
-    """Which segments are still needed, and what a new segment must begin with.
+    """Knows which segments are still needed, and the checkpoint that a new segment starts with.
 
-    Each segment begins with the whole state without the entries. So an older one can be deleted when no
-    group needs an entry in it.
+    Each segment starts with the node's whole state except for the entries, so an older segment can be deleted
+    as soon as no group needs an entry in it.
     """
 
     def __init__(self, node: DurableNode, highest: dict[int, dict[GroupId, int]]) -> None:
@@ -44,7 +43,7 @@ class Tracker:
         self._next_copy: dict[GroupId, int] = {}
 
     def begin(self, segment: int, segment_bytes: int, room: int) -> list[Record]:
-        """The records with which this segment begins. `room`: free bytes of the disk."""
+        """Start a segment and return its checkpoint records. `room` is the free disk space in bytes."""
         self._segment = segment
         self._highest[segment] = {}
         self._choose_copying(segment_bytes, room)
@@ -79,7 +78,7 @@ class Tracker:
         return self._copying > 0
 
     def next_copies(self, max_bytes: int) -> list[Record]:
-        """The next entries to copy, with about this size. The caller writes them at once."""
+        """Return the next entries to copy, about `max_bytes` of them. The caller must write them at once."""
         records: list[Record] = []
         held = self._highest.get(self._copying, {})
         for group, last in list(held.items()):
@@ -96,7 +95,7 @@ class Tracker:
         return records
 
     def note(self, record: Record) -> None:
-        """A record was written to the current segment."""
+        """Account for a record that was written to the current segment."""
         self._replay.apply(record)
         if isinstance(record, Blank | Left | Lost) or (
             isinstance(record, Formed) and record.base != KEEP_LOG
@@ -121,7 +120,7 @@ class Tracker:
         return found
 
     def forget(self, segment: int) -> None:
-        """A segment was deleted."""
+        """Forget a segment that was deleted."""
         del self._highest[segment]
 
     def _empty(self, segment: int) -> bool:

@@ -1,16 +1,16 @@
 """Writes the log in the event loop while the disk is fast, and in a thread otherwise.
 
-Invariant: a slow disk does not stop heartbeats. A write into the page cache takes some ten microseconds,
-less than handing it to a thread and back. So in `process` mode the loop writes by itself. The thread does
-whatever may take longer (a sync, a new segment, the deletion of an old one, a long log, a full disk). After
-one slow write it does all writes, until the disk has been fast for QUICK_AGAIN_S. Only writes that had to
-wait count as slow, not those during which another process had the core: on a busy machine the thread would
-only add work. The loop writes only while the thread has nothing to do, so the order is kept.
+Invariant: a slow disk does not stop heartbeats. A write into the page cache takes tens of microseconds, less
+than a round trip to a thread, so in `process` mode the loop writes directly. The thread does whatever may
+take longer: a sync, a new segment, deleting an old one, a large write, or a full disk. After one slow write
+it does all writes until the disk has been fast for SLOW_DISK_COOLDOWN_S. A write counts as slow only if it
+blocked, not if it was preempted, because on a busy machine the thread would only add work. The loop writes
+only while the thread is idle, which preserves the order.
 
 The first slow write therefore blocks the loop. Up to the suspicion timeout, the groups that this node leads
-wait as long as the disk does; after that the node is silent, and its groups fail over. Groups that it backs
-up are not affected. Measured under load (`scripts/chaos --fault stalled-disk`): stalls of 30, 60 and 100 ms
-cost clients 40, 70 and 110 ms; longer ones cost the pause of a failover.
+wait as long as the disk does. After that the node is suspected and its groups fail over. Groups for which it
+is a backup are not affected. Measured under load (`scripts/chaos --fault stalled-disk`), stalls of 30, 60 and
+100 ms delayed clients by 40, 70 and 110 ms, and longer ones by the duration of a failover.
 """
 
 from __future__ import annotations
@@ -28,14 +28,14 @@ from gossip.wal.diagnostics import describe_write_failure
 from gossip.wal.files import WalFiles
 
 SLOW_WRITE_S = 0.005
-"""A write that waits longer is slow: a quarter of the time between two heartbeats."""
+"""A write that blocks for longer than this, a quarter of the heartbeat interval, is slow."""
 LOOP_RECORDS = 512
-"""The thread writes more records than this, such as the whole log of a replica that was away."""
+"""Writes with more records, such as the whole log of a replica that was offline, go to the thread."""
 REST_S = 10.0
 """After this time without a write the log is marked complete. The next write then takes some milliseconds
 longer, so this must be rare."""
 REST = Write((), 0, False)
-"""Asks the thread to do that."""
+"""The request that makes the thread mark the log complete."""
 QUICK_AGAIN_S = 1.0
 """The loop does not write for this long after a slow write. So a disk that is always slow blocks it at most
 once per second."""
@@ -51,10 +51,10 @@ def times_waited() -> int:
 
 
 class WalThread:
-    """Writes in the loop if that is fast, otherwise in a thread, everything that has gathered at once.
+    """Writes in the event loop if that is fast, and otherwise in a thread that batches all queued writes.
 
-    `notify(upto)` and `full(bool)` are called in the thread; pass something like
-    `loop.call_soon_threadsafe`. `fatal(error)` must not return; by default it ends the process.
+    `notify(upto)` and `full(bool)` are called in the thread, so they should use `loop.call_soon_threadsafe`.
+    `fatal(error)` must not return; by default it ends the process.
     """
 
     def __init__(
@@ -121,9 +121,9 @@ class WalThread:
         self._queue.put(write)
 
     def rest_if_quiet(self) -> None:
-        """To be called regularly: marks the log complete after REST_S without a write.
+        """Mark the log complete after IDLE_SYNC_S without a write. Call this regularly.
 
-        So a power failure of all nodes needs no `recover` if nothing was going on.
+        An idle cluster then needs no `recover` after all its nodes lose power.
         """
         files, now = self._files, self._clock()
         if files.next_sequence != self._last_sequence or self._submitted != self._finished:
@@ -154,7 +154,7 @@ class WalThread:
             self._fatal(error)
 
     def _turn(self) -> bool:
-        """One round of the thread; False at the end."""
+        """Perform all queued writes as one. Returns False once the log is being closed."""
         was_full = self._reported_full
         try:
             gathered = [self._queue.get(timeout=FULL_CHECK_S if was_full else None)]

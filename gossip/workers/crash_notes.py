@@ -1,9 +1,8 @@
-"""Crashes of workers that happened while no gossip process was running: the files.
+"""Finds the crashes of workers that happened while no gossip process was running.
 
-A worker notes in a file what it is running (`connserver.cluster.activity_page`). A gossip process that starts
-finds the notes of workers that have exited meanwhile, and renames them, because the next worker of the group
-overwrites the note. The renamed file is kept until the crash is reported, also if this process crashes
-before.
+A worker records what it is running in a file (`connserver.cluster.activity_page`). At startup, a gossip
+process finds the files of workers that have exited and renames them, because the group's next worker would
+overwrite them. A renamed file is kept until its crash has been reported, even if this process crashes first.
 """
 
 from __future__ import annotations
@@ -14,7 +13,7 @@ from connserver.cluster.activity_page import WorkerCrash, read_crash
 
 
 def unreported_crashes(node_dir: Path, groups: int) -> list[WorkerCrash]:
-    """All that have not been reported. Call it before this process sends anything to a worker."""
+    """Collect the unreported crashes. Call this before the process sends anything to a worker."""
     for path in node_dir.glob("w-*.running"):
         crash = read_crash(path, _group_of(path))
         if crash is not None:

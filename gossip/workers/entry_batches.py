@@ -15,12 +15,12 @@ from msgspec import Struct
 from connserver.cluster.messages import Deliver
 
 BATCH_S = 0.25
-"""Longest delay of an entry."""
+"""The longest time that an entry is held back."""
 BATCH_ENTRIES = 50
-"""So many are sent at once. A worker that becomes primary has that much more to apply: less than five
-milliseconds."""
+"""A batch with this many entries is sent at once. It bounds the extra work of a worker that becomes primary
+to less than five milliseconds."""
 BATCH_BYTES = 1 << 20
-"""A larger batch is sent at once, too."""
+"""A batch larger than this is sent at once."""
 
 
 class Batch(Struct):
@@ -66,7 +66,7 @@ class EntryBatches:
         return inf
 
     def due(self, now: float) -> list[tuple[bytes, Deliver]]:
-        """The batches that are more than half that old, with the identity of their worker."""
+        """Remove and return the batches older than half of BATCH_S, each with its worker's identity."""
         due = [identity for identity, batch in self._batches.items() if now - batch.since >= BATCH_S / 2]
         return [(identity, self._batches.pop(identity).message) for identity in due]
 

@@ -54,7 +54,7 @@ class ExitWatch:
             os.close(descriptor)
 
     def close(self) -> None:
-        """Stop watching all."""
+        """Stop watching all processes."""
         self.watch(())
         if self._timer is not None:
             self._timer.cancel()

@@ -1,7 +1,7 @@
-"""Finds workers that hang: their progress counter has stood still for too long.
+"""Detects hung workers, whose progress counter has not changed for too long. No I/O.
 
-A worker raises the counter in shared memory by itself, so no message can be late. If the check itself comes
-late, because this process or the whole machine was blocked, the wait begins again. Pure.
+A worker increments the counter in shared memory, so a delayed message cannot cause a false alarm. If the
+check itself is late, because this process or the whole machine was blocked, the timeout starts over.
 """
 
 from __future__ import annotations
@@ -9,10 +9,11 @@ from __future__ import annotations
 from msgspec import Struct
 
 HANG_S = 2.0
-"""For a worker with a grant. Its loop runs twice a second when idle, and a callback has a time limit."""
+"""The timeout for a worker with a grant. An idle loop runs twice a second, and callbacks have a time
+limit."""
 CHECK_S = 0.25
 LATE_S = 1.0
-"""A check that comes so long after the last one says nothing about workers."""
+"""A check that comes this long after the previous one proves nothing about the workers."""
 
 
 class _Watched(Struct):

@@ -1,8 +1,8 @@
-"""Runs the replicated logs and their workers with sockets, files, the clock and worker processes.
+"""The I/O shell of `replication`: connects it to sockets, the write-ahead log, timers and worker processes.
 
-All events of a turn of the loop, of all groups, lead to one write and one publish. The write comes first, so
-that messages that depend on it are sent with the others. If the disk is not fast (`gossip.wal.writer`), they
-are sent when it is done, and the others at once.
+All events of one event loop iteration, across all groups, produce one write and one publish. The write comes
+first, so that the messages that depend on it can leave with the others. If the disk is slow
+(`gossip.wal.writer`), those messages are sent when the write completes, and the others at once.
 """
 
 from __future__ import annotations
@@ -51,12 +51,13 @@ from gossip.workers.worker_processes import WorkerProcesses
 LOG_TOPIC = b"log"
 LOG_FOLDER = "log"
 EXIT_DELAY_S = 0.1
-"""Between a failure of the disk and the exit of the process: time to tell the other nodes the reason."""
+"""The delay between a disk failure and the exit of the process, for telling the other nodes why."""
 CHECK_SLACK_S = 0.35
 """How long a check of the workers may wait for another reason to wake up."""
 CALM_AFTER_MS = 3_000
 CALM_USES = 20
-"""See *calm* in `gossip.consensus`. Entries need no leases, and few of them no quick notice of a loss."""
+"""See "Heartbeats" in `gossip.consensus`. Writes need no lease, and a few of them do not justify fast failure
+detection."""
 MAKE_ROOM = (
     "this node accepts no new entries, and its groups are served elsewhere or reject writes as overloaded. "
     "Free up space; the node then resumes automatically"
@@ -70,7 +71,7 @@ class LogOwner(Protocol):
     """What the shell needs from the gossip process around it."""
 
     def groups_changed(self, change: GroupsChanged) -> None:
-        """Replicas or workers of this node have changed."""
+        """Handle a change of this node's replicas or workers."""
 
     def accepts(self, peer: str) -> bool:
         """Whether messages of this peer are accepted."""
@@ -89,9 +90,9 @@ class LogOwner(Protocol):
 
 
 class LogShell:
-    """The logs and workers of one run of a gossip process. ClusterError if the log on disk cannot be used.
+    """Runs the logs and workers of a gossip process. Raises ClusterError if the log on disk is unusable.
 
-    `problems` has a sentence for everything that is wrong with the log on disk; the list changes.
+    `problems` is a live list with a sentence for each problem of the log on disk.
     """
 
     def __init__(
@@ -132,6 +133,7 @@ class LogShell:
         self._wal = WalThread(opened.files, self._written_in_thread, self._full_in_thread, self._cannot_write)
         self._encoder = Encoder(name)
         self._decoder = Decoder(name)
+        # Rule 12: the previous process's leases end before this one sends anything.
         end_leases(folder)
         self._notes: dict[int, NoteReader] = {}
         self._hangs = HangDetection(now)
@@ -140,7 +142,7 @@ class LogShell:
         self._exits = ExitWatch(loop, self._exited)
         self._batches = EntryBatches()
         self._batches_at = inf
-        """For when the timer of the batches is set."""
+        """The deadline for which the batch timer is set."""
         self._flush_due = self._full = self._has_ended = False
         self._timers = timers
         timers.set(self._tick, now, now)
@@ -170,7 +172,7 @@ class LogShell:
         wanted: Mapping[int, ReplicaNodes],
         since: Mapping[int, Since],
     ) -> None:
-        """This node has replicas of these groups and may serve them: see Replication."""
+        """See `Replication.place`."""
         self._files.use(level)
         self.machine.place(cluster_id, groups, level, self._loop.time(), wanted, since)
         if self._full:
@@ -183,7 +185,7 @@ class LogShell:
         return self.machine.workers
 
     def receive(self, identity: bytes, message: Any) -> None:
-        """One of WORKER_MESSAGES from a local process."""
+        """Process one of WORKER_MESSAGES from a local process."""
         try:
             self.machine.receive(identity, message, self._loop.time())
         except ValueError as error:
@@ -194,7 +196,7 @@ class LogShell:
         self._flush_soon()
 
     def supervised(self, processes: Iterable[ProcessRecord]) -> None:
-        """The supervisor has reported its processes."""
+        """See `Replication.supervised`."""
         self.machine.supervised(processes, self._loop.time())
         self._flush_soon()
 
@@ -203,7 +205,7 @@ class LogShell:
         self._flush_soon()
 
     def receive_peer(self, peer: str, payload: bytes) -> None:
-        """Messages from the replicas of another node."""
+        """Decode and process a bundle from another node's replicas."""
         if not self._owner.accepts(peer):
             return
         try:
@@ -216,17 +218,17 @@ class LogShell:
             self._flush_soon()
 
     def hears(self, peer: str) -> None:
-        """A part of a long message of another node has arrived."""
+        """See `Replication.on_partial_message`."""
         if self.machine.hears(peer, self._loop.time()):
             self._flush_soon()
 
     def peer_down(self, peer: str) -> None:
-        """The gossip process of another node refuses connections."""
+        """See `Replication.peer_down`."""
         self.machine.peer_down(peer, self._loop.time())
         self._flush_soon()
 
     def keep_time_of(self, peer: str, heartbeat_ms: int, suspicion_ms: int) -> None:
-        """A peer has these settings of `[replication]`."""
+        """See `Replication.adopt_peer_timing`."""
         self.machine.keep_time_of(peer, heartbeat_ms, suspicion_ms)
 
     def resign(self, group: int, target: str | None) -> str:
@@ -253,7 +255,7 @@ class LogShell:
         return self.machine.status(group)
 
     def hear_roster(self, group: int, since: Since, nodes: ReplicaNodes) -> None:
-        """A group has been on these nodes since this roster."""
+        """See `Replication.learn_config`."""
         self.machine.hear_roster(group, since, nodes, self._loop.time())
 
     def begin_era(self, group: int, base: int | None, above: tuple[int, int]) -> str:
@@ -371,6 +373,7 @@ class LogShell:
 
     def _perform(self, now: float) -> None:
         effects = self.machine.drain(now, boot_clock_ns() / 1e9)
+        # Rule 12: a lease must end in shared memory before any message of a later view leaves the node.
         for group, lease in self.machine.set.take_leases().items():
             self._note(group).set_lease(lease.grant, lease.until)
         generation = self.machine.set.generation

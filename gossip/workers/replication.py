@@ -1,13 +1,13 @@
-"""The replicated logs of this node and the worker processes that use them.
+"""Connects the replicated logs of this node to the worker processes that use them.
 
-A worker process sends Attach; from then on it is in `workers`, and its replica delivers entries to it.
-Everything else that needs to know about workers reads `workers`, and is notified by GroupsChanged.
+A worker process sends Attach. From then on it is listed in `workers`, and its replica delivers entries to it.
+The rest of the gossip process reads `workers` and is notified by GroupsChanged. There is no I/O here: `drain`
+returns the effects of a turn.
 
 Invariants: a worker receives messages in the order in which its replica created them. A worker is attached
-only if its state is of the replica's era and the replica still has the entries after it; otherwise it is sent
-Rebase and loads a newer snapshot. Other messages are accepted only from the attached process of a group.
-
-Pure: `drain` returns the effects of a turn.
+only if its state belongs to the replica's era and the replica still has the entries that follow it; otherwise
+it is sent Rebase and loads a newer snapshot. All other messages are accepted only from a group's attached
+process.
 """
 
 from __future__ import annotations
@@ -50,15 +50,15 @@ from gossip.workers.staggered_sends import StaggeredSends
 from gossip.workers.worker_processes import Urgency, WorkerProcess, WorkerProcesses
 
 WORKER_MESSAGES = (Attach, WorkerReport, Submit, GetBarrier, Drained, Archived)
-"""What `Replication.receive` takes."""
+"""The message types that `Replication.receive` accepts."""
 SETTLED = (protocol.Status.NORMAL, protocol.Status.VIEW_CHANGE)
 """A replica in one of these states has a log that a worker's state can be compared with."""
 POSITIONS_S = 0.1
-"""Between two updates of the positions of replicas to which something happened."""
+"""The minimum interval between updates of the positions of replicas that have changed."""
 ALL_POSITIONS_S = 1.0
-"""Between two updates of all positions, for what changes with time alone."""
+"""The interval between updates of all positions, which catch what changes with time alone."""
 ATTACH_AGAIN_S = 0.01
-"""Until a worker is attached again that its replica could not attach yet."""
+"""The retry interval for a worker that its replica could not attach yet."""
 SLACK_S = 0.25
 """How long messages to workers, and updates of positions, may wait for a heartbeat of the logs."""
 
@@ -77,17 +77,19 @@ class WatchProcesses(Struct, frozen=True):
 
 
 class GroupsChanged(Struct, frozen=True):
-    """What this node shows of its replicas and workers is different.
+    """The published state of this node's replicas or workers has changed.
 
-    There is one for a turn, because a grant must be shown with the view in which it was given.
+    There is at most one per turn, because a grant must be published together with the view in which it was
+    given.
     """
 
     urgency: Urgency
     positions: list[GroupPosition]
     exited: tuple[WorkerProcess, ...]
-    """Workers that were attached."""
+    """Attached workers that have exited."""
     crashes: tuple[WorkerCrash, ...]
-    """Of workers that were still executing after their group had moved. Its primary must know of them."""
+    """Crashes of workers that were still executing after their replica had stopped being primary. The new
+    primary must be told of them."""
 
 
 LogEffect = (
@@ -102,9 +104,10 @@ LogEffect = (
 
 
 class Replication:
-    """All replicas of a node and their workers. `groups`: how many the cluster had at first.
+    """The replicas of a node and their workers.
 
-    `take_source(group)` returns what the exited worker of a group was running, and forgets it.
+    `groups` is the cluster's initial number of groups. `take_source(group)` returns and clears what the
+    group's exited worker was running.
     """
 
     def __init__(
@@ -147,10 +150,11 @@ class Replication:
         wanted: Mapping[int, ReplicaNodes] | None = None,
         since: Mapping[int, Since] | None = None,
     ) -> None:
-        """This node has replicas of these groups, on these nodes, and may serve them.
+        """Host replicas of `groups`, which maps each to its current nodes, and allow them to serve.
 
-        `level`: what they may send and write. `wanted`: where each group of the cluster should be now; by
-        default where it is. `since`: the roster of each, by default the first one.
+        `level` is the active feature level. `wanted` is the target configuration of every group in the
+        cluster, by default the current one. `since` identifies each group's configuration, by default its
+        first.
         """
         self.set.cluster_id, self.set.level = cluster_id, level
         self._placed = frozenset(groups)
@@ -160,7 +164,7 @@ class Replication:
         self._move(now)
 
     def _move(self, now: float) -> None:
-        """Say where the groups should be. Their primaries see to it, also after crashes."""
+        """Give each replica its target configuration. The primaries carry out the reconfigurations."""
         for group, replica in list(self.set.replicas.items()):
             if self._is_unused(replica) and replica.era == FIRST_ERA:
                 self.set.begin_era(group, now, op_before(group), (SPLIT_ERA - 1, replica.view))
@@ -170,7 +174,7 @@ class Replication:
     # --- worker processes -----------------------------------------------------------------------------
 
     def receive(self, identity: bytes, message: Any, now: float) -> None:
-        """Process one of WORKER_MESSAGES. ValueError if it makes no sense or comes from the wrong process."""
+        """Process one of WORKER_MESSAGES. Raises ValueError if it is invalid or from the wrong process."""
         if isinstance(message, Attach):
             self._receive_attach(identity, message, now)
             return
@@ -205,9 +209,9 @@ class Replication:
             self._send_role(worker)
 
     def _attach(self, worker: WorkerProcess, now: float) -> bool:
-        """Attach a worker to its replica, or make it load a newer state, if it asks for that.
+        """Attach a worker to its replica, or make it load a newer state, if it has asked to attach.
 
-        False if it does not, or if its replica cannot decide yet; that is tried again with the next tick.
+        Returns False if it has not, or if the replica cannot decide yet, in which case the next tick retries.
         """
         message, group = worker.attach, GroupId(worker.group)
         if message.applied == NO_STATE or message.attempt <= worker.attempt:
@@ -223,22 +227,22 @@ class Replication:
         if message.era < replica.era or message.applied < replica.log.base:
             self._send(worker, Rebase(group, replica.era, replica.log.base))
         else:
-            # a worker that begins does not need entries that the archive and all gateways have
+            # a new worker does not need entries that the archive and all gateways have
             after = message.after or min(message.applied, replica.archived_op)
             self.set.attach(group, after, now, max(message.applied, after))
         return True
 
     def _continue_archive(self, replica: Replica, message: Attach, now: float) -> None:
-        """Let the log of a new group begin after what the archive has, if that is a later state.
+        """Start a new group's log after the archive's last op, if the archive is ahead.
 
-        So a group that came from a division is there again if only PostgreSQL was kept.
+        This restores a group that was created by a split when only PostgreSQL has survived.
         """
         if message.applied > replica.log.head:
             above = max(message.era, replica.era) - 1, replica.view
             self.set.begin_era(replica.group, now, message.applied, above)
 
     def _is_unused(self, replica: Replica) -> bool:
-        """Whether this node leads a group that comes from a division and has an empty log."""
+        """Whether this node leads a group that is created by a split and still has an empty log."""
         is_new = replica.group >= self._begun and replica.leads
         return is_new and replica.log.head in (0, op_before(replica.group))
 
@@ -253,7 +257,7 @@ class Replication:
         self._effects.append(SendToProcess(worker.identity, message))
 
     def exited(self, pid: int, now: float) -> None:
-        """A worker process has exited. What a primary was running is committed together with its exit."""
+        """Handle a worker's exit. If it was a primary's, commit a record of what it was running."""
         for worker in self.workers.remove(pid):
             group = GroupId(worker.group)
             self._exited.append(worker)
@@ -268,16 +272,16 @@ class Replication:
         self._processes_changed(Urgency.GRANT)
 
     def supervised(self, processes: Iterable[ProcessRecord], now: float) -> None:
-        """The supervisor has reported its processes."""
+        """Handle the exits that the supervisor's process table reveals."""
         for pid in self.workers.down(processes):
             self.exited(pid, now)
 
     def detach_stalled(self, progress: Mapping[int, int], now: float) -> list[tuple[int, int]]:
-        """Detach workers of backups that neither reported nor made progress for REPORTER_SILENT_MS.
+        """Detach backups' workers that have neither reported nor progressed for REPORTER_SILENT_MS.
 
-        So no group is handed over to them. They are not killed, because the machine may just be overloaded:
-        a worker that goes on finds in its next Role that it is not attached, and attaches again. `progress`
-        is the number in each worker's note, by group. Returns (group, pid) of the detached workers.
+        That keeps groups from being handed off to them. They are not killed, because the machine may only be
+        overloaded: a worker that resumes sees in its next Role that it is detached, and attaches again.
+        `progress` has each worker's progress counter, by group. Returns (group, pid) of the detached workers.
         """
         signs = {}
         for group, worker in self.workers.attached.items():
@@ -293,29 +297,28 @@ class Replication:
     # --- other nodes, the disk and the clock ----------------------------------------------------------
 
     def receive_peer(self, bundle: Bundle, now: float) -> None:
-        """Messages of another node's replicas."""
+        """Process a bundle from another node's replicas."""
         sender, generation, messages, beat, own, answered = bundle
         self.set.receive(sender, generation, messages, now, beat, own, answered)
 
     def hears(self, node: str, now: float) -> bool:
-        """A part of a long message of another node has arrived. Returns whether to call `drain`."""
+        """Handle a chunk of a long message from another node. Returns whether `drain` must be called."""
         return self.set.hears(node, now)
 
     def peer_down(self, node: str, now: float) -> None:
-        """The gossip process of another node refuses connections."""
+        """Report that another node's gossip process refuses connections."""
         self.set.peer_down(node, now)
 
     def written(self, upto: int, now: float) -> None:
-        """The Write with this number, and all before it, are on disk."""
+        """Report that all writes up to number `upto` are durable."""
         self.set.written(upto, now)
 
     def disk_full(self, full: bool, now: float) -> None:
-        """The disk has room for view changes only; or it has room again."""
+        """Report that the disk has room only for view changes, or that it has room again."""
         self.set.set_disk_full(full, now)
 
     def due(self, now: float) -> tuple[float, float]:
-        """From when on `tick` has something to do, and when it must be called at the latest. Events change
-        both."""
+        """The earliest useful time and the deadline for the next `tick`. Events change both."""
         since = until = self._roles.next_at(self.workers.attached)
         if self._touched:
             since = until = min(since, self._look_due)
@@ -325,7 +328,7 @@ class Replication:
         return min(since, self.set.beats_from, until), until
 
     def tick(self, now: float) -> None:
-        """Call this as `due` says."""
+        """Call this within the interval that `due` returns."""
         self.set.tick(now)
         # at once, or a primary without a worker hands its group over before its own can attach
         groups, self._attach_later = self._attach_later, set()
@@ -339,22 +342,22 @@ class Replication:
     # --- the operator ---------------------------------------------------------------------------------
 
     def keep_time_of(self, peer: str, heartbeat_ms: int, suspicion_ms: int) -> None:
-        """A peer has these settings of `[replication]`."""
+        """Take a peer's `[replication]` timing settings into account."""
         self.set.keep_time_of(peer, heartbeat_ms, suspicion_ms)
 
     def resign(self, group: int, target: str | None, now: float) -> str:
-        """Begin a handoff to `target`, or to any ready replica. Returns why that is impossible, or ""."""
+        """Start a handoff to `target`, or to any ready replica. Returns an error message, or ""."""
         if group not in self.set.replicas:
             return f"group {group} has no replica on {self.set.node}"
         return self.set.resign(GroupId(group), target, now)
 
     def hear_roster(self, group: int, since: Since, nodes: ReplicaNodes, now: float) -> None:
-        """An operator says since which roster a group has been on these nodes."""
+        """Apply an operator's statement that a group has been on `nodes` since configuration `since`."""
         if group in self.set.replicas:
             self.set.add_group(GroupId(group), nodes, now, since)
 
     def begin_era(self, group: int, base: int | None, above: tuple[int, int], now: float) -> str:
-        """Begin a new era of a group (see ReplicaSet.begin_era). Returns why that is impossible, or ""."""
+        """Start a new era (see `ReplicaHost.begin_era`). Returns an error message, or ""."""
         if group not in self.set.replicas:
             return f"group {group} has no replica on {self.set.node}"
         return self.set.begin_era(GroupId(group), now, base, above)
@@ -433,13 +436,13 @@ class Replication:
         )  # fmt: skip
 
     def _nodes(self, row: ReplicaStatus, view: int) -> list[str]:
-        """The nodes that have the group in `view`, which can be that before the last change of its nodes."""
+        """The members in `view`, which may belong to the configuration before the current one."""
         last = self._rows.get(row.group)
         is_earlier = view // protocol.VIEW_NUMBERS != row.view // protocol.VIEW_NUMBERS
         return last.nodes if last is not None and is_earlier else list(row.placement)
 
     def _later_archive(self, row: ReplicaStatus) -> str:
-        """The problem that a worker found the archive in a later era than all logs, or ""."""
+        """An error message if the worker found the archive in a later era than the log, or ""."""
         worker = self.workers.attached.get(row.group)
         if worker is None or worker.attach.era <= row.era or row.status is not protocol.Status.NORMAL:
             return ""
@@ -449,7 +452,6 @@ class Replication:
         )
 
     def check_invariants(self) -> None:
-        """What holds after every event; called by the tests."""
         self.set.check_invariants()
         self.workers.check_invariants()
 

@@ -1,6 +1,6 @@
-"""Spreads regular messages to all workers evenly over their period.
+"""Spreads periodic messages to the workers evenly over their period. No I/O.
 
-Woken at the same moment, sixty-four workers would take the cores from the requests that are running. Pure.
+If sixty-four workers woke at the same moment, they would take the CPU cores from running requests.
 """
 
 from __future__ import annotations

@@ -18,7 +18,7 @@ from connserver.protocol.ids import MAX_GROUPS, Groups
 from connserver.protocol.records import pack_record, replace
 
 DOWN = frozenset({"stopped", "failed", "backoff"})
-"""States of a ProcessRecord in which there is no process."""
+"""The states of a ProcessRecord whose process is not running."""
 ENDPOINT_CHARS = 255
 ENDPOINT_FORMS = ("pipe://", "ipc://", "tcp://")
 
@@ -33,7 +33,7 @@ class Urgency(IntEnum):
     STATE = 2
     """Something that routes or alerts depend on."""
     GRANT = 3
-    """Clients wait for the new route."""
+    """A grant has changed, and clients are waiting for the new route."""
     AT_ONCE = 4
     """The state of a node or of the placement; rare, and never delayed."""
 
@@ -44,7 +44,7 @@ class WorkerProcess(Struct):
     identity: bytes
     attach: Attach
     record: WorkerRecord
-    """From its last report; see `WorkerProcesses.records` for what is shown."""
+    """Built from its last report. `WorkerProcesses.records` completes it for publication."""
     reports: int = 0
     attempt: int = 0
     """The `Attach.attempt` that its replica has processed."""
@@ -52,16 +52,14 @@ class WorkerProcess(Struct):
 
     @property
     def group(self) -> int:
-        """The group it executes for."""
         return self.attach.group
 
     @property
     def pid(self) -> int:
-        """Its process id."""
         return self.attach.pid
 
     def report(self, message: WorkerReport) -> Urgency:
-        """Store a report; ValueError if it makes no sense."""
+        """Store a report. Raises ValueError if it is invalid."""
         if message.groups:
             Groups(tuple(message.groups))
         self.reports += 1
@@ -102,9 +100,9 @@ class WorkerProcesses:
         self._last_grants: dict[int, int] = {}
 
     def update(self, identity: bytes, message: Attach) -> tuple[WorkerProcess, bool]:
-        """The record of the process that sent this, and whether it only repeated its last message.
+        """Record an Attach. Returns the sender's record, and whether it only repeated its last message.
 
-        ValueError if the message makes no sense.
+        Raises ValueError if the message is invalid.
         """
         self._check(identity, message)
         group = message.group
@@ -131,13 +129,14 @@ class WorkerProcesses:
             raise ValueError("its endpoint is none")
 
     def set_grant(self, worker: WorkerProcess, grant: int) -> None:
-        """The replica has given this grant to an attached worker; 0: it has revoked the last one."""
+        """Record the grant that a replica has given its worker, or 0 if it has revoked the last one."""
         worker.grant = grant
         if grant:
             self._last_grants[worker.group] = grant
 
     def remove(self, pid: int) -> list[WorkerProcess]:
-        """A process has exited. Returns its record if it was attached; one that waited takes its place."""
+        """Remove a process that has exited, and return its record if it was attached. A waiting process takes
+        its place."""
         self.waiting = {group: worker for group, worker in self.waiting.items() if worker.pid != pid}
         exited = [worker for worker in self.attached.values() if worker.pid == pid]
         for worker in exited:
@@ -159,11 +158,11 @@ class WorkerProcesses:
 
     @property
     def pids(self) -> frozenset[int]:
-        """Of all processes that have not exited."""
+        """The ids of all processes that have not exited."""
         return frozenset(worker.pid for worker in [*self.attached.values(), *self.waiting.values()])
 
     def records(self) -> list[WorkerRecord]:
-        """For the node record. A group whose worker has exited keeps its last one, because of the grant."""
+        """The rows for the node record. A group whose worker has exited keeps its last row, for the grant."""
         return [
             replace(
                 worker.record,
@@ -181,7 +180,6 @@ class WorkerProcesses:
         return "serving" if worker.grant else worker.record.state
 
     def check_invariants(self) -> None:
-        """What holds after every event; called by the tests."""
         grants = [worker.grant for worker in self.attached.values() if worker.grant]
         assert len(grants) == len(set(grants)), "one grant given twice"
         for group, worker in self.waiting.items():
@@ -195,7 +193,7 @@ def worker_name(node: str, group: int) -> str:
 
 
 def _state(record: WorkerRecord) -> tuple[Any, ...]:
-    """The part that alerts depend on; of counts only whether they are 0."""
+    """The fields that alerts depend on. For counts, only whether they are zero matters."""
     return (
         record.state, record.storage, record.plugins, record.quarantined, record.failing,
         record.parked_calls > 0, record.held_timers > 0, record.damaged, record.full_mb,
