@@ -12,7 +12,7 @@ from msgspec import Struct, field
 
 from connserver.cluster.activity_page import WorkerCrash
 from connserver.config.in_force import NodeSettings
-from gossip.consensus.protocol import ReplicaNodes, Since
+from gossip.consensus.protocol import ConfigId, ReplicaNodes
 from gossip.placement.placement import Placement
 
 
@@ -79,7 +79,7 @@ class Place(Struct, frozen=True):
     groups: Mapping[int, ReplicaNodes]
     level: int
     wanted: Mapping[int, ReplicaNodes]
-    since: Mapping[int, Since]
+    since: Mapping[int, ConfigId]
 
 
 class ForgetCrash(Struct, frozen=True):

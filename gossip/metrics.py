@@ -9,7 +9,7 @@ from itertools import product
 from connserver.cluster.messages import GroupPosition, RouteEntry
 from connserver.runtime.metrics import Sample
 from gossip.alerts.registry import CRITICAL, WARNING
-from gossip.consensus.replica_set import ReplicaSet
+from gossip.consensus.replica_host import ReplicaHost
 from gossip.membership.cluster_state import LIVING, ClusterState
 from gossip.routing.table import READY
 
@@ -17,7 +17,7 @@ ABOUT = ("node", "link", "settings", "process", "group", "plugin", "storage", "p
 """The kinds of subject that alerts have. Each has a series even while there is no alert."""
 
 
-def log_samples(replicas: ReplicaSet, refused: Mapping[str, int]) -> list[Sample]:
+def log_samples(replicas: ReplicaHost, refused: Mapping[str, int]) -> list[Sample]:
     """The logs of this node. `refused`: malformed messages by their source."""
     counters = replicas.counters
     return [

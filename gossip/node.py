@@ -132,9 +132,9 @@ class GossipNode:
         """Call this every `timing.heartbeat_s`."""
         self._process(self.membership.tick(now), now)
         is_changed = self.peering.tick(now)
-        if self._parts.follow_namesake(now) or is_changed:
+        if self._parts.check_for_duplicate(now) or is_changed:
             self._updates.changed(Urgency.AT_ONCE)
-        if self._parts.namesake:
+        if self._parts.duplicate_address:
             self._request_introduction(self.identity.peers, now)  # so that they know of this process, too
         self.local_processes.tick(now, self.membership.late_s)
         self._decide_placement(now)
@@ -188,7 +188,7 @@ class GossipNode:
         elif differs:
             for sighting in message.sightings:
                 if sighting.node == self.identity.node:
-                    self.membership.namesake.reported(sighting, now, accepted=False)
+                    self.membership.duplicates.reported(sighting, now, accepted=False)
         return self._done(now)
 
     def receive_direct(self, peer: str, message: Any, now: float) -> list[NodeEffect]:

@@ -46,13 +46,15 @@ class NodeParts(Struct, kw_only=True):
     """Groups must be spread evenly: an operator of this node wants it, or the cluster has more nodes."""
     planned: Groups | None = None
     """The groups after the next division, if an operator has told this node."""
-    namesake: str = ""
+    duplicate_address: str = ""
     """The address of another process that is the node of this name, or ""."""
 
     def refusal(self) -> str:
         """Why this node serves nothing, or ""."""
-        if self.namesake:
-            return f"the other nodes know another process as {self.identity.node}, at {self.namesake}"
+        if self.duplicate_address:
+            return (
+                f"the other nodes know another process as {self.identity.node}, at {self.duplicate_address}"
+            )
         return self.placement.refusal(self.peering.placements)
 
     @property
@@ -81,11 +83,11 @@ class NodeParts(Struct, kw_only=True):
         others = (record.positions for record in self.records.records.values() if not record.refusal)
         return chain(own, *others)
 
-    def follow_namesake(self, now: float) -> bool:
+    def check_for_duplicate(self, now: float) -> bool:
         """Find out whether another process is the node of this name. Returns whether that has changed."""
-        found, before = self.membership.namesake, self.namesake
-        self.namesake = address_of(found.process) if found.has_name(now) else ""
-        return self.namesake != before
+        found, before = self.membership.duplicates, self.duplicate_address
+        self.duplicate_address = address_of(found.process) if found.has_name(now) else ""
+        return self.duplicate_address != before
 
     def cluster_state(self, processes: Iterable[ProcessRecord]) -> ClusterState:
         """The state of the cluster. `processes`: those of this host, as its supervisor reports them."""
@@ -96,7 +98,7 @@ class NodeParts(Struct, kw_only=True):
         states = {name: membership.state(name).value for name in own.names}
         if self._is_isolated(processes):
             states |= dict.fromkeys(own.peers, UNREACHABLE)
-        if self.namesake:
+        if self.duplicate_address:
             states[own.node] = "refused"
         return ClusterState(
             name=own.cluster,
@@ -141,7 +143,7 @@ class NodeParts(Struct, kw_only=True):
     ) -> Iterable[Alert]:
         """The alerts of this node. `disk_problems`: what is wrong with the write-ahead log, in sentences."""
         node = self.identity.node
-        if self.namesake:  # then it does not matter why others refuse this process
+        if self.duplicate_address:  # then it does not matter why others refuse this process
             text = (
                 f"This process is not serving, because {self.refusal()}. Run `cs-cluster down` on the "
                 "duplicate machine. If both machines belong in the cluster, give each a unique node name."

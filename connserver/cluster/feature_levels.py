@@ -35,7 +35,7 @@ class Level(IntEnum):
     """The first release that can run beside the next one."""
     HTTP = 2
     """Gateways send workers HTTP requests, and answers to them are stored."""
-    ROSTERS = 3
+    RECONFIGURATION = 3
     """The nodes that hold a partition group can change."""
     SPLIT = 4
     """A partition group can be divided."""
@@ -48,7 +48,7 @@ class Level(IntEnum):
 
 KNOWN: Final = max(Level)
 """The highest feature level that this release supports."""
-LOG_FORMATS: Final = {Level.FIRST: 3, Level.ROSTERS: 4}
+LOG_FORMATS: Final = {Level.FIRST: 3, Level.RECONFIGURATION: 4}
 """The format of new write-ahead log segments, keyed by the feature level that introduces it."""
 SCHEMAS: Final = {Level.FIRST: "0004"}
 """The version of the PostgreSQL schema, keyed by the feature level that introduces it."""

@@ -16,15 +16,15 @@ from connserver.protocol.records import Number
 from gossip.admin import replica_status
 from gossip.admin.arguments import flag_argument, name_argument
 from gossip.admin.requests import ReplicaCommands
-from gossip.consensus.protocol import ReplicaNodes, Since
+from gossip.consensus.protocol import ConfigId, ReplicaNodes
 from gossip.consensus.replica import ReplicaStatus
 from gossip.membership.cluster_state import ClusterState
 from gossip.placement.moves import REPLICAS
 from gossip.placement.placement import ABLE, CLUSTER_ID
 from gossip.routing.table import table
 
-Roster = tuple[Number, Number, tuple[str, ...]]
-"""An era, the number of a roster, and its nodes."""
+ReplicaConfig = tuple[Number, Number, tuple[str, ...]]
+"""An era, the number of a configuration, and its nodes."""
 
 
 class Log(Protocol):
@@ -39,8 +39,8 @@ class Log(Protocol):
     def usage(self) -> dict[str, int]:
         """How large the node's log is, and how much room its disk and memory have."""
 
-    def hear_roster(self, group: int, since: Since, nodes: ReplicaNodes) -> None:
-        """A group has been on these nodes since this roster."""
+    def learn_config(self, group: int, since: ConfigId, nodes: ReplicaNodes) -> None:
+        """A group has been on these nodes since this configuration."""
 
     def begin_era(self, group: int, base: int | None, above: tuple[int, int]) -> str:
         """Begin an era and a view greater than `above`, with this node's log or after op `base` of the
@@ -143,11 +143,11 @@ class _Commands:
         {state: "asked"} while the archive is being read; then repeat the command.
         """
         what = "an era, a number and one or three nodes"
-        roster = argument(arguments, "roster", Roster | None, what)
+        roster = argument(arguments, "roster", ReplicaConfig | None, what)
         if roster:
             if len(roster[2]) not in (1, REPLICAS) or len({*roster[2]}) < len(roster[2]):
                 raise ValueError(f"`roster` must be {what}")
-            self._log.hear_roster(group, roster[:2], roster[2])
+            self._log.learn_config(group, roster[:2], roster[2])
         replica = self._status(group)
         from_archive = flag_argument(arguments, "archive")
         era, view = argument(arguments, "above", tuple[Number, Number] | None, "an era and a view") or (0, 0)

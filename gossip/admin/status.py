@@ -14,7 +14,7 @@ from connserver.limits import ADMIN_ROWS
 from connserver.protocol.ids import format_oid, object_id
 from connserver.protocol.records import asdict
 from gossip.admin import replica_status
-from gossip.consensus.protocol import FIRST_ROSTER
+from gossip.consensus.protocol import FIRST_CONFIG
 from gossip.membership.cluster_state import LIVING, ClusterState
 from gossip.routing.table import find, move_condition
 
@@ -183,7 +183,7 @@ def _group(cluster: ClusterState, entry: RouteEntry, *, verbose: bool) -> dict[s
         shown |= {name: getattr(entry, name) for name in names}
         shown["reason"] = replica_status.why(cluster, entry)
         shown["move"] = move_condition(cluster, entry)
-        shown["since"] = cluster.placement.since[entry.group] if cluster.placement else FIRST_ROSTER
+        shown["since"] = cluster.placement.since[entry.group] if cluster.placement else FIRST_CONFIG
     return shown
 
 

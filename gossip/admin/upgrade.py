@@ -19,7 +19,7 @@ def refuse_older(cluster: ClusterState, level: int) -> None:
         )
 
 
-def refuse_unfinished(level: int, needed: Level = Level.ROSTERS) -> None:
+def refuse_unfinished(level: int, needed: Level = Level.RECONFIGURATION) -> None:
     """ClusterError if the nodes of groups cannot change yet, because an earlier version may still run.
 
     `needed`: with `Level.SPLIT`, the same for the division of groups.

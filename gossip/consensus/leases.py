@@ -15,7 +15,7 @@ from gossip.consensus.protocol import NO_GRANT, Grant
 LEASE_S = 0.08
 """How long a primary relies on an acknowledgement, counted from when it sent the acknowledged bundle. This is
 not a setting, so that no node can rely on a longer period than another has promised."""
-BOUND_S = LEASE_S * 1.05
+PROMISE_S = LEASE_S * 1.05
 """The duration of a promise. The margin allows for 5 % of clock drift."""
 STEP_S = LEASE_S / 16
 """Bundles sent within this interval share a beat number, and the send time of the first one counts."""
@@ -85,7 +85,7 @@ class Beats:
         return self._sent.get(number, -inf)
 
 
-class Bond:
+class LeasePromise:
     """A backup's promise not to help another primary reply to clients for PROMISE_S (rule 12).
 
     `view` is the latest view in which the replica has sent an acknowledgement. Promises from earlier views
@@ -110,15 +110,15 @@ class Bond:
     def promise(self, view: int, at: float) -> None:
         """Record that an acknowledgement was sent in `view` at time `at`."""
         if view > self.view:
-            self._earlier, self._until, self.view = self.until, at + BOUND_S, view
+            self._earlier, self._until, self.view = self.until, at + PROMISE_S, view
         elif view < self.view and view != self._over:
-            self._earlier = max(self._earlier, at + BOUND_S)
+            self._earlier = max(self._earlier, at + PROMISE_S)
         elif view != self._over:
-            self._until = max(self._until, at + BOUND_S)
+            self._until = max(self._until, at + PROMISE_S)
 
     def forgotten(self, view: int, now: float) -> None:
         """Assume that promises were given just before a restart, the latest in `view` (-1 if unknown)."""
-        self.view, self._until, self._earlier = view, now + BOUND_S, now + BOUND_S
+        self.view, self._until, self._earlier = view, now + PROMISE_S, now + PROMISE_S
 
     def end(self) -> None:
         """End the promise to the primary of `view`, which has left that view and given up its lease."""

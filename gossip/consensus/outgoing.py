@@ -13,7 +13,7 @@ _RECORDS_OF_NODE = (NodeGeneration, PeerGeneration, Boot, DamagedLog)
 
 
 class Outgoing:
-    """The part of `ReplicaSet` that collects them."""
+    """The part of `ReplicaHost` that collects them."""
 
     def __init__(self, chunk_bytes: int) -> None:
         self._chunk_bytes = chunk_bytes

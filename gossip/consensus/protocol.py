@@ -28,24 +28,24 @@ Barrier: TypeAlias = tuple[Number, Number]
 earlier process from counting (rule 6)."""
 
 NO_BARRIER: Barrier = (0, 0)
-VIEW_NUMBERS = 1 << 32
+VIEWS_PER_CONFIG = 1 << 32
 """A view is `configuration number * VIEWS_PER_CONFIG + number within the configuration`, so every view of a
 configuration is greater than all views of the configurations before it."""
 
 
-def roster_of(view: int) -> int:
+def config_number(view: int) -> int:
     """The number of the configuration that a view belongs to."""
-    return view // VIEW_NUMBERS
+    return view // VIEWS_PER_CONFIG
 
 
-def first_view(roster: int) -> int:
+def first_view(config: int) -> int:
     """The lowest view of a configuration."""
-    return roster * VIEW_NUMBERS
+    return config * VIEWS_PER_CONFIG
 
 
-Since: TypeAlias = tuple[int, int]
+ConfigId: TypeAlias = tuple[int, int]
 """(era, configuration number). Later configurations compare greater."""
-FIRST_ROSTER: Since = (1, 0)
+FIRST_CONFIG: ConfigId = (1, 0)
 """The configuration in which a group is bootstrapped."""
 
 NEVER_INSTALLED = -1
@@ -67,33 +67,33 @@ def entry_crc(op: int, payload: bytes) -> int:
     return crc32(payload, op & 0xFFFFFFFF)
 
 
-CLOSING = b"\xff"
+RECONFIG_MARKER = b"\xff"
 """The first byte of a reconfiguration entry. A worker's entry starts with its codec version instead."""
 
 
-class Closing(Row):
+class ReconfigEntry(Row):
     """The last log entry of a configuration. It names the next configuration's nodes and first view."""
 
     view: Number
     nodes: ReplicaNodes
 
 
-_read_closing = record_reader(Closing)
+_read_reconfig_entry = record_reader(ReconfigEntry)
 
 
-def closing_payload(closing: Closing) -> bytes:
-    return pack_record(closing, CLOSING)
+def encode_reconfig_entry(reconfig_entry: ReconfigEntry) -> bytes:
+    return pack_record(reconfig_entry, RECONFIG_MARKER)
 
 
-def read_closing(payload: bytes) -> Closing | None:
+def decode_reconfig_entry(payload: bytes) -> ReconfigEntry | None:
     """The reconfiguration entry in a payload, or None if it is any other kind of entry."""
-    if payload[:1] != CLOSING:
+    if payload[:1] != RECONFIG_MARKER:
         return None
     try:
-        closing: Closing = _read_closing(payload[1:])
+        reconfig_entry: ReconfigEntry = _read_reconfig_entry(payload[1:])
     except WireError:
         return None
-    return closing
+    return reconfig_entry
 
 
 class Outline(Row):
@@ -126,7 +126,7 @@ TAKING_PART = (Status.NORMAL, Status.VIEW_CHANGE)
 """The statuses of a replica that has a usable log and takes part in views."""
 
 
-class Outside(Enum):
+class LearnerStatus(Enum):
     """The status displayed for a replica outside the latest configuration. Replicas never send it."""
 
     FOLLOWING = "following"
@@ -139,10 +139,10 @@ each view and each attached worker, and is only compared for equality."""
 NO_GRANT = Grant(0)
 
 
-def new_grant(generation: int, count: int, roster: int, index: int) -> Grant:
+def new_grant(generation: int, count: int, config: int, index: int) -> Grant:
     """The `count`-th grant of this generation. The low bits of the configuration number and the node's index
     in the configuration make it differ from the grants of other nodes."""
-    return Grant(generation << 34 | count << 10 | roster % 256 << 2 | index)
+    return Grant(generation << 34 | count << 10 | config % 256 << 2 | index)
 
 
 # --- messages -----------------------------------------------------------------------------------
@@ -168,7 +168,7 @@ class Prepare(Positioned, tag=1):
     commit: Number
     barrier: Barrier
     archived: Number
-    calm: bool = False
+    quiescent: bool = False
 
 
 class PrepareOk(Positioned, tag=2):
@@ -278,7 +278,7 @@ NOWHERE = 2**63 - 1
 """The `reconfig_op` of a CurrentConfig whose sender has already truncated that entry."""
 
 
-class Roster(Positioned, tag=14):
+class CurrentConfig(Positioned, tag=14):
     """The reply to a message of an earlier configuration or era: the nodes of the configuration of `view`.
 
     `reconfig_op` and `reconfig_view` identify the reconfiguration entry that ended the previous
@@ -286,8 +286,8 @@ class Roster(Positioned, tag=14):
     """
 
     nodes: ReplicaNodes
-    closing: Number
-    closing_view: Number
+    reconfig_op: Number
+    reconfig_view: Number
 
 
 ReplicaMessage: TypeAlias = (
@@ -304,7 +304,7 @@ ReplicaMessage: TypeAlias = (
     | RecoverResponse
     | Form
     | FormOk
-    | Roster
+    | CurrentConfig
 )
 
 

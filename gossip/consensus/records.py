@@ -14,7 +14,7 @@ from zlib import crc32
 
 from connserver.protocol.ids import GroupId
 from connserver.protocol.records import Row
-from gossip.consensus.protocol import NEVER_INSTALLED, Entry, ReplicaNodes, first_view, roster_of
+from gossip.consensus.protocol import NEVER_INSTALLED, Entry, ReplicaNodes, config_number, first_view
 
 KEEP_LOG = -1
 """`base` of a bootstrap record that leaves the log as it is."""
@@ -230,7 +230,7 @@ class DurableGroup:
     def void(self, era: int, phase: Phase, placement: ReplicaNodes) -> None:
         """Discard the log and continue in `era`. A replica whose log is lost remembers its configuration."""
         is_known = phase is Phase.LOST and self.phase is not Phase.FORMING
-        self.view = first_view(roster_of(self.view)) if is_known else 0
+        self.view = first_view(config_number(self.view)) if is_known else 0
         self.placement, self.era, self.phase, self.log_view = placement, era, phase, NEVER_INSTALLED
         self.base = self.base_view = self.head = 0
         self.entries.clear()

@@ -21,8 +21,8 @@ from gossip.consensus.protocol import (
     RecoverResponse,
     ReplicaNodes,
     Status,
+    config_number,
     first_view,
-    roster_of,
 )
 from gossip.consensus.records import KEEP_LOG, Blank, DurableGroup, Formed, Lost, Opened, Promise
 from gossip.consensus.replica_state import Host
@@ -69,7 +69,7 @@ class Recovery(ViewChange):
             self.ask_peers()
 
     def _tick_forming(self) -> None:
-        if self.seeded and self.is_bound:
+        if self.seeded and self.has_active_promise:
             return  # rule 12: the primary of the old era may still hold a lease
         if self.coordinator != self.me:
             self.send(self.coordinator, FormOk(self.group, self.era, self.view, self.placement))
@@ -154,7 +154,7 @@ class Recovery(ViewChange):
         # Rule 9: the group has been bootstrapped, so an empty disk means a lost log, not a first start.
         if message.status in OPENED and newer:
             if message.status in TAKING_PART:
-                self.lose_log(message.era, message.placement, roster_of(message.view))
+                self.lose_log(message.era, message.placement, config_number(message.view))
             else:
                 self.lose_log(message.era, self.placement)
             return
@@ -182,7 +182,7 @@ class Recovery(ViewChange):
         else:
             self._form_first()
 
-    def lose_log(self, era: int, placement: ReplicaNodes, roster: int = 0) -> None:
+    def lose_log(self, era: int, placement: ReplicaNodes, config: int = 0) -> None:
         """Record that the group exists and this replica has no valid log of it.
 
         `config` is the number of the configuration that `placement` belongs to, if known.
@@ -190,8 +190,8 @@ class Recovery(ViewChange):
         self._void(era, Status.RECOVERING)
         self.adopt_placement(placement)
         self.write(Lost(self.group, era, placement), sync=True)
-        if roster:
-            self.view = first_view(roster)
+        if config:
+            self.view = first_view(config)
             self.write(Promise(self.group, self.view), sync=True)
         self.host.count("disks_found_lost")
         self.mark()
@@ -202,7 +202,7 @@ class Recovery(ViewChange):
     def distrust_log(self) -> None:
         """Treat the log as lost, because this node has since run with a different disk (rule 8)."""
         if self._trusts_log():
-            self.lose_log(self.era, self.placement, roster_of(self.view))
+            self.lose_log(self.era, self.placement, config_number(self.view))
 
     def _recover_from_answers(self) -> None:
         """If all peers are NORMAL, fetch the longest log of the highest view (rule 8)."""
@@ -275,7 +275,7 @@ class Recovery(ViewChange):
         self.formed, self.open_write = set(), 0
         record = Formed(self.group, era, view, placement, seeded, coordinator, base)
         self.form_write = self.write(record, sync=True)
-        self.wake()
+        self.mark_and_tick()
 
     def on_form_ok(self, sender: str, message: FormOk) -> None:
         """Record that a peer has stored the bootstrap record."""
@@ -296,7 +296,11 @@ class Recovery(ViewChange):
         A seeded era needs only a majority, but waits for this replica's lease promise to expire (rule 12).
         """
         needed = self.majority - 1 if self.seeded else len(self.peers)
-        if len(self.formed) >= needed and not self.open_write and not (self.seeded and self.is_bound):
+        if (
+            len(self.formed) >= needed
+            and not self.open_write
+            and not (self.seeded and self.has_active_promise)
+        ):
             self.open_write = self.write(Opened(self.group), sync=True)
             self.mark()
 
@@ -342,9 +346,9 @@ class Recovery(ViewChange):
         if nodes:
             self.adopt_placement(nodes)
         # Start beyond a reconfiguration entry of the old era, so that it does not end the new configuration.
-        beyond = self.closing.view if self.closing else 0
+        beyond = self.reconfig_entry.view if self.reconfig_entry else 0
         view = self.next_view_of(self.me, max(above[1], beyond))
-        era = self._next_era(above[0], roster_of(view), is_moved)
+        era = self._next_era(above[0], config_number(view), is_moved)
         self.host.count("eras_begun")
         # This disk may have been lost too. A peer that knows a higher generation will report it.
         self.host.ensure_generation(max((answer.recorded for answer in self.answers.values()), default=0))
@@ -360,7 +364,7 @@ class Recovery(ViewChange):
         self._write_formed(era, view, self.placement, True, self.me, KEEP_LOG if base is None else base)
         return ""
 
-    def _next_era(self, known_era: int, roster: int, is_moved: bool) -> int:
+    def _next_era(self, known_era: int, config: int, is_moved: bool) -> int:
         """Choose a number above all known eras for an era that starts in configuration `config`.
 
         Two nodes can choose at the same time. If both use the group's original nodes, only one of them finds
@@ -369,10 +373,10 @@ class Recovery(ViewChange):
         """
         era = max(self.era, known_era) + 1
         is_new = self.leads and self.log.head == self.log.base  # created by a split, and still unused
-        if is_new or not (is_moved or roster or era >= ERAS_OF_MOVED):
+        if is_new or not (is_moved or config or era >= ERAS_OF_MOVED):
             return era
         later = era // ERAS_OF_MOVED + 1
-        return later * ERAS_OF_MOVED + crc32(" ".join(self.placement).encode(), roster) % ERAS_OF_MOVED
+        return later * ERAS_OF_MOVED + crc32(" ".join(self.placement).encode(), config) % ERAS_OF_MOVED
 
     def _era_refusal(self, base: int | None, known_era: int, nodes: ReplicaNodes) -> str:
         holds = self.status in TAKING_PART
@@ -417,7 +421,7 @@ class Recovery(ViewChange):
         self.writing.clear()
         self.written_bytes = self.appended_bytes
         self.rebase_worker()
-        self.wake()
+        self.mark_and_tick()
 
     def promise_recovered_view(self) -> None:
         """Promise the view in the same write as its log (rule 8)."""

@@ -7,7 +7,7 @@ current members have lost their disks, only former members know that the node's 
 from __future__ import annotations
 
 from connserver.protocol.ids import GroupId
-from gossip.consensus.protocol import NEVER_INSTALLED, NOWHERE, ReplicaMessage, Roster, roster_of
+from gossip.consensus.protocol import NEVER_INSTALLED, NOWHERE, CurrentConfig, ReplicaMessage, config_number
 from gossip.consensus.records import DurableGroup, Phase
 
 
@@ -32,15 +32,15 @@ class Released:
         """Forget a group that is getting a replica again, and return its state."""
         return self._groups.pop(group, None)
 
-    def answer(self, sender: str, message: ReplicaMessage, now: float, period: float) -> Roster | None:
+    def answer(self, sender: str, message: ReplicaMessage, now: float, period: float) -> CurrentConfig | None:
         """The latest known configuration, for a sender in an earlier one; at most once per `period`."""
         known = self._groups.get(message.group)
         if known is None or known.phase is not Phase.OPEN:
             return None
-        if (message.era, roster_of(message.view)) >= (known.era, roster_of(known.view)):
+        if (message.era, config_number(message.view)) >= (known.era, config_number(known.view)):
             return None
         asked = sender, message.group
         if now - self._told_at.get(asked, float("-inf")) < period:
             return None
         self._told_at[asked] = now
-        return Roster(message.group, known.era, known.view, known.placement, NOWHERE, 0)
+        return CurrentConfig(message.group, known.era, known.view, known.placement, NOWHERE, 0)

@@ -8,7 +8,7 @@ and the entries together.
 from __future__ import annotations
 
 from connserver.protocol.ids import GroupId
-from gossip.consensus.protocol import CLOSING, Entries, Entry, Fetch, Outline, Status
+from gossip.consensus.protocol import RECONFIG_MARKER, Entries, Entry, Fetch, Outline, Status
 from gossip.consensus.records import Append, Base, DurableGroup, Install, Staged, staged_crc
 from gossip.consensus.replica_log import extended, meeting_point
 from gossip.consensus.replica_state import Host
@@ -227,7 +227,7 @@ class Repair(WorkerSide):
         elif self.log.head > prev_op:
             self.host.count("tails_replaced")
         for entry in entries:
-            self.write(Staged(self.group, entry), sync=entry.payload[:1] == CLOSING)
+            self.write(Staged(self.group, entry), sync=entry.payload[:1] == RECONFIG_MARKER)
         head = prev_op + len(entries)
         crc = staged_crc(entries)
         number = self.write(Install(self.group, log_view, prev_op, prev_view, head, jump, crc))

@@ -11,6 +11,7 @@ from msgspec import Struct
 from connserver.protocol.ids import GroupId
 from gossip.consensus.protocol import (
     TAKING_PART,
+    CurrentConfig,
     Entries,
     Entry,
     ExitView,
@@ -20,22 +21,21 @@ from gossip.consensus.protocol import (
     GetView,
     Higher,
     JoinView,
-    Outside,
+    LearnerStatus,
     Prepare,
     PrepareOk,
     Recover,
     RecoverResponse,
     ReplicaMessage,
     ReplicaNodes,
-    Roster,
     Status,
     View,
-    roster_of,
+    config_number,
 )
+from gossip.consensus.reconfiguration import Reconfiguration
 from gossip.consensus.records import DurableGroup
 from gossip.consensus.repair import Transfer
 from gossip.consensus.replica_state import Host
-from gossip.consensus.succession import Succession
 
 NEVER = float("-inf")
 
@@ -47,7 +47,7 @@ class ReplicaStatus(Struct, frozen=True):
     era: int
     view: int
     log_view: int
-    status: Status | Outside
+    status: Status | LearnerStatus
     primary: str
     head: int
     commit: int
@@ -60,7 +60,7 @@ class ReplicaStatus(Struct, frozen=True):
     """What a slow reconfiguration is waiting for."""
 
 
-class Replica(Succession):
+class Replica(Reconfiguration):
     """The top layer: message dispatch, Prepare and PrepareOk, and timers."""
 
     def __init__(self, group: GroupId, host: Host, durable: DurableGroup, now: float) -> None:
@@ -127,8 +127,8 @@ class Replica(Succession):
                 self.on_form(sender, message)
             case FormOk():
                 self.on_form_ok(sender, message)
-            case Roster():
-                self.on_roster(sender, message)
+            case CurrentConfig():
+                self.on_current_config(sender, message)
             case _:
                 self._handle_in_era(sender, message)
 
@@ -144,7 +144,7 @@ class Replica(Succession):
         if self.status is Status.FORMING and type(message) is not Higher:
             self.opened_by(sender)  # (Higher also announces an era that is not open yet)
         if self.status in TAKING_PART:
-            if self.is_outside or roster_of(message.view) != roster_of(self.view):  # rule 15
+            if self.is_learner or config_number(message.view) != config_number(self.view):  # rule 15
                 self.on_stranger(sender, message)
             else:
                 self._handle_in_group(sender, message)
@@ -152,8 +152,8 @@ class Replica(Succession):
             self.on_entries(sender, message)
 
     def _handle_in_group(self, sender: str, message: ReplicaMessage) -> None:
-        if self.bond.view >= 0 and sender == self.primary_of(self.bond.view):
-            self.end_bond_if_left(message)
+        if self.lease_promise.view >= 0 and sender == self.primary_of(self.lease_promise.view):
+            self.end_promise_if_primary_left(message)
         match message:
             case ExitView():
                 self.on_exit_view(sender, message)
@@ -192,8 +192,8 @@ class Replica(Succession):
             return
         self.primary_seen_at = self.now
         self.peers[sender].vote_until = NEVER  # rule 7: taking part in the view withdraws a vote
-        if message.calm != self.primary_is_calm:
-            self.primary_is_calm = message.calm
+        if message.quiescent != self.primary_is_quiescent:
+            self.primary_is_quiescent = message.quiescent
             self.tick_soon()  # the suspicion timeout has changed
         if message.barrier > self.barrier_seen:
             self.barrier_seen = message.barrier
@@ -236,8 +236,8 @@ class Replica(Succession):
         """Whether the next primary alone can commit new entries, so that the other backup may wait."""
         if (
             not self.peers
-            or self.is_outside
-            or self.host.calm
+            or self.is_learner
+            or self.host.quiescent
             or self.wants_successor
             or self.now >= self.host.beats_from
         ):
@@ -309,7 +309,7 @@ class Replica(Succession):
         self.now = now
         self.alert_if_left_behind()
         match self.status:
-            case _ if self.is_outside and self.tick_follower():
+            case _ if self.is_learner and self.tick_learner():
                 pass
             case Status.NORMAL:
                 if self.is_primary or now - self.primary_seen_at > self.silence_timeout:
@@ -374,7 +374,7 @@ class Replica(Succession):
             peer.ready = False
             peer.last_ok = None
             peer.vote_until = NEVER
-            self.host.stir()
+            self.host.wake()
             self.joins.pop(node, None)
             self.formed.discard(node)
             self.mark()
@@ -383,25 +383,27 @@ class Replica(Succession):
 
     def request_heartbeat(self) -> None:
         """Send a heartbeat at the end of the turn, if this replica is the primary."""
-        if self.leads and (self.peers or self.followers) and not self.silent:
+        if self.leads and (self.peers or self.learners) and not self.silent:
             self.heartbeat_due = True
             self.host.mark_idle(self.group)
 
     def flush(self, now: float) -> None:
         """Send and deliver what this turn produced."""
         self.now = now
-        is_closed = self.log.ends_closed and self.status is Status.NORMAL and self.is_closed
+        reconfig_committed = (
+            self.log.ends_with_reconfig and self.status is Status.NORMAL and self.reconfig_committed
+        )
         if self.status is Status.NORMAL:
             if not self.leads:
                 if self.ack_due:
                     self._ack()
             elif not self._hand_off():
-                self.change_roster()
-                self.heartbeat_due |= is_closed  # so that the backups learn of the commit too
+                self.advance_reconfiguration()
+                self.heartbeat_due |= reconfig_committed  # so that the backups learn of the commit too
                 self._publish_stream()
         if self.worker_op is not None:
             self.flush_worker()
-        if is_closed:
+        if reconfig_committed:
             self.enter_next()
 
     def _hand_off(self) -> bool:
@@ -421,7 +423,7 @@ class Replica(Succession):
         if self.silent or not (for_all or first_sent < self.log.head):
             return
         if self.barrier > self.barrier_sent:
-            self.host.stir()  # frequent heartbeats keep a lease alive for the next reads
+            self.host.wake()  # frequent heartbeats keep a lease alive for the next reads
         elif first_sent < self.log.head:
             self.host.use()
             is_frequent = self.now - self._entries_at < self.host.timing.heartbeat / 2
@@ -432,7 +434,7 @@ class Replica(Succession):
         self.barrier_sent = self.barrier
         if not self.peers:
             self.pass_barriers(self.barrier)  # rule 6: no other node can have become primary
-            if not self.followers:
+            if not self.learners:
                 self.sent_op = self.log.head
                 return
         self.sent_op = max(self.sent_op, self.log.base)
@@ -462,7 +464,7 @@ class Replica(Succession):
         assert prev_view is not None
         message = Prepare(
             self.group, self.era, self.view, prev, prev_view, entries,
-            self.commit, (self.host.generation, self.barrier), self.archived_op, self.host.calm,
+            self.commit, (self.host.generation, self.barrier), self.archived_op, self.host.quiescent,
         )  # fmt: skip
         if message == self._prepared:  # the same object again: `wire` has cached its bytes
             return self._prepared
@@ -490,7 +492,7 @@ class Replica(Succession):
     def describe(self) -> ReplicaStatus:
         return ReplicaStatus(
             self.group, self.era, self.view, self.log_view,
-            Outside.FOLLOWING if self.is_outside or self.later else self.status,
+            LearnerStatus.FOLLOWING if self.is_learner or self.later else self.status,
             self.primary_of(self.view) if self.status in TAKING_PART else "",
             self.log.head, self.commit, self.log.base, self.archived_op,
             self.worker_ready, self.placement, self.problem, self.waits,

@@ -10,7 +10,7 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right
 
 from connserver.protocol.records import replace
-from gossip.consensus.protocol import CLOSING, Entry, Outline
+from gossip.consensus.protocol import RECONFIG_MARKER, Entry, Outline
 
 OUTLINE_RUNS = 64
 """The most views in an outline. A log rarely spans more; if it does, `commit` is the fallback."""
@@ -26,7 +26,7 @@ class ReplicaLog:
         "_run_views",
         "base",
         "base_view",
-        "ends_closed",
+        "ends_with_reconfig",
         "payload_bytes",
     )
 
@@ -34,7 +34,7 @@ class ReplicaLog:
         self.base = base
         self.base_view = base_view
         self.payload_bytes = 0
-        self.ends_closed = False
+        self.ends_with_reconfig = False
         """Whether the last entry is a reconfiguration entry."""
         self._entries: list[Entry] = []
         self._run_ops: list[int] = []
@@ -98,7 +98,7 @@ class ReplicaLog:
             self._run_views.append(entry.view)
         self._entries.append(entry)
         self.payload_bytes += len(entry.payload)
-        self.ends_closed = entry.payload[:1] == CLOSING
+        self.ends_with_reconfig = entry.payload[:1] == RECONFIG_MARKER
 
     def cut_after(self, op: int) -> None:
         """Drop everything above an op."""
@@ -107,7 +107,7 @@ class ReplicaLog:
         del self._entries[keep:]
         runs = bisect_right(self._run_ops, op)
         del self._run_ops[runs:], self._run_views[runs:]
-        self.ends_closed = keep > 0 and self._entries[-1].payload[:1] == CLOSING
+        self.ends_with_reconfig = keep > 0 and self._entries[-1].payload[:1] == RECONFIG_MARKER
 
     def truncate(self, op: int) -> None:
         """Make `op` (within base … head) the new base."""
@@ -123,7 +123,7 @@ class ReplicaLog:
         if not self._entries:
             self._run_ops.clear()
             self._run_views.clear()
-            self.ends_closed = False
+            self.ends_with_reconfig = False
 
     def reset(self, base: int, base_view: int) -> None:
         """Drop everything and begin after a base."""

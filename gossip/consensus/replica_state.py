@@ -13,23 +13,23 @@ from math import inf
 from typing import Protocol
 
 from connserver.protocol.ids import GroupId
-from gossip.consensus.leases import LEASE_S, NO_LEASE, Bond, Lease
+from gossip.consensus.leases import LEASE_S, NO_LEASE, Lease, LeasePromise
 from gossip.consensus.protocol import (
     NO_BARRIER,
     NO_GRANT,
     Barrier,
-    Closing,
     GetView,
     Grant,
     Higher,
     PrepareOk,
+    ReconfigEntry,
     ReplicaAlert,
     ReplicaEffect,
     ReplicaMessage,
     ReplicaNodes,
     Status,
-    read_closing,
-    roster_of,
+    config_number,
+    decode_reconfig_entry,
 )
 from gossip.consensus.records import Append, DurableGroup, Phase, Record
 from gossip.consensus.replica_log import ReplicaLog
@@ -44,9 +44,9 @@ class ReplicaTiming:
     read_leases: bool = False
     """Whether primaries serve reads under a lease (rule 12). Backups give promises regardless, because the
     setting differs between nodes while it is being changed."""
-    calm_after_ms: int = 0
+    quiesce_after_ms: int = 0
     """A node becomes quiescent after its logs have been nearly idle for this long; 0 disables that."""
-    calm_uses: int = 1
+    wake_submits: int = 1
     """The number of turns with new entries, within one second, that wakes a node. One barrier also does."""
     retry_ms: int = 20
     """The minimum interval between repeated requests to a peer."""
@@ -92,14 +92,14 @@ class ReplicaTiming:
         return self.suspicion_ms / 1000
 
     @property
-    def calm_factor(self) -> float:
+    def quiescent_factor(self) -> float:
         """The factor by which quiescence lengthens the heartbeat interval and the suspicion timeout."""
-        return min(CALM_FACTOR, max(1.0, LONGEST_CALM_SILENCE_S / self.suspicion))
+        return min(QUIESCENT_FACTOR, max(1.0, MAX_QUIESCENT_SILENCE_S / self.suspicion))
 
 
 HIGHEST_VIEW = 2**63 - 1
-CALM_FACTOR = 5.0
-LONGEST_CALM_SILENCE_S = 1.0
+QUIESCENT_FACTOR = 5.0
+MAX_QUIESCENT_SILENCE_S = 1.0
 """The factor is reduced if detecting a lost machine would otherwise take longer than this."""
 
 
@@ -139,16 +139,16 @@ class Host(Protocol):
     def mark(self, group: GroupId) -> None:
         """Flush a changed group at the end of the turn."""
 
-    calm: bool
+    quiescent: bool
     """Whether this node sends heartbeats at the longer interval, because its logs are nearly idle."""
-    calm_until: float
+    quiescent_until: float
     """When this node was last quiescent. The silence of backups counts from then on."""
 
     @property
     def beats_from(self) -> float:
         """The time from which published entries also serve as the next heartbeat."""
 
-    def stir(self) -> None:
+    def wake(self) -> None:
         """Leave quiescence and return to the normal heartbeat interval."""
 
     def use(self) -> None:
@@ -175,7 +175,7 @@ class Host(Protocol):
     def distrust_disk(self) -> None:
         """Treat all logs as lost, because the node has since run with a different disk (rule 8)."""
 
-    def next_grant(self, roster: int, index: int) -> Grant:
+    def next_grant(self, config: int, index: int) -> Grant:
         """A new grant, different from all earlier ones."""
 
     def drop(self, group: GroupId) -> None:
@@ -186,7 +186,7 @@ class Host(Protocol):
 
 
 class PeerReplica:
-    """A replica's view of one of its peers (Raft's per-follower progress)."""
+    """A replica's view of one of its peers (Raft's per-learner progress)."""
 
     __slots__ = (
         "asked_at",
@@ -252,7 +252,7 @@ class ReplicaState:
         self.silent = False
         self.sent_op = self.log.head
         self.primary_seen_at = now
-        self.primary_is_calm = False  # its next heartbeat may come late
+        self.primary_is_quiescent = False  # its next heartbeat may come late
         self.barrier = 0
         self.barrier_sent = 0
         self.barriers: deque[tuple[int, int]] = deque()  # (number, the worker's token)
@@ -267,10 +267,10 @@ class ReplicaState:
         self.grant: Grant = NO_GRANT
 
         self.supported_at = float("-inf")  # send time of the latest beat answered in this view
-        self.bond = Bond()
+        self.lease_promise = LeasePromise()
         # Rule 12: promises are not durable, so assume that one was given just before the restart.
         if self.peers:
-            self.bond.forgotten(self.log_view if self.log_view == self.view else -1, now)
+            self.lease_promise.forgotten(self.log_view if self.log_view == self.view else -1, now)
         self.joined_free_at = float("-inf")  # when the promises reported in JoinViews expire
         self.joined_bound_view = HIGHEST_VIEW  # the lowest view in which those were given
 
@@ -328,34 +328,36 @@ class ReplicaState:
         return found
 
     @property
-    def is_outside(self) -> bool:
+    def is_learner(self) -> bool:
         """Whether this replica is outside the configuration: it copies the log but is in no quorum."""
         return self.me not in self.placement
 
     @property
-    def closing(self) -> Closing | None:
+    def reconfig_entry(self) -> ReconfigEntry | None:
         """The reconfiguration entry that ends this configuration, if the log has one, committed or not."""
-        if not self.log.ends_closed:
+        if not self.log.ends_with_reconfig:
             return None
-        closing = read_closing(self.log.entry(self.log.head).payload)
-        is_next = closing is not None and roster_of(closing.view) == roster_of(self.view) + 1
-        return closing if is_next else None
+        reconfig_entry = decode_reconfig_entry(self.log.entry(self.log.head).payload)
+        is_next = (
+            reconfig_entry is not None and config_number(reconfig_entry.view) == config_number(self.view) + 1
+        )
+        return reconfig_entry if is_next else None
 
     # --- read leases (rule 12) ---
 
     @property
-    def is_bound(self) -> bool:
+    def has_active_promise(self) -> bool:
         """Whether a lease promise of this replica is still in force."""
-        return self.now < self.bond.until
+        return self.now < self.lease_promise.until
 
     def promise(self, view: int, at: float) -> None:
         """Record the lease promise given by an acknowledgement sent in `view` at time `at`."""
-        self.bond.promise(view, at)
+        self.lease_promise.promise(view, at)
 
     @property
     def free_at(self) -> float:
         """When the leases of all earlier primaries have expired, so that this one's worker may reply."""
-        return max(self.bond.until, self.joined_free_at)
+        return max(self.lease_promise.until, self.joined_free_at)
 
     @property
     def may_execute_early(self) -> bool:
@@ -363,7 +365,7 @@ class ReplicaState:
 
         That is safe if its state contains nothing that the worker with the old lease has not executed itself.
         """
-        own = self.bond.only_view(self.now) if self.is_bound else HIGHEST_VIEW
+        own = self.lease_promise.only_view(self.now) if self.has_active_promise else HIGHEST_VIEW
         return self.log.head_view <= min(own, self.joined_bound_view)
 
     def support(self, at: float) -> None:
@@ -391,7 +393,7 @@ class ReplicaState:
         """Add an entry to the log in memory and to the write, in the same order."""
         self.log.append(record.entry)
         # A reconfiguration entry is synced in every durability mode.
-        self.note_write(self.write(record, sync=self.log.ends_closed), len(record.entry.payload))
+        self.note_write(self.write(record, sync=self.log.ends_with_reconfig), len(record.entry.payload))
 
     def note_write(self, number: int, size: int) -> None:
         """Record that write `number` makes the log durable up to the current head."""
@@ -417,7 +419,7 @@ class ReplicaState:
         self.idle_until = float("-inf")
         self.host.tick_soon()
 
-    def wake(self) -> None:
+    def mark_and_tick(self) -> None:
         """Flush this replica at the end of the turn, and have the next tick visit it."""
         self.tick_soon()
         self.mark()

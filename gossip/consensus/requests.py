@@ -8,7 +8,7 @@ from gossip.consensus.replica import Replica
 
 
 class Requests:
-    """The part of `ReplicaSet` that passes it on. Each call is an event with its time."""
+    """The part of `ReplicaHost` that passes it on. Each call is an event with its time."""
 
     def __init__(self, now: float) -> None:
         self.replicas: dict[GroupId, Replica] = {}

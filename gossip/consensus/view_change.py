@@ -49,8 +49,12 @@ class ViewChange(Repair):
     def silence_timeout(self) -> float:
         """The seconds of silence after which a view that has started is suspected."""
         timing = self.host.timing
-        is_calm = self.host.calm if self.is_primary else self.primary_is_calm
-        return timing.suspicion * (timing.calm_factor if is_calm else 1) * self.backoff.factor(self.now)
+        is_quiescent = self.host.quiescent if self.is_primary else self.primary_is_quiescent
+        return (
+            timing.suspicion
+            * (timing.quiescent_factor if is_quiescent else 1)
+            * self.backoff.factor(self.now)
+        )
 
     @property
     def forming_timeout(self) -> float:
@@ -74,7 +78,7 @@ class ViewChange(Repair):
             self._suspect_primary()
 
     def _suspect_primary(self) -> None:
-        self.wake()  # first, because it updates primary_seen_at from the idle bundles
+        self.mark_and_tick()  # first, because it updates primary_seen_at from the idle bundles
         self.primary_seen_at = float("-inf")
         self.vote_if_suspicious()
 
@@ -90,7 +94,10 @@ class ViewChange(Repair):
         if not self.peers:
             return float("inf")
         timing, contact_at = self.host.timing, max(peer.contact_at for peer in self.peers.values())
-        return max(contact_at, min(self.host.calm_until, contact_at + timing.suspicion * timing.calm_factor))
+        return max(
+            contact_at,
+            min(self.host.quiescent_until, contact_at + timing.suspicion * timing.quiescent_factor),
+        )
 
     def suspicion_at(self) -> float:
         """When a NORMAL replica will suspect the view if it receives nothing more."""
@@ -136,7 +143,7 @@ class ViewChange(Repair):
         peer = self.peers[sender]
         peer.vote_view = message.view
         peer.vote_until = self.now + self.host.timing.suspicion
-        self.host.stir()
+        self.host.wake()
         if message.view > self.view:
             self.host.count("higher_votes_joined")
             self._vote()
@@ -196,7 +203,7 @@ class ViewChange(Repair):
         self.joins = {}
         self.resigned = self.silent = False
         self.barrier_seen = NO_BARRIER
-        self.primary_is_calm = self.ack_due = False
+        self.primary_is_quiescent = self.ack_due = False
         self.supported_at = self.joined_free_at = float("-inf")
         self.joined_bound_view = HIGHEST_VIEW
         self.primary_seen_at = self.now
@@ -220,12 +227,12 @@ class ViewChange(Repair):
             self.form_view()
         elif self.transfer is None and not self.install_write:
             outline = self.log.outline(self.commit)
-            bound_ms = ceil(max(0.0, self.bond.until - self.now) * 1000)
+            bound_ms = ceil(max(0.0, self.lease_promise.until - self.now) * 1000)
             self.send(
                 primary,
                 JoinView(
                     self.group, self.era, self.view, self.log_view, outline,
-                    bound_ms, self.bond.only_view(self.now),
+                    bound_ms, self.lease_promise.only_view(self.now),
                 ),
             )  # fmt: skip
 
@@ -286,13 +293,13 @@ class ViewChange(Repair):
 
     # --- the outcome ---
 
-    def end_bond_if_left(self, message: ReplicaMessage) -> None:
+    def end_promise_if_primary_left(self, message: ReplicaMessage) -> None:
         """End the lease promise early if its primary is heard in a later view (rule 12).
 
         That primary ended its worker's lease before it sent any such message.
         """
-        if isinstance(message, ExitView | JoinView | View) and message.view > self.bond.view:
-            self.bond.end()
+        if isinstance(message, ExitView | JoinView | View) and message.view > self.lease_promise.view:
+            self.lease_promise.end()
 
     def install_is_durable(self) -> None:
         """Become NORMAL, now that the log of this view is durable (rule 2)."""
@@ -327,7 +334,7 @@ class ViewChange(Repair):
             self.send_view(peer.name)
         self.back_off()
         self.heartbeat_due = True
-        self.host.stir()
+        self.host.wake()
         self.tick_soon()
         self.host.count("views_begun")
         self.mark()

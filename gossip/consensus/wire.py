@@ -137,7 +137,7 @@ def decode_messages(data: bytes) -> Messages:
                 _check_outline(message.outline)
             case p.RecoverResponse() | p.Form() | p.FormOk():
                 _check_placement(message.placement)
-            case p.Roster():
+            case p.CurrentConfig():
                 _check_placement(message.nodes)
     return messages
 

@@ -30,15 +30,15 @@ from connserver.cluster.messages.workers import (
 from connserver.protocol.ids import GroupId
 from connserver.util.backoff import Backoff
 from gossip.consensus.protocol import (
-    CLOSING,
     NO_GRANT,
+    RECONFIG_MARKER,
     Entry,
     Grant,
     ReplicaAlert,
     SendToWorker,
     Status,
+    config_number,
     entry_crc,
-    roster_of,
 )
 from gossip.consensus.records import Append, DurableGroup
 from gossip.consensus.replica_state import Host, PeerReplica, ReplicaState
@@ -56,7 +56,7 @@ class Handoff(Struct, frozen=True):
     target: str | None
     until: float
     drained: bool
-    closes: bool = False
+    reconfigures: bool = False
 
 
 class WorkerSide(ReplicaState):
@@ -116,7 +116,7 @@ class WorkerSide(ReplicaState):
         self.forget_worker()
         self.ack_due = self.heartbeat_due = True  # so that both backups report their position now
         self.handoff_due = now
-        self.wake()
+        self.mark_and_tick()
         return is_primary
 
     def forget_worker(self) -> None:
@@ -227,10 +227,10 @@ class WorkerSide(ReplicaState):
             entries = self.log.after(self.worker_op, self.commit, self.host.timing.chunk_bytes)
             self.worker_op = entries[-1].op
             payloads = [entry.payload for entry in entries]
-            payloads = [NO_CHANGE if payload[:1] == CLOSING else payload for payload in payloads]
+            payloads = [NO_CHANGE if payload[:1] == RECONFIG_MARKER else payload for payload in payloads]
             self.send_to_worker(Deliver(self.group, self.era, entries[0].op, payloads))
         if self.may_grant():
-            self.grant = self.host.next_grant(roster_of(self.view), self.placement.index(self.me))
+            self.grant = self.host.next_grant(config_number(self.view), self.placement.index(self.me))
             self.host.support(self.group)
             self.handoffs_in_a_row = 0
             self.send_to_worker(self.role)
@@ -250,7 +250,7 @@ class WorkerSide(ReplicaState):
             and self.commit == self.log.head
             and self.worker_op == self.commit
             and self.worker_state_op <= self.commit
-            and self.closing is None
+            and self.reconfig_entry is None
         )
 
     @property
@@ -297,7 +297,7 @@ class WorkerSide(ReplicaState):
         if self.grant:
             self.send_to_worker(self.role)
         self.heartbeat_due = True  # bring both backups up to date, since either may be the successor
-        self.wake()
+        self.mark_and_tick()
         return ""
 
     def drained(self, grant: Grant, now: float) -> None:
@@ -369,7 +369,7 @@ class WorkerSide(ReplicaState):
         self.disk_full = full
         self.ack_due = True  # tells the primary whether this replica could take over
         self.leave_full_disk()
-        self.wake()
+        self.mark_and_tick()
 
     @property
     def worker_ready(self) -> bool:

@@ -5,6 +5,6 @@
 `route_updates` send it. `bootstrap` and `placement` decide at the first start which nodes hold each group,
 and `moves` which group moves when the nodes change; `node_folder` stores where they are. `links` moves
 primaries away from nodes that cannot reach each other. `peer_links` connects the nodes, and `peering` decides
-which of them this one accepts, by what they say first (`announcement`). `namesake` finds out whether another
-machine has the name of this node.
+which of them this one accepts, by what they say first (`announcement`). `duplicate_node` finds out whether
+another machine has the name of this node.
 """

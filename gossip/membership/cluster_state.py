@@ -76,7 +76,7 @@ class ClusterState:
     @cached_property
     def move(self) -> Move | None:
         """The group to reconfigure now, and its target nodes."""
-        if self.placement is None or self.is_isolated or self.level < Level.ROSTERS:
+        if self.placement is None or self.is_isolated or self.level < Level.RECONFIGURATION:
             return None
         holders = [name for name in self.states if name not in self.leaving]
         able = [name for name in holders if self._can_take(name)]

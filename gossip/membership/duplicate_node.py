@@ -16,7 +16,7 @@ from math import inf
 from connserver.cluster.messages import Sighting
 
 
-class Namesake:
+class DuplicateNodeDetector:
     """Watches the heartbeat numbers that are reported for another process with this node's name.
 
     `own` is this process's `process_id`. Numbers that keep rising for `proof_s` prove that their sender is

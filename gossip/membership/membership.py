@@ -8,7 +8,7 @@ Invariants:
   comes back by raising its incarnation, so stale information about it is never mistaken for current.
 * A process that was itself blocked does not count that time as silence of the others.
 * An incarnation belongs to one process. Another one with the same name gets a higher one only when the first
-  is gone (see `namesake`).
+  is gone (see `duplicate_node`).
 
     ALIVE ──silent for suspect_s, or reported so──▶ SUSPECT ──silent for dead_s, or reported so──▶ DEAD
       ▲ ▲                                              │                                            │
@@ -28,7 +28,7 @@ from msgspec import Struct
 
 from connserver.cluster.messages import Heartbeat, Sighting
 from connserver.limits import GOSSIP_DEAD_MS, GOSSIP_HEARTBEAT_MS, GOSSIP_SUSPECT_MS, INCARNATION_LIMIT
-from gossip.membership.duplicate_node import Namesake
+from gossip.membership.duplicate_node import DuplicateNodeDetector
 
 
 class NodeState(Enum):
@@ -107,7 +107,7 @@ class Membership:
         self.incarnation = incarnation
         self.number = 0
         self.peers = {name: PeerNode(name, progress_at=now) for name in peers}
-        self.namesake = Namesake(process, proof_s=timing.suspect_s, silent_s=timing.dead_s)
+        self.duplicates = DuplicateNodeDetector(process, proof_s=timing.suspect_s, silent_s=timing.dead_s)
         self._timing = timing
         self._ticked_at = now
         self.late_s = 0.0
@@ -155,7 +155,7 @@ class Membership:
         self._learn(peer, newest, heartbeat.process, state, "heartbeat", now, outcomes)
         for sighting in heartbeat.sightings:
             if sighting.node == self.node:
-                self.namesake.reported(sighting, now, accepted=True)
+                self.duplicates.reported(sighting, now, accepted=True)
                 self._refute(sighting, now, outcomes)
             elif sighting.node in self.peers and sighting.node != sender:
                 self._learn_from(sender, sighting, now, outcomes)
@@ -238,9 +238,9 @@ class Membership:
     def _refute(self, sighting: Sighting, now: float, outcomes: list[Outcome]) -> None:
         """Raise this node's incarnation if another node has declared it dead, or knows an earlier process
         that had the same or a higher one."""
-        overtaken = sighting.process != self.namesake.own
+        overtaken = sighting.process != self.duplicates.own
         is_dead = sighting.declared_dead or NodeState(sighting.state) in GONE
-        must_raise = is_dead or (overtaken and self.namesake.is_silent(now))
+        must_raise = is_dead or (overtaken and self.duplicates.is_silent(now))
         if must_raise and self.incarnation <= sighting.incarnation < INCARNATION_LIMIT - 1:
             outcomes.append(MustRaise(sighting.incarnation + 1, overtaken))
 

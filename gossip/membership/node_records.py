@@ -21,10 +21,10 @@ from connserver.limits import (
 )
 from connserver.protocol.ids import MAX_GROUPS, Groups
 from connserver.protocol.records import replace
-from gossip.consensus.protocol import Outside, Status
+from gossip.consensus.protocol import LearnerStatus, Status
 
 WORKER_STATES = frozenset({"serving", "ready", "loading", "gone"})
-REPLICA_STATES = frozenset(status.value for status in (*Status, *Outside))
+REPLICA_STATES = frozenset(status.value for status in (*Status, *LearnerStatus))
 
 
 def empty_record(node: str, incarnation: int) -> NodeRecord:

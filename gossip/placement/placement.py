@@ -20,7 +20,7 @@ from msgspec import Struct
 
 from connserver.cluster.messages import GroupPosition
 from connserver.protocol.ids import Groups, object_id
-from gossip.consensus.protocol import FIRST_ROSTER, ReplicaNodes, Since, roster_of
+from gossip.consensus.protocol import FIRST_CONFIG, ConfigId, ReplicaNodes, config_number
 from gossip.placement.moves import REPLICAS, all_moves
 
 CLUSTER_ID = re.compile("[0-9a-f]{16}")
@@ -45,7 +45,7 @@ class Placement:
     cluster: str
     cluster_id: str
     groups: tuple[ReplicaNodes, ...]
-    since: tuple[Since, ...]
+    since: tuple[ConfigId, ...]
     digest: str
     even: bool
     divided: int = 0
@@ -71,10 +71,10 @@ class Placement:
         """The placement updated from replicas' reports; the same object if no configuration has changed."""
         since, groups = list(self.since), list(self.groups)
         for row in reports:
-            change = row.era, roster_of(row.view)
+            change = row.era, config_number(row.view)
             if row.group >= len(since) or not row.nodes or change <= since[row.group]:
                 continue
-            # a replica that has lost its log still knows a later roster of the same era
+            # a replica that has lost its log still knows a later configuration of the same era
             if row.status in ABLE or (row.status == LOST and row.era == since[row.group][0]):
                 since[row.group], groups[row.group] = change, tuple(row.nodes)
         return self if since == [*self.since] else replace(self, groups=tuple(groups), since=tuple(since))
@@ -88,7 +88,7 @@ class Placement:
         count = len(placed) - len(self.groups)
         if not count:
             return self
-        since = (*self.since, *(FIRST_ROSTER,) * count)
+        since = (*self.since, *(FIRST_CONFIG,) * count)
         return replace(self, groups=tuple(placed), since=since, divided=self.divided + count)
 
 
@@ -124,7 +124,7 @@ def from_rows(
     for group, nodes in enumerate(groups):
         if len(nodes) not in (1, REPLICAS) or len(set(nodes)) != len(nodes):
             raise ValueError(f"group {group} is placed on {', '.join(nodes) or 'no node'}")
-    changes = tuple((era, number) for era, number in since) or (FIRST_ROSTER,) * len(groups)
+    changes = tuple((era, number) for era, number in since) or (FIRST_CONFIG,) * len(groups)
     if len(changes) != len(groups):
         raise ValueError(f"a placement of {len(groups)} groups with {len(changes)} changes")
     digest = digest or _hash([cluster, cluster_id, *map(" ".join, groups)], 16)

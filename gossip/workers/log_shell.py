@@ -29,7 +29,7 @@ from connserver.runtime.free_space import DISK_FULL, free_memory
 from connserver.runtime.process import abort_with_traceback
 from connserver.runtime.timers import JoinedTimers
 from connserver.system import boot_clock_ns, boot_id, is_suspended
-from gossip.consensus.protocol import GivenUp, Publish, ReplicaNodes, SendTo, Since, Write
+from gossip.consensus.protocol import ConfigId, GivenUp, Publish, ReplicaNodes, SendTo, Write
 from gossip.consensus.records import Boot
 from gossip.consensus.replica import ReplicaStatus
 from gossip.consensus.replica_state import ReplicaTiming
@@ -54,8 +54,8 @@ EXIT_DELAY_S = 0.1
 """The delay between a disk failure and the exit of the process, for telling the other nodes why."""
 CHECK_SLACK_S = 0.35
 """How long a check of the workers may wait for another reason to wake up."""
-CALM_AFTER_MS = 3_000
-CALM_USES = 20
+QUIESCE_AFTER_MS = 3_000
+WAKE_SUBMITS = 20
 """See "Heartbeats" in `gossip.consensus`. Writes need no lease, and a few of them do not justify fast failure
 detection."""
 MAKE_ROOM = (
@@ -120,8 +120,8 @@ class LogShell:
             read_leases=config.reads == "lease",
             heartbeat_ms=config.beat_ms,
             suspicion_ms=config.suspicion_ms,
-            calm_after_ms=CALM_AFTER_MS,
-            calm_uses=CALM_USES,
+            quiesce_after_ms=QUIESCE_AFTER_MS,
+            wake_submits=WAKE_SUBMITS,
             log_bytes=config.wal_max_bytes,
             tail_bytes=config.wal_kept_bytes // groups,
         )
@@ -170,7 +170,7 @@ class LogShell:
         groups: Mapping[int, ReplicaNodes],
         level: int,
         wanted: Mapping[int, ReplicaNodes],
-        since: Mapping[int, Since],
+        since: Mapping[int, ConfigId],
     ) -> None:
         """See `Replication.place`."""
         self._files.use(level)
@@ -254,9 +254,9 @@ class LogShell:
         """The state of this node's replica of a group; None if it has none."""
         return self.machine.status(group)
 
-    def hear_roster(self, group: int, since: Since, nodes: ReplicaNodes) -> None:
+    def learn_config(self, group: int, since: ConfigId, nodes: ReplicaNodes) -> None:
         """See `Replication.learn_config`."""
-        self.machine.hear_roster(group, since, nodes, self._loop.time())
+        self.machine.learn_config(group, since, nodes, self._loop.time())
 
     def begin_era(self, group: int, base: int | None, above: tuple[int, int]) -> str:
         """Begin a new era of a group. Returns why that is impossible, or ""."""

@@ -38,11 +38,11 @@ from connserver.cluster.messages import (
 from connserver.limits import REPORTER_SILENT_MS, ROLE_MS
 from connserver.protocol.ids import SPLIT_ERA, GroupId, op_before
 from gossip.consensus import protocol
-from gossip.consensus.protocol import FIRST_ROSTER, ReplicaNodes, Since
+from gossip.consensus.protocol import FIRST_CONFIG, ConfigId, ReplicaNodes
 from gossip.consensus.records import DurableNode
 from gossip.consensus.recovery import FIRST_ERA
 from gossip.consensus.replica import Replica, ReplicaStatus
-from gossip.consensus.replica_set import ReplicaSet
+from gossip.consensus.replica_host import ReplicaHost
 from gossip.consensus.replica_state import ReplicaTiming
 from gossip.consensus.wire import Bundle
 from gossip.workers.hang_detection import HangDetection
@@ -121,7 +121,7 @@ class Replication:
         take_source: Callable[[int], Source | None],
         now: float,
     ) -> None:
-        self.set = ReplicaSet(node, restored, timing, random, now, boot)
+        self.set = ReplicaHost(node, restored, timing, random, now, boot)
         self.workers = WorkerProcesses(node)
         self._begun = groups
         self._boot = boot
@@ -148,7 +148,7 @@ class Replication:
         level: int,
         now: float,
         wanted: Mapping[int, ReplicaNodes] | None = None,
-        since: Mapping[int, Since] | None = None,
+        since: Mapping[int, ConfigId] | None = None,
     ) -> None:
         """Host replicas of `groups`, which maps each to its current nodes, and allow them to serve.
 
@@ -160,7 +160,7 @@ class Replication:
         self._placed = frozenset(groups)
         self._wanted = groups if wanted is None else wanted
         for group, nodes in groups.items():
-            self.set.add_group(GroupId(group), nodes, now, (since or {}).get(group, FIRST_ROSTER))
+            self.set.add_group(GroupId(group), nodes, now, (since or {}).get(group, FIRST_CONFIG))
         self._move(now)
 
     def _move(self, now: float) -> None:
@@ -169,7 +169,7 @@ class Replication:
             if self._is_unused(replica) and replica.era == FIRST_ERA:
                 self.set.begin_era(group, now, op_before(group), (SPLIT_ERA - 1, replica.view))
             if group in self._wanted:
-                self.set.want_roster(group, self._wanted[group], now)
+                self.set.set_target_config(group, self._wanted[group], now)
 
     # --- worker processes -----------------------------------------------------------------------------
 
@@ -351,7 +351,7 @@ class Replication:
             return f"group {group} has no replica on {self.set.node}"
         return self.set.resign(GroupId(group), target, now)
 
-    def hear_roster(self, group: int, since: Since, nodes: ReplicaNodes, now: float) -> None:
+    def learn_config(self, group: int, since: ConfigId, nodes: ReplicaNodes, now: float) -> None:
         """Apply an operator's statement that a group has been on `nodes` since configuration `since`."""
         if group in self.set.replicas:
             self.set.add_group(GroupId(group), nodes, now, since)
@@ -369,7 +369,7 @@ class Replication:
     # --- effects --------------------------------------------------------------------------------------
 
     def drain(self, now: float, boot_time: float | None = None) -> list[LogEffect]:
-        """The effects of this turn, to be performed in this order (see ReplicaSet.flush)."""
+        """The effects of this turn, to be performed in this order (see ReplicaHost.flush)."""
         look = False
         for effect in self.set.flush(now, boot_time):
             if isinstance(effect, protocol.SendToWorker):
@@ -438,7 +438,7 @@ class Replication:
     def _nodes(self, row: ReplicaStatus, view: int) -> list[str]:
         """The members in `view`, which may belong to the configuration before the current one."""
         last = self._rows.get(row.group)
-        is_earlier = view // protocol.VIEW_NUMBERS != row.view // protocol.VIEW_NUMBERS
+        is_earlier = view // protocol.VIEWS_PER_CONFIG != row.view // protocol.VIEWS_PER_CONFIG
         return last.nodes if last is not None and is_earlier else list(row.placement)
 
     def _later_archive(self, row: ReplicaStatus) -> str:

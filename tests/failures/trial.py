@@ -16,7 +16,7 @@ from pathlib import Path
 from random import Random
 from typing import Final
 
-from gossip.consensus.protocol import VIEW_NUMBERS, roster_of
+from gossip.consensus.protocol import VIEWS_PER_CONFIG, config_number
 from tests.failures import workloads
 from tests.failures.audit import UNREAD, audit
 from tests.failures.faults import SERVED_S, Fault
@@ -192,8 +192,8 @@ def _risen(before: dict[int, int], after: dict[int, int]) -> int:
 
 
 def _views_between(old: int, new: int) -> int:
-    rosters = roster_of(new) - roster_of(old)
-    return rosters + new % VIEW_NUMBERS if rosters else max(0, new - old)
+    configs = config_number(new) - config_number(old)
+    return configs + new % VIEWS_PER_CONFIG if configs else max(0, new - old)
 
 
 def pauses_ms(transcript: Transcript, groups: frozenset[int]) -> list[float]:

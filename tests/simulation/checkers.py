@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from connserver.cluster.messages import Role
 from connserver.protocol.ids import GroupId
-from gossip.consensus.protocol import CLOSING, Status
+from gossip.consensus.protocol import RECONFIG_MARKER, Status
 from gossip.consensus.replica_log import ReplicaLog
 from gossip.wal.encoding import restore
 from tests.simulation.workers import contents, images_of
@@ -159,9 +159,9 @@ class Checkers:
         if world.operated or any(node.lost_disk for node in world.nodes.values()):
             return
         for group, truth in self.truth.items():
-            if len(world.roster(group)) == 1 or world.is_single(group):
+            if len(world.config(group)) == 1 or world.is_single(group):
                 continue
-            ops = [op for op, (_, _, payload) in truth.items() if payload[:1] != CLOSING]
+            ops = [op for op, (_, _, payload) in truth.items() if payload[:1] != RECONFIG_MARKER]
             for op in sorted(ops)[-3:]:
                 said = truth[op]
                 copies = [node.name for node in world.nodes.values() if has_on_disk(node, group, op, said)]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from connserver.cluster.feature_levels import Level
 from connserver.cluster.messages import BACKUP, PRIMARY, BarrierPassed, Rebase, Role
-from gossip.consensus.protocol import GetView, Higher, Roster, Status
+from gossip.consensus.protocol import CurrentConfig, GetView, Higher, Status
 from tests.simulation.directed import formed
 from tests.simulation.stage import GROUP, NAMES, Stage
 
@@ -280,18 +280,18 @@ def one_node_waits_for_its_disk() -> None:
     assert stage.payloads("n1") == ["a"]
 
 
-def an_unfinished_upgrade_tells_no_roster() -> None:
+def an_unfinished_upgrade_tells_no_config() -> None:
     """While an earlier release may run, a late question of the era before gets an answer that it can read."""
     stage = two_disks_lost()
     question = GetView(GROUP, 1, 0, stage.replica("n1").log.outline(0))
     assert stage.begin_era("n1") == ""
     stage.run(600)
-    for level, answer in ((Level.FIRST, Higher), (Level.ROSTERS, Roster)):
+    for level, answer in ((Level.FIRST, Higher), (Level.RECONFIGURATION, CurrentConfig)):
         stage.run(200)
         stage.sets["n1"].level = level
         stage.receive("n2", "n1", stage.sets["n2"].generation, (question,))
         told = [type(message) for _, bundle in stage.in_flight for message in bundle.own]
-        assert answer in told and not {Higher, Roster} - {answer} & set(told), told
+        assert answer in told and not {Higher, CurrentConfig} - {answer} & set(told), told
 
 
 TRACES = [
@@ -307,5 +307,5 @@ TRACES = [
     a_grant_waits_for_the_commit_of_the_snapshot,
     barriers_end_with_their_worker,
     one_node_waits_for_its_disk,
-    an_unfinished_upgrade_tells_no_roster,
+    an_unfinished_upgrade_tells_no_config,
 ]

@@ -7,9 +7,9 @@ from dataclasses import replace
 
 from connserver.cluster.messages import BarrierPassed, Committed
 from connserver.protocol.ids import GroupId
-from gossip.consensus.leases import BOUND_S, LEASE_S, NO_LEASE
+from gossip.consensus.leases import LEASE_S, NO_LEASE, PROMISE_S
 from gossip.consensus.replica_state import ReplicaTiming
-from tests.simulation.directed_worlds import calm_world, serving
+from tests.simulation.directed_worlds import serving, steady_world
 from tests.simulation.machines import Node
 from tests.simulation.stage import GROUP, Stage
 from tests.simulation.workers import Reply, Request
@@ -77,14 +77,14 @@ def answers_wait_for_the_promises() -> None:
         stage.run(LEASED.tick_ms)
     assert has_lease(stage, "n1"), "the grant has waited, too"
     assert wait_for_a_successor(stage) == "n2"
-    assert stage.now - began < BOUND_S + 0.02, "it took longer than the promises"
+    assert stage.now - began < PROMISE_S + 0.02, "it took longer than the promises"
 
 
 def the_promises_of_others_count() -> None:
     """n2 has promised nothing for long, but n3, with which it forms the next view, has."""
     stage = leased()
     stage.cut("n1", "n2")
-    stage.run(round(BOUND_S * 1000) + 10)
+    stage.run(round(PROMISE_S * 1000) + 10)
     until_a_heartbeat(stage)
     taken_for_dead(stage)
     wait_for_a_successor(stage)
@@ -111,7 +111,7 @@ def an_earlier_promise_outlives_a_handoff() -> None:
     """n2 is elected and hands over to n3 at once; that ends no promise that was given to n1."""
     stage = leased()
     stage.cut("n1", "n2")
-    stage.run(round(BOUND_S * 1000) + 10)
+    stage.run(round(PROMISE_S * 1000) + 10)
     until_a_heartbeat(stage)
     taken_for_dead(stage)
     while stage.primary != "n2":
@@ -207,7 +207,7 @@ def the_only_replica_has_a_lease_for_ever() -> None:
 
 def write_at_another(stop: Callable[[World, Node], None]) -> None:
     """A worker is stopped and cut off while it has a lease. Another one commits; then the first is asked."""
-    world = calm_world(leases=True)
+    world = steady_world(leases=True)
     (first,) = serving(world)
     told: list[Reply] = []
     ask(first, "read", told)

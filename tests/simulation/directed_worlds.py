@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from connserver.cli.repair.recovery import Archive
 from connserver.protocol.ids import GroupId
-from gossip.consensus.replica_set import ReplicaSet
+from gossip.consensus.replica_host import ReplicaHost
 from tests.simulation.machines import Node
 from tests.simulation.operators import holding
 from tests.simulation.stage import GROUP as STAGE_GROUP
@@ -15,10 +15,10 @@ from tests.simulation.world import World
 GROUP = GroupId(0)
 
 
-def calm_world(leases: bool = False) -> World:
+def steady_world(leases: bool = False) -> World:
     """Three nodes with one group, without faults, and with a steady rate of heartbeats."""
     worlds = (World(seed, 1, KeptReplies) for seed in range(100))
-    steady = (world for world in worlds if not (world.alone or world.moves or world.timing.calm_after_ms))
+    steady = (world for world in worlds if not (world.alone or world.moves or world.timing.quiesce_after_ms))
     world = next(world for world in steady if world.timing.read_leases == leases)
     for node in world.nodes.values():
         world.boot(node)
@@ -33,7 +33,7 @@ def serving(world: World) -> list[Node]:
 
 def reads_end_with_their_grant() -> None:
     """A former primary's read waits for a barrier; one under its next grant proves nothing about it."""
-    world = calm_world()
+    world = steady_world()
     (first,) = serving(world)
     for other in world.nodes.values():
         world.cuts[(first.name, other.name)] = world.cuts[(other.name, first.name)] = True
@@ -48,7 +48,7 @@ def reads_end_with_their_grant() -> None:
     world.cuts.clear()
     world.run_until(2.6)
 
-    def resign(replicas: ReplicaSet, now: float) -> None:
+    def resign(replicas: ReplicaHost, now: float) -> None:
         assert replicas.resign(GROUP, first.name, now) == ""
 
     world.turn(second, second.run_id, resign)
@@ -63,7 +63,7 @@ def reads_end_with_their_grant() -> None:
 
 def reads_wait_for_what_they_saw() -> None:
     """A barrier passes when a backup has received it, but the entries read may not be on its disk yet."""
-    world = calm_world()
+    world = steady_world()
     (first,) = serving(world)
     world.faults.slow = 1.0
     told: list[Reply] = []
@@ -85,7 +85,7 @@ def reads_wait_for_what_they_saw() -> None:
 
 def an_archive_of_a_later_era_takes_nothing_of_an_older() -> None:
     """Rule of `recover`: the archive's era is raised first."""
-    world = calm_world()
+    world = steady_world()
     assert world.archive.fence(world.archive.rows[GROUP], 1, 1, 1)
     world.archive.raise_era(GROUP, 2)
     assert not world.archive.commit(GROUP, 1, 1, 1, {}), "a row of a given up history"

@@ -11,7 +11,7 @@ from connserver.protocol.ids import GroupId
 from gossip.consensus.leases import Lease
 from gossip.consensus.protocol import Publish, ReplicaMessage, SendTo, Status
 from gossip.consensus.records import Record
-from gossip.consensus.replica_set import ReplicaSet
+from gossip.consensus.replica_host import ReplicaHost
 from gossip.consensus.wire import Bundle
 from gossip.wal.encoding import encode_record
 from tests.simulation.workers import Worker
@@ -78,7 +78,7 @@ class Node:
     rate: float
     offset: float
     disk: Disk = field(default_factory=Disk)
-    set: ReplicaSet | None = None
+    set: ReplicaHost | None = None
     run_id: int = 0
     paused_until: float = 0.0
     stalled_until: float = 0.0
@@ -105,7 +105,7 @@ def read_by(receiver: str, sender: str, generation: int, effect: Publish | SendT
     return Bundle(sender, generation, effect.messages, effect.beat)
 
 
-def receive(replicas: ReplicaSet, bundle: Bundle, now: float) -> None:
+def receive(replicas: ReplicaHost, bundle: Bundle, now: float) -> None:
     """A bundle arrives."""
     sender, generation, messages, beat, own, answered = bundle
     replicas.receive(sender, generation, messages, now, beat, own, answered)

@@ -3,8 +3,8 @@
 from tests.simulation import (
     mutations_of_leases,
     mutations_of_logs,
+    mutations_of_reconfiguration,
     mutations_of_recovery,
-    mutations_of_rosters,
     mutations_of_upgrades,
     mutations_of_workers,
 )
@@ -14,7 +14,7 @@ ENTERED = (
     mutations_of_leases,
     mutations_of_logs,
     mutations_of_recovery,
-    mutations_of_rosters,
+    mutations_of_reconfiguration,
     mutations_of_upgrades,
     mutations_of_workers,
 )

@@ -5,9 +5,9 @@ from __future__ import annotations
 from typing import Any
 
 from gossip.consensus import leases
-from gossip.consensus.leases import Beats, Bond
+from gossip.consensus.leases import Beats, LeasePromise
 from gossip.consensus.replica import Replica
-from gossip.consensus.replica_set import ReplicaSet
+from gossip.consensus.replica_host import ReplicaHost
 from gossip.consensus.replica_state import ReplicaState
 from tests.simulation.mutation_table import Patch, mutation
 from tests.simulation.workers import Worker
@@ -26,18 +26,18 @@ def _() -> list[Patch]:
 
 @mutation("only_own_promises", "a new primary waits for the end of its own promise only")
 def _() -> list[Patch]:
-    return [(ReplicaState, "free_at", property(lambda self: self.bond.until))]
+    return [(ReplicaState, "free_at", property(lambda self: self.lease_promise.until))]
 
 
 @mutation("handoff_ends_all_promises", "a primary that leaves its view ends promises to earlier ones, too")
 def _() -> list[Patch]:
-    original = Bond.end
+    original = LeasePromise.end
 
     def end(self: Any) -> None:
         original(self)
         self._earlier = float("-inf")
 
-    return [(Bond, "end", end)]
+    return [(LeasePromise, "end", end)]
 
 
 @mutation("repeats_promise_nothing", "an acknowledgement that is repeated without its replica is no promise")
@@ -56,31 +56,31 @@ def _() -> list[Patch]:
 
     def begin(self: Any, *arguments: Any) -> None:
         original(self, *arguments)
-        self.bond = Bond()
+        self.lease_promise = LeasePromise()
 
     return [(ReplicaState, "__init__", begin)]
 
 
 @mutation("handoff_keeps_the_lease", "a primary that leaves its view does not end the lease of its worker")
 def _() -> list[Patch]:
-    original = ReplicaSet.take_leases
+    original = ReplicaHost.take_leases
 
     def take_leases(self: Any) -> Any:
         return {group: lease for group, lease in original(self).items() if lease.grant}
 
-    return [(ReplicaSet, "take_leases", take_leases)]
+    return [(ReplicaHost, "take_leases", take_leases)]
 
 
 @mutation("lease_from_the_answer", "a lease is counted from the arrival of the answer")
 def _() -> list[Patch]:
-    original = ReplicaSet.receive
+    original = ReplicaHost.receive
 
     def receive(self: Any, sender: str, generation: int, messages: Any, now: float, *rest: Any) -> None:
         self._beats.arrival = now
         original(self, sender, generation, messages, now, *rest)
 
     return [
-        (ReplicaSet, "receive", receive),
+        (ReplicaHost, "receive", receive),
         (Beats, "sent_at", lambda self, number: self.arrival if number else float("-inf")),
     ]
 

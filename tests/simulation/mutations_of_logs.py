@@ -7,7 +7,7 @@ from zlib import crc32
 
 from connserver.protocol.records import replace
 from gossip.consensus import records
-from gossip.consensus.following import Following
+from gossip.consensus.learner import Learner
 from gossip.consensus.protocol import JoinView, PrepareOk, Status
 from gossip.consensus.records import Append, Install, Promise, staged_crc
 from gossip.consensus.repair import Repair, Transfer
@@ -136,7 +136,7 @@ def _() -> list[Patch]:
 
     return [
         (ViewChange, "leave_for", leave_for),
-        (Following, "install_is_durable", ViewChange.install_is_durable),
+        (Learner, "install_is_durable", ViewChange.install_is_durable),
     ]
 
 

@@ -7,12 +7,12 @@ from typing import Any
 from connserver.cli.repair.recovery import Holding
 from connserver.cluster.messages import Rebase
 from connserver.protocol.records import replace
-from gossip.consensus import recovery, replica_set
-from gossip.consensus.following import Following
+from gossip.consensus import recovery, replica_host
+from gossip.consensus.learner import Learner
 from gossip.consensus.protocol import Recover, Status
 from gossip.consensus.records import Install, Opened, staged_crc
 from gossip.consensus.recovery import Recovery
-from gossip.consensus.replica_set import ReplicaSet
+from gossip.consensus.replica_host import ReplicaHost
 from gossip.consensus.replica_state import ReplicaState
 from gossip.consensus.worker_side import WorkerSide
 from tests.simulation import archive
@@ -25,8 +25,8 @@ from tests.simulation.mutation_table import Patch, mutation
 def _() -> list[Patch]:
     original = Recovery.lose_log
 
-    def lose_log(self: Any, era: int, placement: Any, roster: int = 0) -> None:
-        original(self, era, placement, roster)
+    def lose_log(self: Any, era: int, placement: Any, config: int = 0) -> None:
+        original(self, era, placement, config)
         self.log_view, self.status = 0, Status.NORMAL
         self.write(Install(self.group, 0, 0, 0, 0, True, staged_crc([])))
         self.host._known = True
@@ -37,7 +37,7 @@ def _() -> list[Patch]:
 
 @mutation("old_disk_trusted", "the logs of a machine that was replaced count when it comes back")
 def _() -> list[Patch]:
-    return [(ReplicaSet, "distrust_disk", lambda self: None)]
+    return [(ReplicaHost, "distrust_disk", lambda self: None)]
 
 
 @mutation("recovery_from_one", "one answer is enough to recover")
@@ -79,18 +79,18 @@ def _() -> list[Patch]:
 
 @mutation("generation_ignored", "messages of an earlier generation are processed")
 def _() -> list[Patch]:
-    original = ReplicaSet.receive
+    original = ReplicaHost.receive
 
     def receive(self: Any, sender: str, generation: int, messages: Any, now: float) -> None:
         heard = self._peers._highest.get(sender, 0)
         original(self, sender, max(generation, heard), messages, now)
 
-    return [(ReplicaSet, "receive", receive)]
+    return [(ReplicaHost, "receive", receive)]
 
 
 @mutation("generation_max_plus_one", "a recovered disk goes on at the recorded generation + 1")
 def _() -> list[Patch]:
-    return [(replica_set, "GENERATION_STRIDE", 1)]
+    return [(replica_host, "GENERATION_STRIDE", 1)]
 
 
 @mutation("generation_not_recorded", "messages of a higher generation are processed before it is on disk")
@@ -106,7 +106,7 @@ def _() -> list[Patch]:
         peers._on_disk[sender] = peers._highest[sender]
         self._dispatch(sender, messages)
 
-    return [(ReplicaSet, "receive", receive)]
+    return [(ReplicaHost, "receive", receive)]
 
 
 @mutation("blank_is_new", "a blank disk is taken for a first start")
@@ -157,7 +157,7 @@ def _() -> list[Patch]:
             self.peers[name].match = match
         return reason
 
-    return [(Recovery, "begin_era", begin_era), (Following, "on_recover", Recovery.on_recover)]
+    return [(Recovery, "begin_era", begin_era), (Learner, "on_recover", Recovery.on_recover)]
 
 
 @mutation("two_open_one_era", "a coordinator takes part in an era of its number that another one opened")
@@ -184,7 +184,7 @@ def _() -> list[Patch]:
 
 @mutation("low_generation_untold", "a node whose generation is too low is not told the recorded one")
 def _() -> list[Patch]:
-    return [(ReplicaSet, "_send_recorded_generation", lambda self, sender, messages: None)]
+    return [(ReplicaHost, "_send_recorded_generation", lambda self, sender, messages: None)]
 
 
 @mutation("worker_of_a_void_log", "the worker that had the grant does not learn that its log is void")

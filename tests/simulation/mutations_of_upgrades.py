@@ -6,28 +6,32 @@ from types import SimpleNamespace
 from typing import Any
 
 from connserver.cluster.feature_levels import Level
-from gossip.consensus import following
-from gossip.consensus.protocol import NOWHERE, Roster
+from gossip.consensus import learner
+from gossip.consensus.protocol import NOWHERE, CurrentConfig
 from gossip.consensus.replica_state import ReplicaState
 from tests.simulation import planner, upgrades
 from tests.simulation.mutation_table import Patch, mutation
 
-ANY_LEVEL = SimpleNamespace(ROSTERS=Level.FIRST)
+ANY_LEVEL = SimpleNamespace(RECONFIGURATION=Level.FIRST)
 
 
 @mutation(
-    "rosters_told_early", "peers in a lower view are told the roster before the level has risen", "upgrade"
+    "configs_told_early",
+    "peers in a lower view are told the configuration before the level has risen",
+    "upgrade",
 )
 def _() -> list[Patch]:
     def send_higher(self: Any, node: str) -> None:
         if self.may_answer(node):
-            self.send(node, Roster(self.group, self.era, self.view, self.placement, NOWHERE, 0))
+            self.send(node, CurrentConfig(self.group, self.era, self.view, self.placement, NOWHERE, 0))
 
     return [(ReplicaState, "send_higher", send_higher)]
 
 
 @mutation(
-    "moves_before_the_finish", "groups move, and closings are written, before the level has risen", "upgrade"
+    "moves_before_the_finish",
+    "groups move, and reconfiguration entries are written, before the level has risen",
+    "upgrade",
 )
 def _() -> list[Patch]:
     return [(planner, "Level", ANY_LEVEL), (upgrades.UpgradeWorld, "may_move", True)]
@@ -38,6 +42,6 @@ def _() -> list[Patch]:
     return [(upgrades, "at", lambda level, formats: max(formats.values()))]
 
 
-@mutation("level_ignored", "a late question of an earlier era is answered with a roster at any level")
+@mutation("level_ignored", "a late question of an earlier era is answered with a configuration at any level")
 def _() -> list[Patch]:
-    return [(following, "Level", ANY_LEVEL)]
+    return [(learner, "Level", ANY_LEVEL)]

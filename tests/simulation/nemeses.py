@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 from connserver.protocol.ids import GroupId
 from gossip.consensus.protocol import Status
-from gossip.consensus.replica_set import ReplicaSet
+from gossip.consensus.replica_host import ReplicaHost
 
 if TYPE_CHECKING:
     from tests.simulation.machines import Node
@@ -252,7 +252,7 @@ class Nemesis:
 
     def _is_last_of(self, group: GroupId, node: Node) -> bool:
         """Whether the disks of all other nodes that hold the group are empty."""
-        others = [name for name in self.world.roster(group) if name != node.name]
+        others = [name for name in self.world.config(group) if name != node.name]
         return all(self.world.nodes[name].blank for name in others)
 
     def _flip_bit(self) -> None:
@@ -283,7 +283,7 @@ class Nemesis:
         target = self.world.random.choice([None, *others])
         self.world.coverage["handoffs_asked"] += 1
 
-        def resign(replicas: ReplicaSet, now: float) -> None:
+        def resign(replicas: ReplicaHost, now: float) -> None:
             replicas.resign(group, target, now)
 
         self.world.turn(node, node.run_id, resign)

@@ -1,7 +1,7 @@
 """The replication core of the release before this one, loaded beside today's.
 
 Only its own bytes pass between the two. The rest of the simulator sees one interface: the few classes of
-`SHARED` have not changed and are today's, and `ReplicaSet` gets what today's callers expect.
+`SHARED` have not changed and are today's, and `ReplicaHost` gets what today's callers expect.
 """
 
 from __future__ import annotations
@@ -66,23 +66,23 @@ def _load(folder: Path) -> Core:
     for name in SHARED:  # before the other modules import them
         setattr(its_protocol, name, getattr(protocol, name))
     replicas = import_module("gossip.consensus.replica_set")
-    replicas.ReplicaSet = _with_todays_interface(replicas.ReplicaSet)
-    import_module("gossip.consensus.replica").Replica.closing = None
+    replicas.ReplicaHost = _with_todays_interface(replicas.ReplicaSet)
+    import_module("gossip.consensus.replica").Replica.reconfig_entry = None
     wire, encoding = import_module("gossip.consensus.wire"), import_module("gossip.wal.encoding")
     return Core(import_module("connserver.levels").KNOWN, replicas, wire, encoding)
 
 
 def _with_todays_interface(older: Any) -> Any:
-    class ReplicaSet(older):  # type: ignore[misc]
+    class ReplicaHost(older):  # type: ignore[misc]
         """Knows no other nodes of a group than the first ones."""
 
         def add_group(self, group: Any, placement: Any, now: float, since: Any = None) -> None:
             super().add_group(group, placement, now)
 
-        def want_roster(self, group: Any, nodes: Any, now: float) -> None:
+        def set_target_config(self, group: Any, nodes: Any, now: float) -> None:
             """Only today's release can move a group."""
 
         def take_write(self) -> None:
             """It writes after it has sent what does not depend on the write."""
 
-    return ReplicaSet
+    return ReplicaHost

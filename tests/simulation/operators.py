@@ -53,7 +53,7 @@ class Operator:
         unfinished = bool(found) and row.era > max(status.era for status in found.values())
         if not unfinished and not any(ASKS_FOR_RECOVER in status.problem for status in found.values()):
             return
-        replicas = world.roster(group)
+        replicas = world.config(group)
         members = {name: status for name, status in found.items() if name in replicas}
         if not members and all(self._answers(name) for name in replicas):
             members = {name: status for name, status in found.items() if ASKS_FOR_RECOVER in status.problem}

@@ -1,6 +1,6 @@
 """Which nodes are to hold each group, and how each node learns that: a model of the part above the replicas.
 
-A node knows the wishes and the present rosters as of some time ago, and what it knew survives a restart of
+A node knows the target and current configurations as of some time ago, and what it knew survives a restart of
 its process. From that it decides for which groups it has a replica.
 """
 
@@ -11,16 +11,16 @@ from typing import TYPE_CHECKING
 
 from connserver.cluster.feature_levels import Level
 from connserver.protocol.ids import GroupId
-from gossip.consensus.protocol import ReplicaNodes, Status, roster_of
+from gossip.consensus.protocol import ReplicaNodes, Status, config_number
 
 if TYPE_CHECKING:
     from gossip.consensus.replica import Replica
-    from gossip.consensus.replica_set import ReplicaSet
+    from gossip.consensus.replica_host import ReplicaHost
     from tests.simulation.machines import Node
     from tests.simulation.world import World
 
 Position = tuple[int, int, ReplicaNodes]
-"""Era and view of a replica, and the nodes of its roster."""
+"""Era and view of a replica, and the nodes of its configuration."""
 
 
 class Planner:
@@ -29,7 +29,7 @@ class Planner:
     def __init__(self, world: World) -> None:
         self._world = world
         self._dice = dice = Random(f"plans {world.seed}")
-        self._rosters: dict[GroupId, Position] = {g: (0, 0, at) for g, at in world.placements.items()}
+        self._configs: dict[GroupId, Position] = {g: (0, 0, at) for g, at in world.placements.items()}
         self._seen: dict[str, dict[GroupId, tuple[Position, ReplicaNodes]]] = {}
         self._period = dice.choice((0.2, 0.5, 1.0))
         self._stopped = False
@@ -42,14 +42,14 @@ class Planner:
         """The last wish stays."""
         self._stopped = True
 
-    def roster(self, group: GroupId) -> ReplicaNodes:
+    def config(self, group: GroupId) -> ReplicaNodes:
         """The latest one that any node has reported."""
-        return self._rosters[group][2]
+        return self._configs[group][2]
 
-    def tell_roster(self, replicas: ReplicaSet, group: GroupId, now: float) -> None:
+    def tell_config(self, replicas: ReplicaHost, group: GroupId, now: float) -> None:
         """`recover` says where the group is, which its node may not have heard yet."""
-        era, view, nodes = self._rosters[group]
-        replicas.add_group(group, nodes, now, (era, roster_of(view)))
+        era, view, nodes = self._configs[group]
+        replicas.add_group(group, nodes, now, (era, config_number(view)))
 
     def is_single(self, group: GroupId) -> bool:
         """Whether any node has heard that one node alone is to hold the group."""
@@ -70,7 +70,7 @@ class Planner:
             nodes = self._with_one_replaced(self._world.placements[group])
         self._world.placements[group] = nodes
         self._world.note(f"g{group} is wanted on {','.join(nodes)}")
-        self._world.coverage["rosters_wanted"] += 1
+        self._world.coverage["configs_wanted"] += 1
         self._world.after(self._dice.expovariate(1 / self._period), self._plan)
 
     def _with_one_replaced(self, nodes: ReplicaNodes) -> ReplicaNodes:
@@ -81,7 +81,7 @@ class Planner:
     def _forget(self, name: str) -> None:
         """A new machine learns from the others what they know."""
         self._seen[name] = {
-            group: (self._rosters[group], wanted) for group, wanted in self._world.placements.items()
+            group: (self._configs[group], wanted) for group, wanted in self._world.placements.items()
         }
 
     def _visit(self, name: str) -> None:
@@ -90,10 +90,10 @@ class Planner:
         if node.set is not None and node.paused_until <= self._world.now:
             if node.lost_disk and node.blank:
                 self._forget(name)
-            for group, (roster, wanted) in self._seen[name].items():
+            for group, (config, wanted) in self._seen[name].items():
                 if self._dice.random() < 0.5 or self._stopped:
-                    roster, wanted = self._rosters[group], self._world.placements[group]
-                self._seen[name][group] = roster, wanted
+                    config, wanted = self._configs[group], self._world.placements[group]
+                self._seen[name][group] = config, wanted
             self._world.turn(node, node.run_id, lambda replicas, now: self._tell(node, replicas, now))
             self._world.staff(node)
         self._world.after(self._dice.uniform(0.03, 0.1), lambda: self._visit(name))
@@ -103,21 +103,21 @@ class Planner:
         assert node.set is not None
         self._tell(node, node.set, self._world.clock(node))
 
-    def _tell(self, node: Node, replicas: ReplicaSet, now: float) -> None:
-        for group, ((era, view, roster), wanted) in self._seen[node.name].items():
-            if replicas.level < Level.ROSTERS:
-                wanted = roster
-            if node.name in roster or node.name in wanted:
-                replicas.add_group(group, roster, now, (era, roster_of(view)))
-            replicas.want_roster(group, wanted, now)
+    def _tell(self, node: Node, replicas: ReplicaHost, now: float) -> None:
+        for group, ((era, view, config), wanted) in self._seen[node.name].items():
+            if replicas.level < Level.RECONFIGURATION:
+                wanted = config
+            if node.name in config or node.name in wanted:
+                replicas.add_group(group, config, now, (era, config_number(view)))
+            replicas.set_target_config(group, wanted, now)
             replica = replicas.replicas.get(group)
-            if replica is not None and self._knows_roster(replica):
-                self._rosters[group] = max(
-                    self._rosters[group], (replica.era, replica.view, replica.placement)
+            if replica is not None and self._knows_config(replica):
+                self._configs[group] = max(
+                    self._configs[group], (replica.era, replica.view, replica.placement)
                 )
 
-    def _knows_roster(self, replica: Replica) -> bool:
-        """A replica that has lost its log still knows the roster if that began in the same era."""
+    def _knows_config(self, replica: Replica) -> bool:
+        """A replica that has lost its log still knows the configuration if that began in the same era."""
         if replica.status is Status.RECOVERING:
-            return replica.era == self._rosters[replica.group][0]
+            return replica.era == self._configs[replica.group][0]
         return replica.status in (Status.NORMAL, Status.VIEW_CHANGE)

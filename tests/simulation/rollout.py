@@ -83,6 +83,6 @@ class Rollout:
 
     def _raise(self, name: str, level: int) -> None:
         self.levels[name] = level
-        self._world.coverage["levels_learned_late"] += self._world.coverage["rosters_wanted"] > 0
+        self._world.coverage["levels_learned_late"] += self._world.coverage["configs_wanted"] > 0
         self._world.note(f"{name} uses level {level}")
         self._world.use_level(self._world.nodes[name])

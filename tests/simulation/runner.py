@@ -34,9 +34,9 @@ MINIMA = {
     "killed_disk_loss": 1, "quiet_bundles": 1, "sent_ahead": 1, "eras_from_log": 1, "eras_from_archive": 1,
     "eras_that_lost": 1, "eras_ended": 1, "killed_power_loss": 1, "disorderly_boots": 1, "worlds_alone": 1,
     "worlds_power": 1, "worlds_operated": 1, "taken_for_dead": 1, "long_cuts": 1, "long_cuts_one_way": 1,
-    "reads_by_lease": 1, "suspensions": 1, "calmed": 1, "stirred": 1,
-    "full_disks": 1, "full_disks_without_reserve": 1, "worlds_moves": 1, "rosters_closed": 1,
-    "rosters_entered_late": 1, "followers_begun": 1, "replicas_released": 1, "written_at_once": 1,
+    "reads_by_lease": 1, "suspensions": 1, "quiesced": 1, "woken": 1,
+    "full_disks": 1, "full_disks_without_reserve": 1, "worlds_moves": 1, "reconfig_entries": 1,
+    "configs_entered_late": 1, "learners_started": 1, "replicas_released": 1, "written_at_once": 1,
 }  # fmt: skip
 """What a batch must have reached at least once. A zero means that something was not tested."""
 

@@ -17,8 +17,9 @@ from connserver.protocol.ids import GroupId
 from connserver.protocol.records import asdict
 from gossip.consensus.leases import Lease
 from gossip.consensus.protocol import (
-    FIRST_ROSTER,
+    FIRST_CONFIG,
     NO_GRANT,
+    ConfigId,
     Entry,
     GivenUp,
     Grant,
@@ -27,13 +28,12 @@ from gossip.consensus.protocol import (
     ReplicaMessage,
     SendTo,
     SendToWorker,
-    Since,
     Status,
     Write,
-    read_closing,
+    decode_reconfig_entry,
 )
 from gossip.consensus.replica import Replica
-from gossip.consensus.replica_set import ReplicaSet
+from gossip.consensus.replica_host import ReplicaHost
 from gossip.consensus.replica_state import ReplicaTiming
 from gossip.consensus.wire import Bundle
 from gossip.consensus.worker_side import NO_CHANGE
@@ -72,7 +72,7 @@ class Stage:
         self.placement = placement or names
         self.now = 100.0
         self.random = Random(7)
-        self.sets: dict[str, ReplicaSet] = {}
+        self.sets: dict[str, ReplicaHost] = {}
         self.disks: dict[str, bytes] = dict.fromkeys(names, b"")
         self.sequences = dict.fromkeys(names, 1)
         self.unwritten: dict[str, list[tuple[int, bytes]]] = {name: [] for name in self.names}
@@ -93,9 +93,9 @@ class Stage:
 
     # --- nodes ---
 
-    def restart(self, name: str, disorderly: bool = False, since: Since = FIRST_ROSTER) -> None:
+    def restart(self, name: str, disorderly: bool = False, since: ConfigId = FIRST_CONFIG) -> None:
         """Start a node from its disk; `disorderly`: the machine went down and written was not synced.
-        `since`: see `ReplicaSet.add_group`."""
+        `since`: see `ReplicaHost.add_group`."""
         data = self.disks[name]
         restored = restore([(1, data)] if data else [])
         if disorderly:
@@ -109,7 +109,7 @@ class Stage:
             self.sequences[name] = restored.next_sequence
         self.starts[name] += 1
         random = Random(self.starts[name] * 10 + int(name[1]))
-        fresh = ReplicaSet(name, restored.node, self.timing, random, self.now)
+        fresh = ReplicaHost(name, restored.node, self.timing, random, self.now)
         fresh.level = KNOWN
         fresh.add_group(GROUP, self.placement, self.now, since)
         self.sets[name] = fresh
@@ -153,7 +153,7 @@ class Stage:
     def want(self, *nodes: str) -> None:
         """Tell all nodes which are to hold the group."""
         for name in list(self.sets):
-            self.sets[name].want_roster(GROUP, nodes, self.now)
+            self.sets[name].set_target_config(GROUP, nodes, self.now)
             self._perform(name)
 
     def replica(self, name: str) -> Replica:
@@ -374,9 +374,9 @@ def before(data: bytes, kind: type) -> tuple[bytes, bool]:
 
 def readable(payload: bytes) -> str:
     """A payload in a scenario's output."""
-    closing = read_closing(payload)
-    if closing is not None:
-        return f"closing({','.join(closing.nodes)})"
+    reconfig_entry = decode_reconfig_entry(payload)
+    if reconfig_entry is not None:
+        return f"closing({','.join(reconfig_entry.nodes)})"
     return "nothing" if payload == NO_CHANGE else payload.decode()
 
 

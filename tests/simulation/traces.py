@@ -6,8 +6,8 @@ from tests.simulation import (
     directed,
     directed_eras,
     directed_leases,
+    directed_reconfiguration,
     directed_recovery,
-    directed_rosters,
     directed_views,
     directed_worlds,
     found_by,
@@ -21,7 +21,7 @@ PARTS = (
     directed_eras,
     directed_worlds,
     directed_leases,
-    directed_rosters,
+    directed_reconfiguration,
 )
 TRACES = [trace for part in PARTS for trace in part.TRACES]
 

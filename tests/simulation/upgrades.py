@@ -15,9 +15,9 @@ from connserver.cluster.feature_levels import LOG_FORMATS, Level, at
 from connserver.cluster.messages import Deliver
 from connserver.errors import WireError
 from connserver.protocol.ids import GroupId
-from gossip.consensus.protocol import CLOSING, Publish, ReplicaEffect, SendTo, Write
+from gossip.consensus.protocol import RECONFIG_MARKER, Publish, ReplicaEffect, SendTo, Write
 from gossip.consensus.records import DurableNode
-from gossip.consensus.replica_set import ReplicaSet
+from gossip.consensus.replica_host import ReplicaHost
 from gossip.consensus.wire import Bundle, Decoder, Encoder
 from gossip.wal.encoding import SEGMENT_HEADER_BYTES, read_segment, segment_header
 from tests.simulation import runner
@@ -30,7 +30,7 @@ from tests.simulation.world import World
 
 MINIMA = {
     "upgrades": 1, "ways_back": 1, "upgrades_finished": 1, "read_by_older": 1, "read_from_older": 1,
-    "logs_read_by_older": 1, "rosters_closed": 1, "recoveries": 1, "worlds_operated": 1,
+    "logs_read_by_older": 1, "reconfig_entries": 1, "recoveries": 1, "worlds_operated": 1,
     "ended_mixed": 1, "eras_begun": 1, "levels_learned_late": 1,
 }  # fmt: skip
 """What a batch must have reached at least once."""
@@ -101,10 +101,10 @@ class UpgradeWorld(World):
         found: DurableNode = restored.node
         return found
 
-    def make_replicas(self, node: Node, state: DurableNode, dice: Random, now: float) -> ReplicaSet:
+    def make_replicas(self, node: Node, state: DurableNode, dice: Random, now: float) -> ReplicaHost:
         """The core of the installed release."""
-        kind = self.older.replicas.ReplicaSet if self.is_older(node) else ReplicaSet
-        replicas: ReplicaSet = kind(node.name, state, self.timing, dice, now)
+        kind = self.older.replicas.ReplicaHost if self.is_older(node) else ReplicaHost
+        replicas: ReplicaHost = kind(node.name, state, self.timing, dice, now)
         replicas.level = self.rollout.levels[node.name]
         return replicas
 
@@ -149,10 +149,12 @@ class UpgradeWorld(World):
             super().arrive(target, bundle)
 
     def to_worker(self, node: Node, group: GroupId, message: Any) -> None:
-        """Workers of the earlier release know no closings."""
+        """Workers of the earlier release know no reconfiguration entries."""
         delivered = message.payloads if isinstance(message, Deliver) else ()
-        if self.is_older(node) and any(payload[:1] == CLOSING for payload in delivered):
-            self.checkers.violation(f"a worker of the earlier release on {node.name} gets a closing")
+        if self.is_older(node) and any(payload[:1] == RECONFIG_MARKER for payload in delivered):
+            self.checkers.violation(
+                f"a worker of the earlier release on {node.name} gets a reconfiguration entry"
+            )
         super().to_worker(node, group, message)
 
 

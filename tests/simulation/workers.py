@@ -27,8 +27,8 @@ from connserver.cluster.messages import (
 )
 from connserver.protocol.ids import GroupId
 from gossip.consensus.leases import NO_LEASE
-from gossip.consensus.protocol import CLOSING, NO_GRANT, Grant, Status
-from gossip.consensus.replica_set import ReplicaSet
+from gossip.consensus.protocol import NO_GRANT, RECONFIG_MARKER, Grant, Status
+from gossip.consensus.replica_host import ReplicaHost
 from gossip.consensus.worker_side import NO_CHANGE
 
 if TYPE_CHECKING:
@@ -98,8 +98,8 @@ class AlwaysRun(KeptReplies):
 
 
 def contents(payload: bytes) -> dict[str, Any]:
-    """What a worker wrote into an entry. The closing of a roster changes nothing."""
-    if payload == NO_CHANGE or payload[:1] == CLOSING:
+    """What a worker wrote into an entry. The reconfiguration entry of a configuration changes nothing."""
+    if payload == NO_CHANGE or payload[:1] == RECONFIG_MARKER:
         return NOTHING
     found: dict[str, Any] = msgpack.unpackb(payload, use_list=False)
     return found
@@ -206,13 +206,13 @@ class Worker:
         state, attempt, run_id = self.committed, self.attempt, self.run_id
         after = max(0, state - self.world.random.choice((0, 0, 3)))
 
-        def attach(replicas: ReplicaSet, now: float) -> None:
+        def attach(replicas: ReplicaHost, now: float) -> None:
             if (attempt, run_id) == (self.attempt, self.run_id):
                 self._attach_to(replicas, after, state, now)
 
         self._to_gossip(attach)
 
-    def _attach_to(self, replicas: ReplicaSet, after: int, state: int, now: float) -> None:
+    def _attach_to(self, replicas: ReplicaHost, after: int, state: int, now: float) -> None:
         """Like the shell of the core: the worker's era must be that of the replica."""
         replica = replicas.replicas.get(self.group)
         if replica is None:
@@ -239,8 +239,8 @@ class Worker:
 
     # --- to and from gossip ---
 
-    def _to_gossip(self, act: Callable[[ReplicaSet, float], None]) -> None:
-        def action(replicas: ReplicaSet, now: float) -> None:
+    def _to_gossip(self, act: Callable[[ReplicaHost, float], None]) -> None:
+        def action(replicas: ReplicaHost, now: float) -> None:
             if self.group in replicas.replicas:  # else the node has been released
                 act(replicas, now)
 

@@ -1,6 +1,6 @@
 """The simulated cluster: virtual time, an unreliable network, disks that tear, nodes that crash.
 
-Everything runs the real core (`gossip.consensus.replica_set`) and the real bytes of the log
+Everything runs the real core (`gossip.consensus.replica_host`) and the real bytes of the log
 (`gossip.wal.encoding`). One seed gives one trace: the only randomness is `World.random`, no set is iterated,
 and no clock is read.
 """
@@ -32,7 +32,7 @@ from gossip.consensus.protocol import (
 from gossip.consensus.records import Append, Base, DurableNode, Install, Promise
 from gossip.consensus.recovery import FIRST_ERA
 from gossip.consensus.replica import Replica
-from gossip.consensus.replica_set import ReplicaSet
+from gossip.consensus.replica_host import ReplicaHost
 from gossip.consensus.replica_state import ReplicaTiming
 from gossip.consensus.wire import Bundle, Decoder, Encoder
 from gossip.wal.encoding import lose_all, restore, segment_header, survivors
@@ -89,7 +89,7 @@ class World:
             GroupId(g): tuple(names[(g + at) % len(names)] for at in range(len(names))) for g in range(groups)
         }
         """The nodes that are to hold each group. With `moves` that changes while the world runs."""
-        more = self.draw_more_nodes(Random(f"rosters {seed}"))
+        more = self.draw_more_nodes(Random(f"configurations {seed}"))
         self.moves = more > 0
         self.operated &= not (self.moves and self.alone)
         names += tuple(f"n{len(names) + 1 + at}" for at in range(more))
@@ -106,11 +106,13 @@ class World:
         self.planner = Planner(self) if self.moves else None
 
     def draw_timing(self, dice: Random) -> ReplicaTiming:
-        """With or without read leases, with old or new heartbeats, which may become rare when all is calm."""
+        """With or without read leases, with old or new heartbeats, and with or without quiescence."""
         beats = dice.choice((TIMING, replace(TIMING, heartbeat_ms=60, suspicion_ms=180)))
         beats = replace(beats, read_leases=dice.random() < LEASED)
-        calm_after_ms = dice.choice((0, 30, 200))
-        return replace(beats, calm_after_ms=calm_after_ms, calm_uses=10 if calm_after_ms == 30 else 1)
+        quiesce_after_ms = dice.choice((0, 30, 200))
+        return replace(
+            beats, quiesce_after_ms=quiesce_after_ms, wake_submits=10 if quiesce_after_ms == 30 else 1
+        )
 
     @staticmethod
     def draw_alone(random: Random) -> bool:
@@ -129,9 +131,9 @@ class World:
             names = [name for name in names if group in self.nodes[name].workers] or names
         return self.random.choice(names)
 
-    def roster(self, group: GroupId) -> ReplicaNodes:
+    def config(self, group: GroupId) -> ReplicaNodes:
         """The nodes that hold the group at present."""
-        return self.planner.roster(group) if self.planner else self.placements[group]
+        return self.planner.config(group) if self.planner else self.placements[group]
 
     @property
     def may_move(self) -> bool:
@@ -144,8 +146,10 @@ class World:
             return True
         for node in self.nodes.values():
             replica = node.set.replicas.get(group) if node.set else None
-            closing = replica.closing if replica else None
-            if replica and (len(replica.placement) == 1 or (closing and len(closing.nodes) == 1)):
+            reconfig_entry = replica.reconfig_entry if replica else None
+            if replica and (
+                len(replica.placement) == 1 or (reconfig_entry and len(reconfig_entry.nodes) == 1)
+            ):
                 return True
         return False
 
@@ -243,10 +247,10 @@ class World:
             worker.gossip_restarted()
         self.staff(node)
 
-    def make_replicas(self, node: Node, state: DurableNode, dice: Random, now: float) -> ReplicaSet:
+    def make_replicas(self, node: Node, state: DurableNode, dice: Random, now: float) -> ReplicaHost:
         """The core of a gossip process that starts."""
-        replicas = ReplicaSet(node.name, state, self.timing, dice, now)
-        replicas.level = Level.ROSTERS if self.moves else Level.FIRST
+        replicas = ReplicaHost(node.name, state, self.timing, dice, now)
+        replicas.level = Level.RECONFIGURATION if self.moves else Level.FIRST
         return replicas
 
     def staff(self, node: Node) -> None:
@@ -357,7 +361,7 @@ class World:
             if node.run_id == run_id and node.tick_at == due:
                 self.turn(node, run_id, tick)
 
-        def tick(replicas: ReplicaSet, now: float) -> None:
+        def tick(replicas: ReplicaHost, now: float) -> None:
             node.tick_at = inf
             self.tick(node, now)
 
@@ -386,7 +390,7 @@ class World:
         assert node.set is not None
         node.leases.update(node.set.take_leases())
 
-    def turn(self, node: Node, run_id: int, action: Callable[[ReplicaSet, float], None]) -> None:
+    def turn(self, node: Node, run_id: int, action: Callable[[ReplicaHost, float], None]) -> None:
         """One event in a gossip process, and its effects. Waits while the process is stopped."""
         if node.run_id != run_id or node.set is None:
             return
@@ -608,9 +612,9 @@ class World:
         later.
         """
 
-        def begin(replicas: ReplicaSet, now: float) -> None:
+        def begin(replicas: ReplicaHost, now: float) -> None:
             if self.planner is not None:
-                self.planner.tell_roster(replicas, group, now)
+                self.planner.tell_config(replicas, group, now)
             base = None
             if from_archive:
                 self.archive.raise_era(group, above[0] + 1)

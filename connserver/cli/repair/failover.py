@@ -104,7 +104,7 @@ def balance(cluster: Admin, say: Callable[[str], None]) -> dict[str, list[Any]]:
 def _spread(cluster: Admin, say: Callable[[str], None]) -> list[dict[str, Any]]:
     """Wait until the groups are spread evenly; returns {group, from, to} of those that have other nodes."""
     before = cluster.ask("status", verbose=True)
-    if before.get("level", Level.FIRST) < Level.ROSTERS:
+    if before.get("level", Level.FIRST) < Level.RECONFIGURATION:
         return []
     cluster.ask("groups.spread")
     shown = ""

@@ -28,7 +28,7 @@ OVER_S = 15.0
 
 
 class Scene:
-    """A calm whole world with a speaker and a listener, whose home is group 0, and a room."""
+    """A fault-free whole world with a speaker and a listener, whose home is group 0, and a room."""
 
     def __init__(self, seed: int, room_home: int = 0, window_s: float = 120, speaker_home: int = 0) -> None:
         self.failpoints = Failpoints()

@@ -116,7 +116,7 @@ class Loop(asyncio.AbstractEventLoop):
     def is_running(self) -> bool:
         return True
 
-    def is_closed(self) -> bool:
+    def reconfig_committed(self) -> bool:
         return False
 
     # --- callbacks ---

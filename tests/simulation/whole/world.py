@@ -89,7 +89,7 @@ class WholeWorld(World):
 
     def draw_timing(self, dice: Random) -> ReplicaTiming:
         """As cluster.toml has it by default, but heartbeats become rare earlier."""
-        return replace(WHOLE_TIMING, calm_after_ms=dice.choice((0, 150)), calm_uses=10)
+        return replace(WHOLE_TIMING, quiesce_after_ms=dice.choice((0, 150)), wake_submits=10)
 
     def note_leases(self, node: Node) -> None:
         """Write into the memory that workers share, before anything is sent."""

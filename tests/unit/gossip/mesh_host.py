@@ -131,9 +131,9 @@ class HostLogs:
         """Begin a handoff."""
         return self.host.log.resign(group, target, self.now())
 
-    def hear_roster(self, group: int, since: tuple[int, int], nodes: tuple[str, ...]) -> None:
+    def learn_config(self, group: int, since: tuple[int, int], nodes: tuple[str, ...]) -> None:
         """Where the group is."""
-        self.host.log.hear_roster(group, since, nodes, self.now())
+        self.host.log.learn_config(group, since, nodes, self.now())
 
     def begin_era(self, group: int, base: int | None, above: tuple[int, int]) -> str:
         """Begin a new era."""

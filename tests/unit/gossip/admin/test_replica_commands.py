@@ -11,7 +11,7 @@ from connserver.cluster.messages import GroupPosition
 from connserver.errors import ClusterError
 from connserver.protocol.ids import GroupId
 from gossip.admin.replica_commands import replica_commands
-from gossip.consensus.protocol import Since, Status
+from gossip.consensus.protocol import ConfigId, Status
 from gossip.consensus.replica import ReplicaStatus
 from tests.unit.gossip.admin.test_replica_status import NAMES, cluster_state, row
 
@@ -60,8 +60,8 @@ class Story:
         self.done.append(("resign", group, target))
         return self.refusal
 
-    def hear_roster(self, group: int, since: Since, nodes: tuple[str, ...]) -> None:
-        self.done.append(("hear_roster", group, since, nodes))
+    def learn_config(self, group: int, since: ConfigId, nodes: tuple[str, ...]) -> None:
+        self.done.append(("learn_config", group, since, nodes))
 
     def begin_era(self, group: int, base: int | None, above: tuple[int, int]) -> str:
         self.done.append(("begin_era", group, base))
@@ -137,7 +137,7 @@ def test_a_new_era_with_the_remaining_log(story: Story) -> None:
 def test_a_node_is_told_where_the_group_is(story: Story) -> None:
     story.lose("n2", "n3")
     story.order("recover.begin", roster=[1, 2, ["n1"]])
-    assert story.done == [("hear_roster", 0, (1, 2), ("n1",)), ("begin_era", 0, None)]
+    assert story.done == [("learn_config", 0, (1, 2), ("n1",)), ("begin_era", 0, None)]
     for roster in (
         [1, 2],
         [1, 2, []],

@@ -10,7 +10,7 @@ from connserver.cluster.messages import OVERLOADED, Refused
 from connserver.protocol.ids import GroupId
 from gossip.consensus.protocol import SendToWorker, Write
 from gossip.consensus.records import DurableNode
-from gossip.consensus.replica_set import ReplicaSet
+from gossip.consensus.replica_host import ReplicaHost
 from gossip.consensus.replica_state import ReplicaTiming
 from tests.simulation.stage import GROUP, NAMES, Stage
 
@@ -18,7 +18,7 @@ from tests.simulation.stage import GROUP, NAMES, Stage
 @pytest.mark.parametrize(("log_bytes", "entry"), [(1 << 30, 256 << 10), (16 << 20, 5_000)])
 def test_an_archived_log_never_refuses_entries(log_bytes: int, entry: int) -> None:
     """With the default limit and the smallest; everything is archived as soon as it has committed."""
-    node = ReplicaSet("n1", DurableNode(), ReplicaTiming(log_bytes=log_bytes), Random(1), now := 100.0)
+    node = ReplicaHost("n1", DurableNode(), ReplicaTiming(log_bytes=log_bytes), Random(1), now := 100.0)
     node.add_group(GROUP, ("n1",), now)
     refused: list[Refused] = []
 
@@ -62,7 +62,7 @@ GROUPS = [GroupId(group) for group in range(4)]
 
 def test_the_limit_applies_to_the_whole_node() -> None:
     """`wal_max_bytes` counts the logs of all groups. PostgreSQL is down: nothing is archived."""
-    node = ReplicaSet("n1", DurableNode(), ReplicaTiming(log_bytes=1_000_000), Random(1), now := 100.0)
+    node = ReplicaHost("n1", DurableNode(), ReplicaTiming(log_bytes=1_000_000), Random(1), now := 100.0)
     refused: list[Refused] = []
 
     def settle() -> None:

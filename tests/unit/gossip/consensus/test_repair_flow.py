@@ -7,7 +7,7 @@ from random import Random
 from connserver.protocol.ids import GroupId
 from gossip.consensus.protocol import Entries, Entry, Fetch, Outline, SendTo, View, entry_crc
 from gossip.consensus.records import DurableGroup, DurableNode, Phase
-from gossip.consensus.replica_set import ReplicaSet
+from gossip.consensus.replica_host import ReplicaHost
 from gossip.consensus.replica_state import ReplicaTiming
 from gossip.consensus.wire import Decoder, Encoder
 from tests.simulation.directed import formed
@@ -25,7 +25,7 @@ def test_the_answers_of_one_turn_fit_into_a_message() -> None:
         )
         for group in range(80)
     }
-    node = ReplicaSet("n1", DurableNode(1, {"n3": 5}, groups), ReplicaTiming(), Random(1), 100.0)
+    node = ReplicaHost("n1", DurableNode(1, {"n3": 5}, groups), ReplicaTiming(), Random(1), 100.0)
     node.flush(100.0)
     node.written(1, 100.0)
     node.receive("n3", 5, tuple(Fetch(group, 1, 1, Outline(0, 0, 0, 0, (), 0)) for group in groups), 100.0)

@@ -22,7 +22,7 @@ from connserver.protocol.records import replace
 from gossip.consensus.peer_generations import HELD_BUNDLES
 from gossip.consensus.protocol import NO_GRANT, ReplicaAlert, Status
 from gossip.consensus.records import KEEP_LOG, Formed
-from gossip.consensus.replica_set import GENERATION_STRIDE
+from gossip.consensus.replica_host import GENERATION_STRIDE
 from gossip.consensus.replica_state import ReplicaTiming
 from gossip.wal.encoding import restore
 from tests.simulation.directed import formed

@@ -15,7 +15,7 @@ from gossip.consensus.protocol import (
     ExitView,
     Fetch,
     GetView,
-    Outside,
+    LearnerStatus,
     Prepare,
     PrepareOk,
     RecoverResponse,
@@ -295,7 +295,7 @@ def test_a_base_jump_is_acknowledged_at_once() -> None:
     assert stage.replica("n1").peers["n3"].match == 20
 
 
-def test_a_follower_acknowledges_at_once() -> None:
+def test_a_backup_acknowledges_at_once() -> None:
     """Inherited entries commit when the second replica has them, not one heartbeat later."""
     stage = formed("n1", "n2", "n3")
     stage.cut("n2", "n1")
@@ -505,7 +505,7 @@ def test_a_node_with_an_empty_disk_follows_a_placement_without_it() -> None:
         stage.replica(name).placement = ("n1", "n2", "n4")
     stage.restart("n3")
     stage.run(300)
-    assert stage.sets["n3"].status(GROUP).status is Outside.FOLLOWING
+    assert stage.sets["n3"].status(GROUP).status is LearnerStatus.FOLLOWING
     assert stage.replica("n3").placement == ("n1", "n2", "n4")
 
 

@@ -142,7 +142,7 @@ def test_logs_are_compared_at_the_last_op_that_both_have() -> None:
     assert replica.prev_matches(0, 0, (entry(1, 7),)), "all of it is below our base"
 
 
-def test_a_follower_retries_with_the_other_replica() -> None:
+def test_a_backup_retries_with_the_other_replica() -> None:
     """n2 began view 1 and is silent: after two heartbeats, not before, n3 asks n1."""
     stage = formed("n1", "n2", "n3")
     stage.submit("n1", "a")
@@ -420,7 +420,7 @@ def test_a_new_primary_that_fetches_logs_is_forming_its_view() -> None:
 
 
 def test_a_view_that_has_begun_resets_the_timeout() -> None:
-    """For its primary and its followers."""
+    """For its primary and its backups."""
     stage = formed()
     stage.crash("n1")
     stage.hold("n3", "n2")
@@ -437,7 +437,7 @@ def test_a_view_that_has_begun_resets_the_timeout() -> None:
 # --- what costs nothing ---
 
 
-def test_a_follower_of_a_later_view_needs_no_ticks_either() -> None:
+def test_a_backup_of_a_later_view_needs_no_ticks_either() -> None:
     stage = formed("n1", "n2", "n3")
     stage.crash("n1")
     stage.run(600)

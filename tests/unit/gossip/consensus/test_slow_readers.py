@@ -7,7 +7,7 @@ from collections.abc import Callable
 import pytest
 
 from gossip.consensus.protocol import Entries
-from tests.simulation.directed_rosters import HELD, serving
+from tests.simulation.directed_reconfiguration import HELD, serving
 from tests.simulation.stage import Stage
 
 PARTS = 50

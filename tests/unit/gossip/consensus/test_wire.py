@@ -32,7 +32,7 @@ MESSAGES: tuple[p.ReplicaMessage, ...] = (
     p.Form(G, 1, 0, 5, PLACEMENT, False),
     p.FormOk(G, 1, 0, PLACEMENT),
     p.FormOk(G, 1, 0, ("n1",)),
-    p.Roster(G, 1, p.VIEW_NUMBERS, PLACEMENT, 9, 5),
+    p.CurrentConfig(G, 1, p.VIEWS_PER_CONFIG, PLACEMENT, 9, 5),
 )
 
 
@@ -72,7 +72,7 @@ def test_the_table_is_complete() -> None:
         p.View(G, 1, 2, 2**63, 5),
         p.Form(G, 1, 0, 5, ("n1", "n1", "n3"), False),
         p.Form(G, 1, 0, 5, ("n1", "n2"), False),
-        p.Roster(G, 1, 0, ("n1", "n2"), 9, 5),
+        p.CurrentConfig(G, 1, 0, ("n1", "n2"), 9, 5),
         p.Form(G, 1, 0, 5, (), False),
         p.Form(G, 1, 0, 5, ("n1", ""), False),
         p.PrepareOk(G, 1, 2, 8, (1, 1), 1),  # type: ignore[arg-type]

@@ -193,10 +193,10 @@ def test_a_higher_incarnation_of_an_earlier_process_is_raised_once_it_is_silent(
 def test_the_incarnation_of_a_living_process_is_not_raised(story: Story) -> None:
     for number in range(30):
         assert story.beat("n2", replace(sighting("n1", 9, 3 + number), process="other")) == []
-        assert story.machine.namesake.has_name(story.now) == (number >= 6)
+        assert story.machine.duplicates.has_name(story.now) == (number >= 6)
         story.wait(0.1, "n3")
     story.wait(1.5, "n2", "n3")
-    assert not story.machine.namesake.has_name(story.now)
+    assert not story.machine.duplicates.has_name(story.now)
 
 
 def test_a_late_report_of_an_earlier_process_does_not_prove_that_it_lives(story: Story) -> None:
@@ -204,7 +204,7 @@ def test_a_late_report_of_an_earlier_process_does_not_prove_that_it_lives(story:
     story.beat("n2", earlier)
     story.wait(0.8, "n2")
     story.beat("n3", replace(earlier, number=4))
-    assert not story.machine.namesake.has_name(story.now)
+    assert not story.machine.duplicates.has_name(story.now)
 
 
 def test_an_incarnation_belongs_to_one_process(story: Story) -> None:

@@ -103,7 +103,7 @@ def test_a_replica_outside_does_not_know_where_its_group_is(status: str) -> None
     assert placement.followed([position(0, 1 << 32, "n1", "n2", "n4", status=status)]) is placement
 
 
-def test_a_lost_log_was_that_of_a_later_roster() -> None:
+def test_a_lost_log_was_that_of_a_later_config() -> None:
     """Its replica knows the nodes of that, but maybe not those of a later era."""
     first = from_rows("demo", ID, [["n1"]])
     lost = position(0, first_view(1), "n2", status="recovering")

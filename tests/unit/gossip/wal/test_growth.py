@@ -12,9 +12,9 @@ import pytest
 
 from connserver.cluster.feature_levels import Level
 from connserver.protocol.ids import GroupId
-from gossip.consensus.protocol import Closing, Entry, Status, closing_payload, entry_crc
+from gossip.consensus.protocol import Entry, ReconfigEntry, Status, encode_reconfig_entry, entry_crc
 from gossip.consensus.records import Append, Base, Boot, Entered, Formed, Opened
-from gossip.consensus.replica_set import ReplicaSet
+from gossip.consensus.replica_host import ReplicaHost
 from gossip.consensus.replica_state import ReplicaTiming
 from gossip.wal import files as wal_files
 from gossip.wal.encoding import SEGMENT_HEADER_BYTES, encode_record, read_segment, segment_header
@@ -115,7 +115,7 @@ def test_a_power_failure_before_the_first_bootstrap_loses_nothing(tmp_path: Path
     found = WalFiles.open(tmp_path, Boot("second", False, "c", "n1")).node
     stage = Stage()  # n2 and n3 start for the first time
     stage.crash("n1")
-    stage.sets["n1"] = ReplicaSet("n1", found, ReplicaTiming(), Random(1), stage.now)
+    stage.sets["n1"] = ReplicaHost("n1", found, ReplicaTiming(), Random(1), stage.now)
     stage.sets["n1"].add_group(GROUP, NAMES, stage.now)
     stage.run(2_000)
     assert [stage.replica(name).status for name in NAMES] == [Status.NORMAL] * 3
@@ -222,15 +222,15 @@ def test_a_disk_that_fills_up_refuses_entries_and_does_not_end_the_process(
     again.files.close(clean=False)
 
 
-def test_a_log_with_rosters_keeps_its_format(tmp_path: Path) -> None:
+def test_a_log_with_configs_keeps_its_format(tmp_path: Path) -> None:
     """Also if the node has forgotten the level that the cluster uses."""
-    closing = closing_payload(Closing(1 << 32, ("n1", "n2", "n4")))
-    last = Entry(2, 0, entry_crc(2, closing), closing)
+    reconfig_entry = encode_reconfig_entry(ReconfigEntry(1 << 32, ("n1", "n2", "n4")))
+    last = Entry(2, 0, entry_crc(2, reconfig_entry), reconfig_entry)
     files = WalFiles.open(tmp_path, BOOT, Level.FIRST).files
     files.append((Formed(GroupId(0), 1, 0, NODES, False, "n1"), Opened(GroupId(0))), sync=True)
     files.append((Append(GroupId(0), entry(1)),), sync=False)
     assert formats(tmp_path) == [3]
-    files.use(Level.ROSTERS)
+    files.use(Level.RECONFIGURATION)
     files.append((Append(GroupId(0), last),), sync=True)
     assert formats(tmp_path) == [3, 4]
     files.append((Entered(GroupId(0), 1 << 32, ("n1", "n2", "n4"), awaits_log=False),), sync=True)

@@ -189,9 +189,9 @@ def test_a_new_primary_sends_the_outputs_of_entries_that_it_applied(tmp_path: Pa
     first.login()
     first.call("count.new", id=1)
     last = first.commit()
-    follower = Backup(Store(), 0, 1, 10, Archive())
-    assert follower.deliver(Deliver(0, 1, 11, [encode(entry) for entry in first.log.entries]))
-    second = PrimaryHarness(tmp_path, backup=follower)
+    backup = Backup(Store(), 0, 1, 10, Archive())
+    assert backup.deliver(Deliver(0, 1, 11, [encode(entry) for entry in first.log.entries]))
+    second = PrimaryHarness(tmp_path, backup=backup)
     second.open(received=last - 1)
     (outputs,) = second.outputs()
     assert outputs.op == last and unpack(outputs.bodies[0])["status"] == 0
@@ -297,10 +297,10 @@ def test_outputs_for_a_lost_gateway_are_dropped_on_all_replicas(primary: Primary
 
 
 def test_outputs_for_a_gateway_that_never_connects_are_dropped(tmp_path: Path) -> None:
-    follower = Backup(Store(), 0, 1, 10, Archive())
+    backup = Backup(Store(), 0, 1, 10, Archive())
     batch = OutputBatch(71, [[1]], [1], [0], [b"event"])
-    follower.deliver(Deliver(0, 1, 11, [encode(Entry([], [batch]))]))
-    made = PrimaryHarness(tmp_path, backup=follower)
+    backup.deliver(Deliver(0, 1, 11, [encode(Entry([], [batch]))]))
+    made = PrimaryHarness(tmp_path, backup=backup)
     made.archive.archived_op = 11
     made.loop.run(OPEN_TIMEOUT_S - 1)
     assert made.log.archives == [10]
@@ -315,10 +315,10 @@ def test_sessions_of_a_gateway_that_never_connects_wait_for_their_clients(
     primary: PrimaryHarness, tmp_path: Path
 ) -> None:
     """It failed together with the former primary."""
-    follower = Backup(Store(), 0, 1, 10, Archive())
-    follower.deliver(Deliver(0, 1, 11, [encode(entry) for entry in primary.log.entries]))
-    follower.retained.received([[70, 11]])  # so nothing but its sessions shows that it was there
-    second = PrimaryHarness(tmp_path, backup=follower)
+    backup = Backup(Store(), 0, 1, 10, Archive())
+    backup.deliver(Deliver(0, 1, 11, [encode(entry) for entry in primary.log.entries]))
+    backup.retained.received([[70, 11]])  # so nothing but its sessions shows that it was there
+    second = PrimaryHarness(tmp_path, backup=backup)
     second.loop.run(OPEN_TIMEOUT_S - 1)
     assert second.group.sessions.gateways == {70}
     second.loop.run(2.0)
@@ -564,11 +564,11 @@ def test_a_request_that_was_running_in_two_crashes_is_not_run(tmp_path: Path) ->
     first = PrimaryHarness(tmp_path)
     first.open()
     first.login()
-    follower = Backup(Store(), 0, 1, 10, Archive())
-    follower.deliver(Deliver(0, 1, 11, [encode(entry) for entry in first.log.entries]))
+    backup = Backup(Store(), 0, 1, 10, Archive())
+    backup.deliver(Deliver(0, 1, 11, [encode(entry) for entry in first.log.entries]))
     words = encode(Entry([], [], [], [[70, 1, 3]]))
-    follower.deliver(Deliver(0, 1, 12, [words, words]))
-    second = PrimaryHarness(tmp_path, backup=follower)
+    backup.deliver(Deliver(0, 1, 12, [words, words]))
+    second = PrimaryHarness(tmp_path, backup=backup)
     second.open(received=11)
     for _ in range(2):
         second.call("count.new")
@@ -600,9 +600,9 @@ def test_a_call_of_another_group_that_was_running_in_two_crashes_is_not_run(
     pair.commit()
     body = pair.delivered[0][1][0][1]
     words = encode(Entry([], [], [], [[0, 2, 1]]))
-    follower = Backup(Store(), 0, 1, 10, Archive())
-    follower.deliver(Deliver(0, 1, 11, [words, words]))
-    second = PrimaryHarness(tmp_path, groups=2, backup=follower)
+    backup = Backup(Store(), 0, 1, 10, Archive())
+    backup.deliver(Deliver(0, 1, 11, [words, words]))
+    second = PrimaryHarness(tmp_path, groups=2, backup=backup)
     second.worker.receive(b"g1", OpenStream("group:1", 88, GRANT, 0))
     second.loop.run()
     second.worker.receive(b"g1", OutboxBatch(GRANT, 1, 0, 1, [1, 2], [body, body]))

@@ -7,16 +7,16 @@ continue or abandon the change.
 from __future__ import annotations
 
 from connserver.protocol.ids import GroupId
-from gossip.consensus.following import PATIENCE_S, Following
+from gossip.consensus.learner import PATIENCE_S, Learner
 from gossip.consensus.protocol import (
     NO_BARRIER,
-    Closing,
+    ReconfigEntry,
     Recover,
     ReplicaAlert,
     ReplicaNodes,
-    closing_payload,
+    config_number,
+    encode_reconfig_entry,
     first_view,
-    roster_of,
 )
 from gossip.consensus.records import DurableGroup
 from gossip.consensus.replica_state import Host, PeerReplica
@@ -28,7 +28,7 @@ LOST_S = 3.0
 """A learner that has been silent for this long is forgotten."""
 
 
-class Succession(Following):
+class Reconfiguration(Learner):
     """The layer that moves the group to another configuration."""
 
     def __init__(self, group: GroupId, host: Host, durable: DurableGroup, now: float) -> None:
@@ -43,11 +43,11 @@ class Succession(Following):
         self.now = now
         if nodes != self.wanted:
             self.wanted, self.wanted_at, self.next_drain_at = nodes, now, now
-            self.wake()
+            self.mark_and_tick()
         if nodes == self.placement:
             self.wanted = self.placement  # so that `wants_successor` can compare by identity
-        for name in [name for name in self.followers if self._follower(name) is None]:
-            del self.followers[name]
+        for name in [name for name in self.learners if self._learner(name) is None]:
+            del self.learners[name]
         self.leave_if_released()
 
     @property
@@ -60,7 +60,7 @@ class Succession(Following):
         """Whether this primary has a different target configuration, and every new node is a learner."""
         if self.wanted is None or self.wanted == self.placement or not self.leads:
             return False
-        return all(self._follower(name) is not None for name in self.new_nodes)
+        return all(self._learner(name) is not None for name in self.new_nodes)
 
     @property
     def wants_successor(self) -> bool:
@@ -68,8 +68,8 @@ class Succession(Following):
             return bool(self.peers) or self.handoff is not None or self.is_changing
         return self.wanted is not None and self.wanted is not self.placement and self.is_changing
 
-    def _follower(self, name: str) -> PeerReplica | None:
-        found = self.followers.get(name)
+    def _learner(self, name: str) -> PeerReplica | None:
+        found = self.learners.get(name)
         return found if found is not None and self.now - found.contact_at <= LOST_S else None
 
     @property
@@ -99,14 +99,14 @@ class Succession(Following):
     def _heard(self, name: str) -> PeerReplica | None:
         """A peer's or learner's progress. While the worker drains, None until it sends a fresh
         acknowledgement."""
-        peer = self.peers.get(name) or self._follower(name)
+        peer = self.peers.get(name) or self._learner(name)
         if peer is None or not self._is_draining:
             return peer
         return peer if peer.last_ok is not None and peer.last_ok.barrier >= self.counts_from else None
 
     @property
     def _is_draining(self) -> bool:
-        return self.handoff is not None and self.handoff.closes
+        return self.handoff is not None and self.handoff.reconfigures
 
     def _count_anew(self) -> None:
         """Rule 13: start a new barrier, so that earlier acknowledgements do not count even if they arrive
@@ -118,7 +118,7 @@ class Succession(Following):
     def on_recover(self, sender: str, message: Recover) -> None:
         """Forget the sender's progress: it has lost its log or is about to drop it (rules 13 and 16)."""
         super().on_recover(sender, message)
-        self.followers.pop(sender, None)
+        self.learners.pop(sender, None)
         peer = self.peers.get(sender)
         if peer is not None:
             peer.match, peer.last_ok = -1, None
@@ -151,36 +151,36 @@ class Succession(Following):
             return None
         return next((name for name in nodes if self._match(name) >= op), None)
 
-    def change_roster(self) -> None:
+    def advance_reconfiguration(self) -> None:
         """Take the next step towards the target configuration, if there is one."""
         if not self.is_changing:
-            if self.handoff and self.handoff.closes:
+            if self.handoff and self.handoff.reconfigures:
                 self._go_on_serving()  # the target has changed, or a learner is gone
             return
-        if self.closing is not None or self.takes_no_entries:
+        if self.reconfig_entry is not None or self.takes_no_entries:
             return
         if self.handoff is None:
             in_step = all(map(self._is_in_step, self.new_nodes)) and self._have(self._near_head)
             if in_step and self.now >= self.next_drain_at and self._first_primary(self._near_head):
                 self._drain()
-        elif self.handoff.closes and self.handoff.drained:
-            self._close()
+        elif self.handoff.reconfigures and self.handoff.drained:
+            self._append_reconfig_entry()
 
     def _drain(self) -> None:
         self._count_anew()
         self.handoff = Handoff(
-            None, self.now + self.host.timing.handoff_ms / 1000, drained=not self.grant, closes=True
+            None, self.now + self.host.timing.handoff_ms / 1000, drained=not self.grant, reconfigures=True
         )
         if self.grant:
             self.send_to_worker(self.role)
-        self.wake()
+        self.mark_and_tick()
 
     def _go_on_serving(self) -> None:
         self.handoff = None
         if self.grant:
             self.send_to_worker(self.role)
 
-    def _close(self) -> None:
+    def _append_reconfig_entry(self) -> None:
         """Append the reconfiguration entry, if the conditions of rule 13 hold."""
         head = self.log.head
         # Everything has committed, no earlier lease is in force, and the next majority has the log.
@@ -190,22 +190,22 @@ class Succession(Following):
         nodes = self.wanted
         if first is None or nodes is None:
             return
-        view = first_view(roster_of(self.view) + 1)
+        view = first_view(config_number(self.view) + 1)
         while nodes[view % len(nodes)] != first:
             view += 1
         self.revoke()
-        self._append_own(closing_payload(Closing(view, nodes)))
+        self._append_own(encode_reconfig_entry(ReconfigEntry(view, nodes)))
         self.heartbeat_due = True
-        self.host.count("rosters_closed")
+        self.host.count("reconfig_entries")
 
     def successor(self) -> PeerReplica | None:
-        if self.closing is not None or (self.handoff and self.handoff.closes):
+        if self.reconfig_entry is not None or (self.handoff and self.handoff.reconfigures):
             return None
         return super().successor()
 
     def call_off_handoff(self) -> None:
         handoff = self.handoff
-        if handoff and handoff.closes and self.now > handoff.until:
+        if handoff and handoff.reconfigures and self.now > handoff.until:
             self.next_drain_at = self.now + self.host.timing.handoff_ms / 1000
             self._go_on_serving()
             text = f"the change to {', '.join(self.wanted or ())} was put off: they were not in step in time"
@@ -216,12 +216,12 @@ class Succession(Following):
     # --- the next configuration ---
 
     @property
-    def is_closed(self) -> bool:
+    def reconfig_committed(self) -> bool:
         """Whether the reconfiguration entry has committed."""
-        return self.commit == self.log.head and self.closing is not None
+        return self.commit == self.log.head and self.reconfig_entry is not None
 
     def enter_next(self) -> None:
         """Enter the next configuration, now that the reconfiguration entry has committed (rule 14)."""
-        closing = self.closing
-        assert closing is not None
-        self.enter(closing.view, closing.nodes)
+        reconfig_entry = self.reconfig_entry
+        assert reconfig_entry is not None
+        self.enter(reconfig_entry.view, reconfig_entry.nodes)

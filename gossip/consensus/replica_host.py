@@ -19,8 +19,9 @@ from gossip.consensus.leases import NO_LEASE, Lease, NodeLeases
 from gossip.consensus.outgoing import Outgoing
 from gossip.consensus.peer_generations import PeerGenerations
 from gossip.consensus.protocol import (
-    FIRST_ROSTER,
+    FIRST_CONFIG,
     UNASKED,
+    ConfigId,
     Grant,
     Prepare,
     Recover,
@@ -28,7 +29,6 @@ from gossip.consensus.protocol import (
     ReplicaEffect,
     ReplicaMessage,
     ReplicaNodes,
-    Since,
     new_grant,
 )
 from gossip.consensus.records import (
@@ -61,7 +61,7 @@ def _is_exempt(message: ReplicaMessage) -> bool:
     return type(message) is Recover or (type(message) is RecoverResponse and message.nonce == UNASKED)
 
 
-class ReplicaSet(Outgoing, Requests):
+class ReplicaHost(Outgoing, Requests):
     """The replicas of one node. Every public method is an event, and takes the current time."""
 
     def __init__(
@@ -87,9 +87,9 @@ class ReplicaSet(Outgoing, Requests):
         self._restored = restored
         self.due = now
         """When `tick` must next be called. Events can move it forward, so read it after each flush."""
-        self._last_beat = self._next_beat = self._stirred_at = self.calm_until = now
-        self.calm = False
-        self._used_at: deque[float] = deque(maxlen=timing.calm_uses)
+        self._last_beat = self._next_beat = self._woken_at = self.quiescent_until = now
+        self.quiescent = False
+        self._used_at: deque[float] = deque(maxlen=timing.wake_submits)
         self._grants = 0
         self._heard_at: dict[str, float] = {}
 
@@ -116,7 +116,7 @@ class ReplicaSet(Outgoing, Requests):
                 self.replicas[group] = Replica(group, self, durable, now)
 
     def add_group(
-        self, group: GroupId, placement: ReplicaNodes, now: float, since: Since = FIRST_ROSTER
+        self, group: GroupId, placement: ReplicaNodes, now: float, since: ConfigId = FIRST_CONFIG
     ) -> None:
         """Host a replica of a group that, as far as the caller knows, is on `placement` since `since`.
 
@@ -127,11 +127,11 @@ class ReplicaSet(Outgoing, Requests):
         self._now = now
         if group not in self.replicas:
             self._add(group, placement, now, since)
-        self.replicas[group].hear_roster(since, placement, now)
+        self.replicas[group].learn_config(since, placement, now)
 
-    def _add(self, group: GroupId, placement: ReplicaNodes, now: float, since: Since) -> None:
+    def _add(self, group: GroupId, placement: ReplicaNodes, now: float, since: ConfigId) -> None:
         durable = self._released.take(group) or DurableGroup(placement)
-        is_known = since > FIRST_ROSTER or self._restored.damaged or group in self._restored.groups
+        is_known = since > FIRST_CONFIG or self._restored.damaged or group in self._restored.groups
         if not durable.era and is_known:
             durable.phase = Phase.LOST  # rules 9 and 10: its records are missing
             self.write(Lost(group, durable.era, placement), sync=True)
@@ -151,7 +151,7 @@ class ReplicaSet(Outgoing, Requests):
         if (shortest, longest) != (self.timing.heartbeat_ms, self.timing.suspicion_ms):
             self.timing = replace(self.timing, heartbeat_ms=shortest, suspicion_ms=longest)
 
-    def want_roster(self, group: GroupId, nodes: ReplicaNodes, now: float) -> None:
+    def set_target_config(self, group: GroupId, nodes: ReplicaNodes, now: float) -> None:
         """Set the nodes that should hold a group. Call this repeatedly, on every node with a replica.
 
         The primary reconfigures the group, and after a failover the next primary continues. A node that is
@@ -194,11 +194,11 @@ class ReplicaSet(Outgoing, Requests):
     def tick_soon(self) -> None:
         self.due = min(self.due, self._now + self._tick_s)
 
-    def stir(self) -> None:
-        self._stirred_at = self._now
-        if self.calm:
-            self._set_calm(False)
-            self.calm_until = self._now
+    def wake(self) -> None:
+        self._woken_at = self._now
+        if self.quiescent:
+            self._set_quiescent(False)
+            self.quiescent_until = self._now
             self._next_beat = min(self._next_beat, self._now + self.timing.heartbeat)
             for replica in self.replicas.values():
                 replica.idle_until = -inf
@@ -207,23 +207,23 @@ class ReplicaSet(Outgoing, Requests):
     def use(self) -> None:
         self._used_at.append(self._now)
         if len(self._used_at) == self._used_at.maxlen and self._now - self._used_at[0] <= 1:
-            self.stir()
+            self.wake()
 
-    def _set_calm(self, calm: bool) -> None:
-        self.calm = calm
-        self.count("calmed" if calm else "stirred")
+    def _set_quiescent(self, quiescent: bool) -> None:
+        self.quiescent = quiescent
+        self.count("quiesced" if quiescent else "woken")
         self._idle.heartbeats = ()  # the cached heartbeats carry the old flag
 
-    def _is_calm(self, now: float) -> bool:
-        after = self.timing.calm_after_ms
-        if not after or now - self._stirred_at < after / 1000:
+    def _is_quiescent(self, now: float) -> bool:
+        after = self.timing.quiesce_after_ms
+        if not after or now - self._woken_at < after / 1000:
             return False
         return all(replica.is_settled for replica in self.replicas.values())
 
     @property
     def _period(self) -> float:
         """The current heartbeat interval, in seconds."""
-        return self.timing.heartbeat * (self.timing.calm_factor if self.calm else 1)
+        return self.timing.heartbeat * (self.timing.quiescent_factor if self.quiescent else 1)
 
     def count(self, what: str) -> None:
         self.counters[what] += 1
@@ -247,9 +247,9 @@ class ReplicaSet(Outgoing, Requests):
             replica.now = self._now
             replica.distrust_log()
 
-    def next_grant(self, roster: int, index: int) -> Grant:
+    def next_grant(self, config: int, index: int) -> Grant:
         self._grants += 1
-        return new_grant(self.generation, self._grants, roster, index)
+        return new_grant(self.generation, self._grants, config, index)
 
     def nonce(self) -> int:
         """A random number, so that a reply to an earlier process cannot match."""
@@ -297,9 +297,9 @@ class ReplicaSet(Outgoing, Requests):
     def _may_answer_later(self, peer: str) -> bool:
         """Whether the heartbeat of this peer can be acknowledged with this node's next one."""
         owed = self._owed.get(peer)
-        if not self.calm or owed is None:
+        if not self.quiescent or owed is None:
             return True
-        return all(isinstance(message, Prepare) and message.calm for message in owed.messages)
+        return all(isinstance(message, Prepare) and message.quiescent for message in owed.messages)
 
     def _acknowledge(self, senders: list[str]) -> None:
         """Repeat the acknowledgements of their idle bundles, unless a group in one has changed since."""
@@ -438,8 +438,8 @@ class ReplicaSet(Outgoing, Requests):
             for replica in self.replicas.values():
                 replica.truncate()
         beats = now >= self.beats_from
-        if beats and self.calm != self._is_calm(now):
-            self._set_calm(not self.calm)
+        if beats and self.quiescent != self._is_quiescent(now):
+            self._set_quiescent(not self.quiescent)
         period = periods * self._period
         until = now + period if beats else now  # so that heartbeats need no ticks between them
         due = [replica for replica in self.replicas.values() if late > 0 or until >= replica.idle_until]
@@ -475,7 +475,7 @@ class ReplicaSet(Outgoing, Requests):
         soon = now + self._tick_s
         due = min((r.idle_until if r.idle_until > now else soon for r in replicas), default=inf)
         if (
-            any(replica.peers or replica.followers for replica in replicas)
+            any(replica.peers or replica.learners for replica in replicas)
             or self.payload_bytes > self.timing.log_bytes
         ):
             due = min(due, max(self._next_beat, now + self._tick_s))

@@ -10,13 +10,15 @@ from __future__ import annotations
 
 from connserver.cluster.feature_levels import Level
 from connserver.protocol.ids import GroupId
-from gossip.consensus.leases import Bond
+from gossip.consensus.leases import LeasePromise
 from gossip.consensus.protocol import (
-    FIRST_ROSTER,
+    FIRST_CONFIG,
     NEVER_INSTALLED,
     NOWHERE,
     TAKING_PART,
     UNASKED,
+    ConfigId,
+    CurrentConfig,
     Entries,
     Fetch,
     GetView,
@@ -26,11 +28,9 @@ from gossip.consensus.protocol import (
     RecoverResponse,
     ReplicaMessage,
     ReplicaNodes,
-    Roster,
-    Since,
     Status,
+    config_number,
     first_view,
-    roster_of,
 )
 from gossip.consensus.records import DurableGroup, Entered, Left
 from gossip.consensus.recovery import Recovery
@@ -44,14 +44,14 @@ ASK_ALL = 8
 """Once in this many Recover rounds, a node that lost its log asks all nodes instead of only its peers."""
 
 
-class Following(Recovery):
+class Learner(Recovery):
     """The layer that handles everything outside the current configuration."""
 
     def __init__(self, group: GroupId, host: Host, durable: DurableGroup, now: float) -> None:
         super().__init__(group, host, durable, now)
         self.wanted: ReplicaNodes | None = None
-        self.followers: dict[str, PeerReplica] = {}  # those that copy this primary's log
-        self.later: tuple[Since, ReplicaNodes] | None = None  # entered once its log is copied
+        self.learners: dict[str, PeerReplica] = {}  # those that copy this primary's log
+        self.later: tuple[ConfigId, ReplicaNodes] | None = None  # entered once its log is copied
         self.behind_since = now  # since when it has lacked the current configuration's log
         self.copied: Transfer | None = None
         self.copied_at = float("-inf")
@@ -63,29 +63,29 @@ class Following(Recovery):
         self.is_released = False
 
     @property
-    def position(self) -> Since:
+    def position(self) -> ConfigId:
         """This replica's era and configuration number. Without a log, those of the latest configuration whose
         nodes it knows."""
-        return self.era, roster_of(self.view)
+        return self.era, config_number(self.view)
 
-    def hear_roster(self, since: Since, nodes: ReplicaNodes, now: float) -> None:
+    def learn_config(self, since: ConfigId, nodes: ReplicaNodes, now: float) -> None:
         """Learn from the node that the group has been on `nodes` since configuration `since`."""
         self.now = now
-        if since <= max(self.position, FIRST_ROSTER):
+        if since <= max(self.position, FIRST_CONFIG):
             return
         if self.status in WITHOUT_LOG:
             self.lose_log(since[0], nodes, since[1])
         elif self.status in TAKING_PART:
             self._hear_later(since, nodes)
 
-    def _hear_later(self, since: Since, nodes: ReplicaNodes) -> None:
+    def _hear_later(self, since: ConfigId, nodes: ReplicaNodes) -> None:
         if self.later is None or since > self.later[0]:
             self.later, self.behind_since = (since, nodes), self.now
             self.tick_soon()
 
     def alert_if_left_behind(self) -> None:
         """Alert the operator if the group belongs on this node but no node supplies its log."""
-        if self.later is None and (self.status is not Status.RECOVERING or not self.is_outside):
+        if self.later is None and (self.status is not Status.RECOVERING or not self.is_learner):
             return
         if self.now - max(self.behind_since, self.copied_at) <= PATIENCE_S:
             return
@@ -119,15 +119,15 @@ class Following(Recovery):
 
         A learner also calls this for every new view.
         """
-        if roster_of(view) > roster_of(self.view):
-            self.host.count("rosters_entered" if self.me in nodes else "rosters_left")
-            self.host.count("rosters_entered_late" if log else "rosters_entered_in_step")
+        if config_number(view) > config_number(self.view):
+            self.host.count("configs_entered" if self.me in nodes else "configs_left")
+            self.host.count("configs_entered_late" if log else "configs_entered_in_step")
         self.mark()  # first, because it applies the timestamps and lease promises of idle bundles
         self.revoke()
         self.forget_view()
         self.later = self.copied = None
         self.alerted = ""
-        self.bond = Bond()  # rule 13: every lease has expired
+        self.lease_promise = LeasePromise()  # rule 13: every lease has expired
         self.adopt_placement(nodes)
         self.view, self.status = view, Status.VIEW_CHANGE
         # Rule 14: the Entered record and the copied log take effect together, on disk as in memory.
@@ -146,7 +146,7 @@ class Following(Recovery):
             super().install_is_durable()
 
     def forget_view(self) -> None:
-        self.followers = {}
+        self.learners = {}
         self.is_leaving = False
         super().forget_view()
 
@@ -157,7 +157,7 @@ class Following(Recovery):
 
     def peer_restarted(self, node: str) -> None:
         """Forget a learner that has restarted."""
-        self.followers.pop(node, None)
+        self.learners.pop(node, None)
 
     # --- messages from outside the configuration ---
 
@@ -170,39 +170,39 @@ class Following(Recovery):
         if self.is_released:
             return
         match message:
-            case Roster():
-                self.on_roster(sender, message)
+            case CurrentConfig():
+                self.on_current_config(sender, message)
             case Recover():
                 self.on_recover(sender, message)
             case RecoverResponse():
-                if message.nonce == UNASKED or self._names_roster(message):
+                if message.nonce == UNASKED or self._reveals_config(message):
                     self.on_recover_response(sender, message)
-            case _ if (message.era, roster_of(message.view)) > self.position:
+            case _ if (message.era, config_number(message.view)) > self.position:
                 self._on_later(sender, message)
-            case _ if (message.era, roster_of(message.view)) < self.position:
+            case _ if (message.era, config_number(message.view)) < self.position:
                 self._on_earlier(sender, message)
             case _ if self.status in TAKING_PART:
-                if self.is_outside:
+                if self.is_learner:
                     self._on_followed(sender, message)
                 elif sender not in self.peers:
-                    self._on_follower(sender, message)
+                    self._on_learner(sender, message)
 
     def _on_earlier(self, sender: str, message: ReplicaMessage) -> None:
         """Tell a sender in an earlier configuration about the current one, and send the log on request."""
         if self.form_write or self.status in WITHOUT_LOG:
             return
-        if self.host.level < Level.ROSTERS:  # the sender may run a release without CurrentConfig
+        if self.host.level < Level.RECONFIGURATION:  # the sender may run a release without CurrentConfig
             self.send_higher(sender)
             return
         if type(message) is GetView or self.may_answer(sender):
-            op, view = self._closing_point()
-            self.send(sender, Roster(self.group, self.era, self.view, self.placement, op, view))
+            op, view = self._reconfig_point()
+            self.send(sender, CurrentConfig(self.group, self.era, self.view, self.placement, op, view))
         if type(message) is GetView:
             self._give_log(sender, message.outline)
 
-    def _closing_point(self) -> tuple[int, int]:
+    def _reconfig_point(self) -> tuple[int, int]:
         """The op and view of the reconfiguration entry that ended the previous configuration."""
-        op = self.log.last_before(first_view(roster_of(self.view)))
+        op = self.log.last_before(first_view(config_number(self.view)))
         if self.log_view == NEVER_INSTALLED or op is None:
             return NOWHERE, 0
         view = self.log.view_at(op)
@@ -214,7 +214,7 @@ class Following(Recovery):
         if has_log and not self.install_write and not self.view_write:
             self.send(node, self.entries_for(node, outline))
 
-    def _on_follower(self, sender: str, message: ReplicaMessage) -> None:
+    def _on_learner(self, sender: str, message: ReplicaMessage) -> None:
         """Serve a learner that copies this configuration's log, and track its progress."""
         if self.status is not Status.NORMAL:
             return
@@ -222,13 +222,13 @@ class Following(Recovery):
             self._give_log(sender, message.outline)
         if not self.leads:
             return
-        follower = self.followers.get(sender)
-        if follower is None:
-            follower = self.followers[sender] = PeerReplica(sender, self.now)
-            self.tick_soon()  # the only replica of a group sends heartbeats as soon as it has a follower
-        follower.contact_at = self.now
+        learner = self.learners.get(sender)
+        if learner is None:
+            learner = self.learners[sender] = PeerReplica(sender, self.now)
+            self.tick_soon()  # the only replica of a group sends heartbeats as soon as it has a learner
+        learner.contact_at = self.now
         if isinstance(message, PrepareOk) and message.view == self.view:
-            follower.match, follower.ready, follower.last_ok = message.head, message.ready, message
+            learner.match, learner.ready, learner.last_ok = message.head, message.ready, message
             if self.wants_successor:
                 self.mark()
 
@@ -251,30 +251,33 @@ class Following(Recovery):
 
     def _on_later(self, sender: str, message: ReplicaMessage) -> None:
         later = self.later
-        is_same = later and later[0] == (self.era, roster_of(message.view)) and message.era == self.era
+        is_same = later and later[0] == (self.era, config_number(message.view)) and message.era == self.era
         if later and is_same and type(message) is Entries:
             self._on_copied(sender, message, later[1])
         else:
             self._ask_if_idle(sender)
 
-    def on_roster(self, sender: str, message: Roster) -> None:
+    def on_current_config(self, sender: str, message: CurrentConfig) -> None:
         """Handle news of a later configuration, which proves that its reconfiguration entry has committed."""
-        if self.is_released or (message.era, roster_of(message.view)) <= self.position:
+        if self.is_released or (message.era, config_number(message.view)) <= self.position:
             return
         if self.status in WITHOUT_LOG:
-            self.lose_log(message.era, message.nodes, roster_of(message.view))
+            self.lose_log(message.era, message.nodes, config_number(message.view))
         elif message.era > self.era:
             self.adopt_placement(message.nodes)
             self.end_era(message.era)
-            self.view = first_view(roster_of(message.view))
+            self.view = first_view(config_number(message.view))
         elif self.status is Status.FORMING:
             self.opened_by(sender)
-        elif self.log_view != NEVER_INSTALLED and self.log.view_at(message.closing) == message.closing_view:
+        elif (
+            self.log_view != NEVER_INSTALLED
+            and self.log.view_at(message.reconfig_op) == message.reconfig_view
+        ):
             # Rule 14: this log contains the reconfiguration entry, so it is complete.
-            self.set_commit(message.closing)
+            self.set_commit(message.reconfig_op)
             self.enter(message.view, message.nodes)
         else:
-            self._hear_later((message.era, roster_of(message.view)), message.nodes)
+            self._hear_later((message.era, config_number(message.view)), message.nodes)
             self._ask_if_idle(sender)
 
     def _on_copied(self, sender: str, message: Entries, nodes: ReplicaNodes) -> None:
@@ -283,7 +286,7 @@ class Following(Recovery):
         if self.me not in nodes:
             if not works:
                 return  # a learner copies only the log of a view that has started
-            is_over = roster_of(message.view) > roster_of(self.view)
+            is_over = config_number(message.view) > config_number(self.view)
             if is_over and self.wanted is not None and self.me not in self.wanted:
                 self._release(message.view, nodes)
                 return
@@ -324,15 +327,15 @@ class Following(Recovery):
 
     def vote_if_suspicious(self) -> None:
         """A learner never votes (rule 15)."""
-        if not self.is_outside:
+        if not self.is_learner:
             super().vote_if_suspicious()
 
     def _join(self) -> None:
         """A learner never joins a view change (rule 15)."""
-        if not self.is_outside:
+        if not self.is_learner:
             super()._join()
 
-    def tick_follower(self) -> bool:
+    def tick_learner(self) -> bool:
         """While nothing arrives, ask each member in turn for the log, and then all other nodes.
 
         Returns False if this replica has no log and must recover first.
@@ -357,10 +360,12 @@ class Following(Recovery):
 
     def leave_if_released(self) -> None:
         """Rule 16: if this node is neither a member nor a target, drop the log once that is safe."""
-        if self.is_released or not self.is_outside or self.wanted is None:
+        if self.is_released or not self.is_learner or self.wanted is None:
             return
-        was_leaving, closing = self.is_leaving, self.closing
-        self.is_leaving = self.me not in self.wanted and (closing is None or self.me not in closing.nodes)
+        was_leaving, reconfig_entry = self.is_leaving, self.reconfig_entry
+        self.is_leaving = self.me not in self.wanted and (
+            reconfig_entry is None or self.me not in reconfig_entry.nodes
+        )
         if not self.is_leaving:
             return
         if self.status in WITHOUT_LOG:
@@ -398,14 +403,14 @@ class Following(Recovery):
         super().ask_peers()
         self.rounds += 1
         is_stuck = self.status is Status.RECOVERING and self.rounds % ASK_ALL == 0
-        if self.host.level >= Level.ROSTERS and (is_stuck or not self.peers):
+        if self.host.level >= Level.RECONFIGURATION and (is_stuck or not self.peers):
             self.host.publish(Recover(self.group, self.era, self.view, self.nonce))
 
     def _helps_without_log(self, message: RecoverResponse) -> bool:
         """Whether this replica has no log and the reply belongs to its current Recover round."""
         return message.nonce == self.nonce != UNASKED and self.status in WITHOUT_LOG
 
-    def _names_roster(self, message: RecoverResponse) -> bool:
+    def _reveals_config(self, message: RecoverResponse) -> bool:
         """Whether a reply shows a different configuration from the one known here (rule 17).
 
         The configuration that this node was given at startup may be stale, while a replica with a log knows
@@ -413,7 +418,7 @@ class Following(Recovery):
         """
         if not self._helps_without_log(message):
             return False
-        is_present = (message.era, roster_of(message.view)) >= self.position
+        is_present = (message.era, config_number(message.view)) >= self.position
         return is_present and message.status in TAKING_PART and message.placement != self.placement
 
     def _is_left_over(self, message: RecoverResponse) -> bool:
@@ -427,8 +432,8 @@ class Following(Recovery):
         return is_elsewhere and self.wanted is not None and self.me not in self.wanted
 
     def on_recover_response(self, sender: str, message: RecoverResponse) -> None:
-        if self._names_roster(message):
-            self.lose_log(message.era, message.placement, roster_of(message.view))
+        if self._reveals_config(message):
+            self.lose_log(message.era, message.placement, config_number(message.view))
         elif self._is_left_over(message):
             self._release(self.view, self.placement)
         elif self.is_leaving and message.nonce == self.nonce:
@@ -454,7 +459,7 @@ class Following(Recovery):
         That proves that no later configuration has started, of which this node might have been a member
         before it lost its disk.
         """
-        if not self.is_outside:
+        if not self.is_learner:
             super()._proceed()
             return
         agree = self._at_work.values()
@@ -465,19 +470,19 @@ class Following(Recovery):
             return
         self.view, self.status = max(answer.view for answer in agree), Status.VIEW_CHANGE
         self.write(Left(self.group, self.era, self.view, self.placement), sync=True)
-        self.host.count("followers_begun")
-        self.wake()
+        self.host.count("learners_started")
+        self.mark_and_tick()
 
     def _recover_from_answers(self) -> None:
         if all(answer.placement == self.placement for answer in self.answers.values()):
             super()._recover_from_answers()
 
     def _alert_if_stuck(self) -> None:
-        if not self.is_outside:
+        if not self.is_learner:
             super()._alert_if_stuck()
 
     def status_for_others(self) -> Status:
         """Rule 17: a replica with a reconfiguration entry, committed or not, restores no lost log."""
-        if self.status is Status.NORMAL and (self.is_outside or self.closing is not None):
+        if self.status is Status.NORMAL and (self.is_learner or self.reconfig_entry is not None):
             return Status.VIEW_CHANGE
         return self.status

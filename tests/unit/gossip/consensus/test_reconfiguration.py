@@ -1,16 +1,22 @@
-"""What a node sees while its groups move; `tests.simulation.directed_rosters` has the rules."""
+"""What a node sees while its groups move; `tests.simulation.directed_reconfiguration` has the rules."""
 
 from __future__ import annotations
 
 import pytest
 
-from gossip.consensus.protocol import Closing, Outside, Status, closing_payload, read_closing
-from gossip.consensus.succession import PATIENCE_S
-from tests.simulation.directed_rosters import attach_all, draining, moved, serving
+from gossip.consensus.protocol import (
+    LearnerStatus,
+    ReconfigEntry,
+    Status,
+    decode_reconfig_entry,
+    encode_reconfig_entry,
+)
+from gossip.consensus.reconfiguration import PATIENCE_S
+from tests.simulation.directed_reconfiguration import attach_all, draining, moved, serving
 from tests.simulation.stage import GROUP, Stage
 
 
-def status_of(stage: Stage, name: str) -> Status | Outside:
+def status_of(stage: Stage, name: str) -> Status | LearnerStatus:
     return stage.sets[name].status(GROUP).status
 
 
@@ -22,9 +28,9 @@ def test_only_one_node_or_three_can_hold_a_group() -> None:
         stage.want("n1", "n2", "n2")
 
 
-def test_status_shows_the_present_roster_and_who_follows() -> None:
+def test_status_shows_the_present_config_and_who_follows() -> None:
     stage = serving()
-    assert [status_of(stage, name) for name in ("n3", "n4")] == [Status.NORMAL, Outside.FOLLOWING]
+    assert [status_of(stage, name) for name in ("n3", "n4")] == [Status.NORMAL, LearnerStatus.FOLLOWING]
     moved(stage, "n4", "n1", "n2")
     assert [stage.sets[name].status(GROUP).placement for name in ("n1", "n4")] == [("n4", "n1", "n2")] * 2
     assert status_of(stage, "n4") is Status.NORMAL
@@ -71,7 +77,7 @@ def test_a_worker_that_does_not_drain_goes_on() -> None:
     moved(stage, "n1", "n2", "n4")
 
 
-def test_a_follower_is_deleted_when_it_is_not_wanted_any_more() -> None:
+def test_a_learner_is_deleted_when_it_is_not_wanted_any_more() -> None:
     stage = serving()
     stage.want("n1", "n2", "n3")
     stage.run(100)
@@ -81,11 +87,11 @@ def test_a_follower_is_deleted_when_it_is_not_wanted_any_more() -> None:
     assert "n4" in stage.holders, "the node asks for one again"
 
 
-def test_only_a_closing_is_read_as_one() -> None:
-    closing = Closing(1 << 32, ("n1", "n2", "n4"))
-    assert read_closing(closing_payload(closing)) == closing
-    assert read_closing(b"\xff\x01") is None
-    assert read_closing(b"") is None
+def test_only_a_reconfig_entry_is_read_as_one() -> None:
+    reconfig_entry = ReconfigEntry(1 << 32, ("n1", "n2", "n4"))
+    assert decode_reconfig_entry(encode_reconfig_entry(reconfig_entry)) == reconfig_entry
+    assert decode_reconfig_entry(b"\xff\x01") is None
+    assert decode_reconfig_entry(b"") is None
 
 
 def test_an_only_node_goes_on_when_the_next_ones_are_gone() -> None:

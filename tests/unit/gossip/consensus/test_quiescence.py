@@ -10,16 +10,16 @@ import pytest
 from connserver.cluster.messages import BarrierPassed
 from connserver.protocol.ids import GroupId
 from gossip.consensus.leases import NO_LEASE
-from gossip.consensus.replica_state import LONGEST_CALM_SILENCE_S, ReplicaTiming
+from gossip.consensus.replica_state import MAX_QUIESCENT_SILENCE_S, ReplicaTiming
 from tests.simulation.stage import GROUP, NAMES, Stage
 
 TIMING = ReplicaTiming(
-    heartbeat_ms=60, suspicion_ms=180, tick_ms=2, tail_entries=4, read_leases=True, calm_after_ms=1_000
+    heartbeat_ms=60, suspicion_ms=180, tick_ms=2, tail_entries=4, read_leases=True, quiesce_after_ms=1_000
 )
 OTHER = GroupId(1)
 
 
-def calm(*, other_primary: str = "") -> Stage:
+def quiescent(*, other_primary: str = "") -> Stage:
     """A group that n1 serves, and in which nothing has happened for a while. Of `OTHER`, another node may be
     the primary."""
     stage = Stage(TIMING)
@@ -57,7 +57,7 @@ def beats(stage: Stage, name: str, milliseconds: int) -> int:
 
 
 def test_heartbeats_are_rare_until_a_worker_uses_the_log() -> None:
-    stage = calm()
+    stage = quiescent()
     assert beats(stage, "n1", 3_000) in range(9, 12)
     stage.submit("n1", "b")
     assert beats(stage, "n1", 900) in range(14, 18)
@@ -66,8 +66,8 @@ def test_heartbeats_are_rare_until_a_worker_uses_the_log() -> None:
     assert stage.replica("n1").view == 0, "rare heartbeats were taken for silence"
 
 
-def test_a_few_entries_do_not_end_the_calm() -> None:
-    stage = Stage(replace(TIMING, calm_uses=5))
+def test_a_few_entries_do_not_end_quiescence() -> None:
+    stage = Stage(replace(TIMING, wake_submits=5))
     stage.form()
     for name in NAMES:
         stage.attach(name)
@@ -75,21 +75,21 @@ def test_a_few_entries_do_not_end_the_calm() -> None:
     for _ in range(4):
         stage.submit("n1", "a")
         stage.run(700)
-    assert stage.sets["n1"].calm and stage.replica("n2").commit == stage.replica("n1").commit == 4
+    assert stage.sets["n1"].quiescent and stage.replica("n2").commit == stage.replica("n1").commit == 4
     stage.run(500)
     for _ in range(5):
-        assert stage.sets["n1"].calm
+        assert stage.sets["n1"].quiescent
         stage.submit("n1", "b")
         stage.run(200)
-    assert not stage.sets["n1"].calm and stage.replica("n1").view == 0
+    assert not stage.sets["n1"].quiescent and stage.replica("n1").view == 0
     stage.run(3_000)
-    assert stage.sets["n1"].calm
+    assert stage.sets["n1"].quiescent
     stage.barrier("n1", 1)
-    assert not stage.sets["n1"].calm, "the next reads have no lease"
+    assert not stage.sets["n1"].quiescent, "the next reads have no lease"
 
 
 def test_entries_replace_the_heartbeats_of_the_only_group(monkeypatch: pytest.MonkeyPatch) -> None:
-    stage = Stage(replace(TIMING, calm_after_ms=0))
+    stage = Stage(replace(TIMING, quiesce_after_ms=0))
     stage.form()
     stage.attach("n1")
     stage.run(500)
@@ -105,7 +105,7 @@ def test_entries_replace_the_heartbeats_of_the_only_group(monkeypatch: pytest.Mo
 
 
 def test_the_first_read_after_a_pause_gets_a_barrier_and_the_next_ones_a_lease() -> None:
-    stage = calm()
+    stage = quiescent()
     until(stage, lambda stage: stage.now >= stage.leases["n1"].until)
     stage.barrier("n1", 7)
     stage.deliver()
@@ -117,8 +117,8 @@ def test_the_first_read_after_a_pause_gets_a_barrier_and_the_next_ones_a_lease()
 
 def test_a_lost_machine_is_noticed() -> None:
     """Later than otherwise, but within the stated time; and as soon as ever if something was going on."""
-    for is_busy, least, most in ((False, 0.5, LONGEST_CALM_SILENCE_S), (True, 0.1, TIMING.suspicion)):
-        stage = calm()
+    for is_busy, least, most in ((False, 0.5, MAX_QUIESCENT_SILENCE_S), (True, 0.1, TIMING.suspicion)):
+        stage = quiescent()
         if is_busy:
             stage.submit("n1", "b")
             stage.run(2)
@@ -129,27 +129,27 @@ def test_a_lost_machine_is_noticed() -> None:
         assert stage.replica("n1").silent or not is_busy
 
 
-def test_a_calm_node_answers_a_busy_one_at_once() -> None:
+def test_a_quiescent_node_answers_a_busy_one_at_once() -> None:
     """Or the busy one would have no lease, and would think that it is cut off."""
-    stage = calm(other_primary="n2")
+    stage = quiescent(other_primary="n2")
     stage.isolate("n3")
     stage.submit("n1", "b")
     stage.run(10)
     for _ in range(400):
         stage.run(TIMING.tick_ms)
         assert stage.now < stage.leases.get("n1", NO_LEASE).until
-    assert stage.sets["n2"].calm and not stage.sets["n1"].calm
+    assert stage.sets["n2"].quiescent and not stage.sets["n1"].quiescent
     views = [stage.sets[name].replicas[group].view for name in NAMES[:2] for group in (GROUP, OTHER)]
     assert views == [0] * 4
 
 
-def test_silence_counts_from_the_end_of_the_calm() -> None:
+def test_silence_counts_from_the_end_of_quiescence() -> None:
     """n1 is cut off when it has received nothing for long, or just after it has looked for silence."""
     for moment in (
         lambda stage: stage.sets["n1"].due - stage.now < 0.01,
         lambda stage: stage.replica("n1").idle_until - stage.now > 0.5,
     ):
-        stage = calm()
+        stage = quiescent()
         until(stage, moment)
         stage.isolate("n1")
         stage.submit("n1", "b")
@@ -158,8 +158,8 @@ def test_silence_counts_from_the_end_of_the_calm() -> None:
         assert TIMING.suspicion <= stage.now - began < TIMING.suspicion + 0.02
 
 
-def test_requests_between_calm_moments_do_not_hide_that_a_node_is_cut_off() -> None:
-    stage = Stage(replace(TIMING, calm_after_ms=50))
+def test_requests_between_quiescent_moments_do_not_hide_that_a_node_is_cut_off() -> None:
+    stage = Stage(replace(TIMING, quiesce_after_ms=50))
     stage.form()
     for name in NAMES:
         stage.attach(name)
@@ -171,22 +171,22 @@ def test_requests_between_calm_moments_do_not_hide_that_a_node_is_cut_off() -> N
     assert stage.replica("n1").silent
 
 
-def test_a_vote_ends_the_calm() -> None:
+def test_a_vote_ends_quiescence() -> None:
     """One backup has missed that heartbeats are rare now."""
-    stage = calm()
+    stage = quiescent()
     stage.submit("n1", "b")
     stage.run(900)
     stage.cut("n1", "n3")
-    until(stage, lambda stage: stage.sets["n1"].calm)
+    until(stage, lambda stage: stage.sets["n1"].quiescent)
     stage.heal()
     began = stage.now
-    until(stage, lambda stage: not stage.sets["n1"].calm)
+    until(stage, lambda stage: not stage.sets["n1"].quiescent)
     assert stage.now - began < TIMING.suspicion
     stage.run(500)
     assert stage.replica("n3").view == 0 and not stage.replica("n3").suspicious()
 
 
 def test_long_timeouts_do_not_become_longer() -> None:
-    assert ReplicaTiming(suspicion_ms=60).calm_factor == 5
-    assert ReplicaTiming(suspicion_ms=500).calm_factor == 2
-    assert ReplicaTiming(suspicion_ms=5_000).calm_factor == 1
+    assert ReplicaTiming(suspicion_ms=60).quiescent_factor == 5
+    assert ReplicaTiming(suspicion_ms=500).quiescent_factor == 2
+    assert ReplicaTiming(suspicion_ms=5_000).quiescent_factor == 1

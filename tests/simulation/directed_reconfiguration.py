@@ -6,7 +6,7 @@ from itertools import product
 
 from connserver.cli.repair.recovery import ASKS_FOR_RECOVER, Archive, choose
 from connserver.cluster.messages import PRIMARY, Role
-from gossip.consensus.protocol import UNASKED, VIEW_NUMBERS, RecoverResponse, Status
+from gossip.consensus.protocol import UNASKED, VIEWS_PER_CONFIG, RecoverResponse, Status
 from gossip.consensus.replica_state import ReplicaTiming
 from gossip.consensus.wire import Bundle
 from tests.simulation.operators import holding
@@ -55,7 +55,7 @@ def draining(stage: Stage, *wanted: str) -> str:
 
 
 def drained(stage: Stage, name: str) -> None:
-    """The worker has drained, so the primary appends the closing."""
+    """The worker has drained, so the primary appends the reconfiguration entry."""
     stage.sets[name].drained(GROUP, stage.grant(name), stage.now)
     stage._perform(name)
 
@@ -101,7 +101,7 @@ def a_group_moves_and_goes_on() -> None:
 
 
 def another_wish_calls_a_change_off() -> None:
-    """Before the closing; the worker goes on at once."""
+    """Before the reconfiguration entry; the worker goes on at once."""
     stage = serving()
     name = draining(stage, "n1", "n2", "n4")
     stage.want(*HELD)
@@ -110,17 +110,17 @@ def another_wish_calls_a_change_off() -> None:
     stage.submit(name, "b")
     stage.run(300)
     assert "n4" not in stage.holders
-    assert stage.replica(name).view < VIEW_NUMBERS
+    assert stage.replica(name).view < VIEWS_PER_CONFIG
     assert stage.payloads("n2") == ["a", "b"]
 
 
 def the_next_primary_continues_a_change() -> None:
-    """It commits the closing that the one before could not commit any more, and nothing follows that."""
+    """It commits the previous primary's uncommitted reconfiguration entry, and appends nothing after it."""
     stage = serving()
     name = draining(stage, "n1", "n2", "n4")
     for other in ("n3", "n4"):
         stage.hold(name, other)
-    stage.hold("n2", name)  # n2 has the closing, and n1 does not hear of it
+    stage.hold("n2", name)  # n2 has the reconfiguration entry, and n1 does not hear of it
     drained(stage, name)
     stage.crash(name)
     stage.run(20)
@@ -129,7 +129,9 @@ def the_next_primary_continues_a_change() -> None:
     roles = [
         role for other in stage.holders for role in stage.effects_of(other, Role) if role.role == PRIMARY
     ]
-    assert all(role.view >= VIEW_NUMBERS for role in roles), "a worker may execute although the log is closed"
+    assert all(role.view >= VIEWS_PER_CONFIG for role in roles), (
+        "a worker may execute although the log is closed"
+    )
     assert stage.replica("n4").placement == ("n1", "n2", "n4")
     assert stage.replica("n4").status is Status.NORMAL
 
@@ -137,8 +139,8 @@ def the_next_primary_continues_a_change() -> None:
 # --- rules 13 and 14 ---
 
 
-def a_closing_counts_when_it_has_committed() -> None:
-    """n1 is cut off from the others of its roster, but not from the new node."""
+def a_reconfig_entry_counts_when_it_has_committed() -> None:
+    """n1 is cut off from the others of its configuration, but not from the new node."""
     stage = serving()
     name = draining(stage, "n1", "n2", "n4")
     stage.cut(name, "n2")
@@ -156,8 +158,8 @@ def a_closing_counts_when_it_has_committed() -> None:
     assert len(leading) <= 1, f"{leading} execute at the same time"
 
 
-def a_closing_waits_for_earlier_leases() -> None:
-    """n1 may still answer reads when n2 follows it; n2 does not close the roster before that is over."""
+def a_reconfig_entry_waits_for_earlier_leases() -> None:
+    """n1 may still answer reads when n2 succeeds it, so n2 does not reconfigure until that lease expires."""
     stage = serving(leases=True)
     stage.want("n2", "n3", "n1")
     stage.deliver()
@@ -173,20 +175,20 @@ def a_closing_waits_for_earlier_leases() -> None:
         replica = stage.replica("n2")
         if replica.leads and replica.handoff is not None and stage.grant("n2"):
             drained(stage, "n2")
-        if replica.closing is not None or replica.view >= VIEW_NUMBERS:
+        if replica.reconfig_entry is not None or replica.view >= VIEWS_PER_CONFIG:
             break
         free_at = replica.free_at
-    assert replica.closing is not None or replica.view >= VIEW_NUMBERS, "never closed"
+    assert replica.reconfig_entry is not None or replica.view >= VIEWS_PER_CONFIG, "never closed"
     assert stage.now >= free_at, f"closed {free_at - stage.now:.3f} s too early"
 
 
-def a_closing_counts_on_no_node_that_is_gone() -> None:
+def a_reconfig_entry_counts_on_no_node_that_is_gone() -> None:
     """n5 had the whole log a moment ago, and lost it with its disk."""
     stage = serving()
     stage.crash("n5")
     drained(stage, draining(stage, "n5"))
     stage.run(100)
-    assert stage.replica("n1").closing is None and stage.replica("n1").view < VIEW_NUMBERS
+    assert stage.replica("n1").reconfig_entry is None and stage.replica("n1").view < VIEWS_PER_CONFIG
     stage.wipe("n5")
     stage.restart("n5")
     stage.run(stage.timing.handoff_ms * 2 + 1_000)
@@ -196,7 +198,7 @@ def a_closing_counts_on_no_node_that_is_gone() -> None:
 
 
 def who_was_away_copies_the_log_first() -> None:
-    """Neither n2 nor n5 has the closing; those that have are not in the next roster."""
+    """Neither n2 nor n5 has the reconfiguration entry; those that have are not in the next configuration."""
     stage = serving()
     stage.isolate("n2")
     stage.submit("n1", "b")
@@ -205,7 +207,7 @@ def who_was_away_copies_the_log_first() -> None:
         stage.cut(name, other)
     drained(stage, name)
     stage.run(40)
-    assert stage.replica("n1").view >= VIEW_NUMBERS
+    assert stage.replica("n1").view >= VIEWS_PER_CONFIG
     stage.heal()
     stage.isolate("n4")
     stage.run(600)
@@ -216,7 +218,7 @@ def who_was_away_copies_the_log_first() -> None:
     assert [text for text in stage.payloads("n5") if len(text) == 1] == ["a", "b", "c"]
 
 
-def closing_for_n4(held: tuple[str, ...]) -> Stage:
+def reconfig_entry_for_n4(held: tuple[str, ...]) -> Stage:
     """n1 waits for its worker to drain. Of the new nodes, n4 has the log, and the disk of n5 is slow."""
     stage = serving(held=held)
     stage.hold_disk("n5")
@@ -227,13 +229,13 @@ def closing_for_n4(held: tuple[str, ...]) -> Stage:
 
 def want_elsewhere(stage: Stage, name: str, *wanted: str) -> None:
     """One node learns of another wish before the others."""
-    stage.sets[name].want_roster(GROUP, wanted, stage.now)
+    stage.sets[name].set_target_config(GROUP, wanted, stage.now)
     stage._perform(name)
 
 
-def a_closing_counts_on_no_log_that_is_dropped() -> None:
+def a_reconfig_entry_counts_on_no_log_that_is_dropped() -> None:
     """n4 has asked whether it may drop its log, and what it acknowledged before arrives after that."""
-    stage = closing_for_n4(("n1",))
+    stage = reconfig_entry_for_n4(("n1",))
     stage.hold("n4", "n1")
     stage.run(60)
     late = stage.held[("n4", "n1")]
@@ -249,10 +251,10 @@ def a_closing_counts_on_no_log_that_is_dropped() -> None:
     if stage.replica("n1").handoff is not None:
         drained(stage, "n1")
     stage.run(60)
-    assert stage.replica("n1").closing is None and stage.replica("n1").view < VIEW_NUMBERS
+    assert stage.replica("n1").reconfig_entry is None and stage.replica("n1").view < VIEWS_PER_CONFIG
 
 
-def a_roster_and_its_log_arrive_together() -> None:
+def a_config_and_its_log_arrive_together() -> None:
     """n3 was away for the whole change, copies the log, and crashes while it writes that."""
     stage = serving()
     stage.isolate("n3")
@@ -265,7 +267,7 @@ def a_roster_and_its_log_arrive_together() -> None:
     stage.restart("n3")
     stage.run(100)
     assert stage.replica("n3").placement == ("n1", "n3", "n4")
-    assert stage.replica("n3").log_view >= VIEW_NUMBERS
+    assert stage.replica("n3").log_view >= VIEWS_PER_CONFIG
 
 
 def moved_without(stage: Stage, away: str, *wanted: str) -> None:
@@ -274,10 +276,10 @@ def moved_without(stage: Stage, away: str, *wanted: str) -> None:
     stage.run(400)
     attach_all(stage)
     stage.run(60)
-    assert stage.replica(away).view < VIEW_NUMBERS <= stage.replica(stage.primary).view
+    assert stage.replica(away).view < VIEWS_PER_CONFIG <= stage.replica(stage.primary).view
 
 
-def a_follower_goes_on_while_it_copies() -> None:
+def a_learner_goes_on_while_it_copies() -> None:
     """n4 copies the log of view 1 in parts. Meanwhile what n1 sent in view 0 arrives, with later commits."""
     stage = serving(chunk_bytes=1)
     for name in ("n2", "n3"):
@@ -305,7 +307,7 @@ def a_follower_goes_on_while_it_copies() -> None:
     assert (stage.replica("n4").view, stage.replica("n4").commit) == (1, 6)
 
 
-def a_follower_copies_a_log_over_a_slow_network() -> None:
+def a_learner_copies_a_log_over_a_slow_network() -> None:
     """Each answer takes longer than n4 waits before it asks the next node, and their logs begin elsewhere."""
     stage = serving(chunk_bytes=4)
     stage.isolate("n4")
@@ -340,7 +342,7 @@ def a_follower_copies_a_log_over_a_slow_network() -> None:
 # --- rule 15 ---
 
 
-def followers_commit_nothing() -> None:
+def learners_commit_nothing() -> None:
     """n4 and n5 have the entry, and neither n2 nor n3."""
     stage = serving()
     for other in ("n2", "n3"):
@@ -351,8 +353,8 @@ def followers_commit_nothing() -> None:
     assert stage.replica("n1").commit == 1
 
 
-def followers_extend_no_lease() -> None:
-    """Reads need the nodes of the roster."""
+def learners_extend_no_lease() -> None:
+    """Reads need the nodes of the configuration."""
     stage = serving(leases=True)
     for other in ("n2", "n3"):
         stage.cut(other, "n1")
@@ -362,20 +364,20 @@ def followers_extend_no_lease() -> None:
     assert stage.leases["n1"].until <= before + 0.02
 
 
-def followers_have_no_vote() -> None:
+def learners_have_no_vote() -> None:
     """n1 and n2 are gone, so n3 waits, however many nodes follow."""
     stage = serving()
     stage.crash("n1")
     stage.crash("n2")
     stage.run(1_000)
-    assert stage.primary == "", f"{stage.primary} leads with followers"
+    assert stage.primary == "", f"{stage.primary} leads with learners"
 
 
 # --- rule 16 ---
 
 
-def a_released_node_keeps_its_log_until_the_next_roster_has_begun() -> None:
-    """The new nodes have not heard of the closing yet."""
+def a_released_node_keeps_its_log_until_the_next_config_has_begun() -> None:
+    """The new nodes have not heard of the reconfiguration entry yet."""
     stage = serving()
     name = draining(stage, "n4", "n5", "n3")
     for source in HELD:
@@ -384,7 +386,7 @@ def a_released_node_keeps_its_log_until_the_next_roster_has_begun() -> None:
             stage.cut(other, source)
     drained(stage, name)
     stage.run(300)
-    assert stage.replica("n1").view >= VIEW_NUMBERS
+    assert stage.replica("n1").view >= VIEWS_PER_CONFIG
     stage.want("n4", "n5", "n3")
     stage.run(100)
     assert {"n1", "n2"} <= set(stage.holders)
@@ -394,20 +396,22 @@ def a_released_node_keeps_its_log_until_the_next_roster_has_begun() -> None:
     assert not {"n1", "n2"} & set(stage.holders)
 
 
-def a_follower_keeps_what_a_closing_counts_on() -> None:
-    """n1 has closed the roster, because n4 has the log, too. n4 first hears that it is not wanted."""
+def a_learner_keeps_what_a_reconfig_entry_counts_on() -> None:
+    """n1 has closed the configuration, because n4 has the log, too. n4 first hears that it is not wanted."""
     for held, restarts in product((("n1",), HELD), (False, True)):
-        stage = closing_for_n4(held)
+        stage = reconfig_entry_for_n4(held)
         stage.hold("n1", "n4")
         drained(stage, "n1")
         stage.deliver()
-        assert stage.replica("n1").view >= VIEW_NUMBERS
+        assert stage.replica("n1").view >= VIEWS_PER_CONFIG
         if restarts:
             stage.crash("n4")
             stage.restart("n4")
         want_elsewhere(stage, "n4", "n1", "n2", "n5")
         stage.run(100)
-        assert "n4" in stage.holders and "b" in stage.payloads("n4"), "n1 has closed the roster for nothing"
+        assert "n4" in stage.holders and "b" in stage.payloads("n4"), (
+            "n1 has closed the configuration for nothing"
+        )
         want_elsewhere(stage, "n4", "n1", "n4", "n5")
         stage.release("n1", "n4")
         stage.write("n5")
@@ -436,7 +440,7 @@ def who_has_left_does_not_begin_again() -> None:
 
 
 def who_has_left_tells_those_who_were_away() -> None:
-    """n3 missed the change, and n4 and n5 have lost their disks: only n1 and n2 know of the roster."""
+    """n3 missed the change, and n4 and n5 have lost their disks: only n1 and n2 know of the configuration."""
     stage = serving()
     stage.isolate("n3")
     moved_without(stage, "n3", "n3", "n4", "n5")
@@ -468,7 +472,7 @@ def a_group_that_has_moved_never_begins_again() -> None:
     assert ASKS_FOR_RECOVER in stage.problem("n2")
 
 
-def a_lost_disk_is_told_which_roster_was_the_last() -> None:
+def a_lost_disk_is_told_which_config_was_the_last() -> None:
     """n2 alone had the group at the end, and what it was told at its start was older."""
     stage = serving(("n1", "n2"), ("n1",))
     stage.crash("n2")
@@ -503,8 +507,8 @@ def the_only_node_of_a_group_does_not_begin_it_again() -> None:
 # --- rule 17 ---
 
 
-def a_closed_log_restores_no_disk() -> None:
-    """n3 may be in the next roster already, when it asks n1, which has the closing."""
+def a_reconfigured_log_restores_no_disk() -> None:
+    """n3 may be in the next configuration already, when it asks n1, which has the reconfiguration entry."""
     stage = serving()
     name = draining(stage, "n3", "n4", "n5")
     for other in ("n2", "n3", "n4", "n5"):
@@ -521,7 +525,7 @@ def a_closed_log_restores_no_disk() -> None:
     assert answers and all("status=view_change" in line for line in answers), answers
 
 
-def who_lost_its_disk_recovers_in_the_next_roster() -> None:
+def who_lost_its_disk_recovers_in_the_next_config() -> None:
     """n4 was in it, and may have promised something there."""
     stage = serving()
     moved(stage, "n1", "n2", "n4")
@@ -576,7 +580,7 @@ def two_operators_recover_a_group_at_the_same_time() -> None:
     ], "they do not agree in the end"
 
 
-def a_lost_log_leaves_its_roster() -> None:
+def a_lost_log_leaves_its_config() -> None:
     """n2 alone had the group for a moment, and no other node knows that it was there."""
     for disorderly in (False, True):
         stage = serving(("n1", "n2"), ("n1",))
@@ -589,18 +593,18 @@ def a_lost_log_leaves_its_roster() -> None:
         stage.run(300)
         status = stage.sets["n2"].status(GROUP)
         assert (status.status, status.placement) == (Status.RECOVERING, ("n2",))
-        assert status.view == VIEW_NUMBERS, "it reports a roster in which others had the group"
+        assert status.view == VIEWS_PER_CONFIG, "it reports a configuration in which others had the group"
 
 
 def who_is_left_behind_asks_for_recover() -> None:
-    """n1 and n2 had the closing, and are lost. n5 has the log up to there, and the group is wanted there."""
+    """n1 and n2 had the reconfiguration entry, and are lost. n5, a target node, has the log up to it."""
     stage = serving()
     name = draining(stage, "n5")
     stage.hold(name, "n5")
     stage.hold("n2", "n5")
     drained(stage, name)
     stage.deliver()
-    assert stage.replica(name).view >= VIEW_NUMBERS
+    assert stage.replica(name).view >= VIEWS_PER_CONFIG
     for lost in HELD:
         stage.crash(lost)
     stage.held.clear()
@@ -615,7 +619,7 @@ def who_is_left_behind_asks_for_recover() -> None:
     assert stage.replica("n5").leads and stage.payloads("n5")[0] == "a"
 
 
-def a_follower_finds_out_that_it_is_not_wanted() -> None:
+def a_learner_finds_out_that_it_is_not_wanted() -> None:
     """n3 follows n1, which has left. The group is on n2, which sends nothing by itself."""
     for wishes in (1, 2):  # n3 asks once more with each
         stage = serving(("n1", "n2", "n3"), ("n1",))
@@ -656,7 +660,7 @@ def a_lost_era_leaves_no_replica() -> None:
     stage.restart("n1")
     assert stage.replica("n1").era > stage.replica("n3").era
     stage.want("n3")
-    unasked = RecoverResponse(GROUP, 2, VIEW_NUMBERS, UNASKED, 0, Status.NORMAL, 1, ("n3",))
+    unasked = RecoverResponse(GROUP, 2, VIEWS_PER_CONFIG, UNASKED, 0, Status.NORMAL, 1, ("n3",))
     stage.replica("n1").on_recover_response("n3", unasked)
     assert "n1" in stage.holders, "such a message only says which generation is known"
     stage.run(300)
@@ -675,7 +679,7 @@ def a_group_goes_on_where_it_is_wanted() -> None:
     want_elsewhere(stage, "n3", "n3")
     stage.run(6_000)
     assert ASKS_FOR_RECOVER in stage.problem("n3"), "the operator does not learn that the group has stopped"
-    assert stage.begin_era("n3", 2, (1, VIEW_NUMBERS)) == ""
+    assert stage.begin_era("n3", 2, (1, VIEWS_PER_CONFIG)) == ""
     stage.run(300)
     assert (stage.replica("n3").leads, stage.replica("n3").placement) == (True, ("n3",))
 
@@ -684,30 +688,30 @@ TRACES = [
     a_group_moves_and_goes_on,
     another_wish_calls_a_change_off,
     the_next_primary_continues_a_change,
-    a_closing_counts_when_it_has_committed,
-    a_closing_waits_for_earlier_leases,
-    a_closing_counts_on_no_node_that_is_gone,
+    a_reconfig_entry_counts_when_it_has_committed,
+    a_reconfig_entry_waits_for_earlier_leases,
+    a_reconfig_entry_counts_on_no_node_that_is_gone,
     who_was_away_copies_the_log_first,
-    a_closing_counts_on_no_log_that_is_dropped,
-    a_roster_and_its_log_arrive_together,
-    a_follower_goes_on_while_it_copies,
-    a_follower_copies_a_log_over_a_slow_network,
-    followers_commit_nothing,
-    followers_extend_no_lease,
-    followers_have_no_vote,
-    a_released_node_keeps_its_log_until_the_next_roster_has_begun,
-    a_follower_keeps_what_a_closing_counts_on,
+    a_reconfig_entry_counts_on_no_log_that_is_dropped,
+    a_config_and_its_log_arrive_together,
+    a_learner_goes_on_while_it_copies,
+    a_learner_copies_a_log_over_a_slow_network,
+    learners_commit_nothing,
+    learners_extend_no_lease,
+    learners_have_no_vote,
+    a_released_node_keeps_its_log_until_the_next_config_has_begun,
+    a_learner_keeps_what_a_reconfig_entry_counts_on,
     who_has_left_does_not_begin_again,
     who_has_left_tells_those_who_were_away,
     a_group_that_has_moved_never_begins_again,
-    a_lost_disk_is_told_which_roster_was_the_last,
+    a_lost_disk_is_told_which_config_was_the_last,
     the_only_node_of_a_group_does_not_begin_it_again,
-    a_closed_log_restores_no_disk,
-    who_lost_its_disk_recovers_in_the_next_roster,
+    a_reconfigured_log_restores_no_disk,
+    who_lost_its_disk_recovers_in_the_next_config,
     a_lost_era_leaves_no_replica,
-    a_follower_finds_out_that_it_is_not_wanted,
+    a_learner_finds_out_that_it_is_not_wanted,
     two_operators_recover_a_group_at_the_same_time,
-    a_lost_log_leaves_its_roster,
+    a_lost_log_leaves_its_config,
     who_is_left_behind_asks_for_recover,
     a_group_goes_on_where_it_is_wanted,
 ]
