@@ -7,7 +7,7 @@ Only its own bytes pass between the two. The rest of the simulator sees one inte
 from __future__ import annotations
 
 import sys
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from functools import cache
 from importlib import import_module
 from pathlib import Path
@@ -24,6 +24,8 @@ COMMIT = "8b4a15b"
 """The last release."""
 SHARED = ("Status", "Write", "Publish", "SendTo", "SendToWorker", "ReplicaAlert")
 """What the simulator compares by identity."""
+OLDER_TIMING_FIELDS = {"quiesce_after_ms": "calm_after_ms", "wake_submits": "calm_uses"}
+"""The names that fields of ReplicaTiming have in that release."""
 PACKAGES = ("connserver", "gossip")
 SHARED_MODULES = {"connserver.errors": errors, "connserver.messages.workers": workers}
 """Today's modules under their names in that release. The simulator catches and matches their classes."""
@@ -66,15 +68,20 @@ def _load(folder: Path) -> Core:
     for name in SHARED:  # before the other modules import them
         setattr(its_protocol, name, getattr(protocol, name))
     replicas = import_module("gossip.consensus.replica_set")
-    replicas.ReplicaHost = _with_todays_interface(replicas.ReplicaSet)
+    timing = import_module("gossip.consensus.replica_state").ReplicaTiming
+    replicas.ReplicaHost = _with_todays_interface(replicas.ReplicaSet, timing)
     import_module("gossip.consensus.replica").Replica.reconfig_entry = None
     wire, encoding = import_module("gossip.consensus.wire"), import_module("gossip.wal.encoding")
     return Core(import_module("connserver.levels").KNOWN, replicas, wire, encoding)
 
 
-def _with_todays_interface(older: Any) -> Any:
+def _with_todays_interface(older: Any, older_timing: Any) -> Any:
     class ReplicaHost(older):  # type: ignore[misc]
         """Knows no other nodes of a group than the first ones."""
+
+        def __init__(self, node: str, restored: Any, timing: Any, *rest: Any) -> None:
+            fields = {OLDER_TIMING_FIELDS.get(name, name): value for name, value in asdict(timing).items()}
+            super().__init__(node, restored, older_timing(**fields), *rest)
 
         def add_group(self, group: Any, placement: Any, now: float, since: Any = None) -> None:
             super().add_group(group, placement, now)

@@ -89,7 +89,7 @@ class World:
             GroupId(g): tuple(names[(g + at) % len(names)] for at in range(len(names))) for g in range(groups)
         }
         """The nodes that are to hold each group. With `moves` that changes while the world runs."""
-        more = self.draw_more_nodes(Random(f"configurations {seed}"))
+        more = self.draw_more_nodes(Random(f"rosters {seed}"))  # recorded seeds depend on this string
         self.moves = more > 0
         self.operated &= not (self.moves and self.alone)
         names += tuple(f"n{len(names) + 1 + at}" for at in range(more))
