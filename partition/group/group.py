@@ -25,7 +25,6 @@ from partition.callbacks.causes import Causes
 from partition.callbacks.dispatch import Dispatcher
 from partition.callbacks.effects import SYSTEM_CALLER, Background, Caller, Kick, Outcome, Tell
 from partition.callbacks.plugin_table import PluginTable
-from partition.group.administration.erasures import Erasures
 from partition.group.administration.plugin_secrets import PluginSecrets
 from partition.group.administration.split import Splitter
 from partition.group.administration.undos import Undos
@@ -55,6 +54,7 @@ from partition.group.sessions.bots import Bots
 from partition.group.sessions.builtins import BUILTINS, ROOM_METHOD, describe_builtins
 from partition.group.sessions.connections import Connections
 from partition.group.sessions.endings import Endings
+from partition.group.sessions.erasures import Erasures
 from partition.group.sessions.held_calls import HeldCalls
 from partition.group.sessions.initial_state_rates import InitialStateRates
 from partition.group.sessions.logins import Logins, address_in, new_user_limit

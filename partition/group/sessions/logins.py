@@ -12,9 +12,9 @@ from connserver.protocol.ids import named_id
 from connserver.protocol.model import Message, Value
 from connserver.runtime.rate_limits import AddressLimit
 from partition.callbacks.effects import SYSTEM_CALLER
-from partition.group.administration.erasures import Erasures
 from partition.group.outcomes import Outcomes
 from partition.group.sessions.endings import Endings
+from partition.group.sessions.erasures import Erasures
 from partition.group.sessions.pending_requests import PendingRequest, pack_reply
 from partition.group.sessions.presence import Presence
 from partition.group.sessions.session import Session
