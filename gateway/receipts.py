@@ -21,8 +21,9 @@ from gateway.input_schedule import InputSchedule
 if TYPE_CHECKING:
     from gateway.connection.http_client import HttpClient
 
-HOLD_S: Final = 0.025
-"""How long a success reply waits at a busy gateway, to share a write with the client's next update."""
+HOLD_S: Final = 0.04
+"""How long a success reply waits at a busy gateway, to share a write with the client's next update. That
+follows the receipt by the time that a worker needs for all its ticks, plus a commit."""
 
 TIMEOUT_S: Final = 5.0
 """A client that has had no receipt for one to two times this long is answered without them."""
