@@ -184,8 +184,10 @@ class Group:
         self.sweeps = Sweeps(group, objects, self.calls, outcomes, router, turn)
         self.splitter = Splitter(group, objects, router, self.outbox, self.rounds, self.sweeps, self.downtime)
         self.undos = Undos(objects, router, outcomes, self.timers)
-        self.publishing = Publishing(self.room_values, self.room_states, self.shared, dispatcher, turn)
-        tick_updates = TickUpdates(self.room_states, turn)
+        tick_updates = self.tick_updates = TickUpdates(self.room_states, turn)
+        self.publishing = Publishing(
+            self.room_values, self.room_states, tick_updates, self.shared, dispatcher, turn
+        )
         self.periodic_tasks = PeriodicTasks(rooms, inputs, tick_updates, outcomes, router, turn)
         self.delayed_writes = DelayedWrites(sessions, rooms, self.transients)
         expiry = Expiry(members, self.endings, router, turn)
@@ -260,6 +262,7 @@ class Group:
     def end_turn(self) -> Turn:
         """End the turn; returns what has to be committed and sent."""
         self.inputs.send_receipts()
+        self.tick_updates.release()
         if self.turn.has_changes:
             self.downtime.note()
         self.router.new_turn()

@@ -70,6 +70,8 @@ class PeriodicTasks:
 
     def run(self, guard: CrashGuard, has_time: Callable[[], bool]) -> None:
         """Run what is due, as long as there is time."""
+        if not self._queue:
+            self._updates.hold()
         for name, partitions, dt in self._dispatcher.due(self._turn.now, self._queue):
             every = self._dispatcher.plugins.periodic_tasks[name]
             part = min(1.0, every.period_s / dt)
@@ -85,6 +87,7 @@ class PeriodicTasks:
                     return
                 self._run_on(current, remaining.popleft(), dt, guard)
             del self._queue[name]
+        self._updates.release()
 
     def _find_targets(
         self, every: Every, partitions: list[int], known: dict[int, _Target]

@@ -28,12 +28,17 @@ EARLY_S = 0.0002
 PAUSE_FACTOR = 2
 """The next round begins no earlier than this many times the duration of a round after its beginning."""
 
+GATHER_S = 0.015
+"""How long updates wait for the ticks of further rooms. The primary gathers the outputs of ticks for longer
+than this (`TICK_BATCH_S`), so they do not leave any later."""
+
 
 class TickUpdates:
     """Sends the updates of the rooms that have just ticked.
 
     This is a pass of its own, because the code of a tick and of an update together does not fit a CPU's
-    caches. If it falls behind the ticks, one update carries the changes of several.
+    caches, and a long pass is faster than several short ones. If it falls behind the ticks, one update
+    carries the changes of several.
     """
 
     def __init__(self, room_states: RoomStates, turn: TurnBuilder) -> None:
@@ -41,6 +46,20 @@ class TickUpdates:
         self._turn = turn
         self._queue: OrderedDict[int, None] = OrderedDict()
         """The objects of the rooms whose updates are due."""
+        self._held_until = 0.0
+
+    def hold(self) -> None:
+        """Let updates gather, because a series of ticks begins."""
+        self._held_until = self._turn.now + GATHER_S
+
+    def release(self) -> None:
+        """Stop gathering, because the ticks have ended, or their outputs are being sent early."""
+        self._held_until = 0.0
+
+    @property
+    def is_held(self) -> bool:
+        """Whether updates are gathering."""
+        return self._turn.now < self._held_until
 
     def add(self, room: Room) -> None:
         """Queue a room that has just ticked, if an update is due."""
@@ -49,6 +68,8 @@ class TickUpdates:
 
     def run(self, guard: CrashGuard, has_time: Callable[[], bool]) -> None:
         """Send the queued updates, as long as there is time."""
+        if self.is_held:
+            return
         while self._queue and has_time():
             oid, _ = self._queue.popitem(last=False)
             self._room_states.publish_tick(oid)
@@ -66,6 +87,7 @@ class Publishing:
         self,
         values: RoomValues,
         room_states: RoomStates,
+        tick_updates: TickUpdates,
         shared: SharedState,
         dispatcher: Dispatcher,
         turn: TurnBuilder,
@@ -73,6 +95,7 @@ class Publishing:
         self.clock: Callable[[], float] = float
         self._values = values
         self._room_states = room_states
+        self._tick_updates = tick_updates
         self._shared = shared
         self._dispatcher = dispatcher
         self._turn = turn
@@ -87,7 +110,8 @@ class Publishing:
 
     def run(self, guard: CrashGuard, has_time: Callable[[], bool]) -> None:
         """Send what has changed, as long as there is time."""
-        if not (self._is_busy or self._has_changes):
+        # A round in the middle of the ticks would make what the later ones change wait for the next slot.
+        if self._tick_updates.is_held or not (self._is_busy or self._has_changes):
             return
         started = self.clock()
         if not (self._is_busy or self._begin_round()):

@@ -18,6 +18,7 @@ from connserver.errors import PluginLoadError
 from connserver.protocol.model import pack
 from partition.group.scheduling.ticks import SHARE_S
 from partition.group.sync.compact_form import SPARE_NAMES
+from partition.group.sync.publishing import GATHER_S
 from partition.group.turn import TurnBuilder
 from partition.testing import Client, TestWorld
 
@@ -278,6 +279,41 @@ def test_updates_that_fall_behind_the_ticks_reach_all_rooms_in_turn(monkeypatch:
         received = updates(client)
         assert len(received) == 4
         assert all(round(update["t"] * 1000) == update["set"]["counts"]["ms"] for update in received)
+
+
+@pytest.mark.parametrize("cause", ["the last tick", "time", "a reply"])
+def test_updates_wait_for_the_ticks_of_other_rooms_only_while_their_outputs_do(cause: str) -> None:
+    world, *_ = joined(game(20, members=(1, 1)), "ann", "bob", "cy")
+    (group,), now = world._cluster.groups, world.now + 0.05
+    group.ticks.clock = lambda: group.dispatcher.runs * 2 * SHARE_S  # there is time for one tick at a time
+    group.tick(now)
+    assert group.turn.size == 0
+    if cause == "the last tick":
+        group.tick(now)
+        assert group.turn.size == 0
+    elif cause == "a reply":
+        group.end_turn()
+    group.tick(now + GATHER_S if cause == "time" else now)
+    (batch,) = group.end_turn().outputs
+    assert batch.kinds.count(OutputKind.STATE) == (3 if cause == "the last tick" else 2)
+
+
+def test_volatile_values_that_several_slices_of_ticks_set_are_sent_in_the_same_slot() -> None:
+    plugin = Plugin("game", "1")
+
+    @plugin.room("match", members=(1, 1))
+    class Match(RoomObject):
+        @every(hz=20)
+        def tick(self, ctx: Context) -> None:
+            ctx.room().update("time", ctx.now)
+
+    world, *_ = joined(plugin, "ann", "bob")
+    (group,), now = world._cluster.groups, world.now + 0.05
+    group.ticks.clock = lambda: group.dispatcher.runs * 2 * SHARE_S  # there is time for one tick at a time
+    for _ in range(2):
+        group.tick(now)
+    (batch,) = group.end_turn().outputs
+    assert batch.kinds.count(OutputKind.VOLATILE) == 2
 
 
 # --- acknowledgements ---
