@@ -60,10 +60,10 @@ class LargeMap:
             if not all(map(is_key, added)):
                 raise ValueError("invalid key")
         if value.is_exposed:
-            kept = list(islice(dict.keys(value), len(value) - count))
+            existing = list(islice(dict.keys(value), len(value) - count))
         else:
-            kept = list(filter(exact.__contains__, value.used - removed if removed else value.used))
-        changed = self._renew(value, kept, added) if kept or added else {}
+            existing = list(filter(exact.__contains__, value.used - removed if removed else value.used))
+        changed = self._renew(value, existing, added) if existing or added else {}
         if not changed and not removed:
             return None
         # A plugin may have used a Ref or an enum to look up the string that equals it.
@@ -85,17 +85,17 @@ class LargeMap:
             raise ValueError("not a map")
         adopted = watched(value, nested=self._field.type.nested)
         adopted.is_exposed = True
-        kept = [key for key in self._exact if key in value]
-        is_in_order = list(islice(value, len(kept))) == kept and {str}.issuperset(map(type, value))
-        adopted.removed.update(self._exact.keys() - kept if is_in_order else self._exact)
+        existing = [key for key in self._exact if key in value]
+        is_in_order = list(islice(value, len(existing))) == existing and {str}.issuperset(map(type, value))
+        adopted.removed.update(self._exact.keys() - existing if is_in_order else self._exact)
         return adopted
 
-    def _renew(self, value: WatchedMap, kept: list[str], added: list[str]) -> dict[str, bytes]:
+    def _renew(self, value: WatchedMap, existing: list[str], added: list[str]) -> dict[str, bytes]:
         """Check these entries and replace them by copies. Returns the exact form of those that changed."""
-        field, keys = self._field, kept + added
+        field, keys = self._field, existing + added
         type_ = field.type.values
         assert type_ is not None
-        former: list[Any] = [*map(self._exact.__getitem__, kept), *repeat(None, len(added))]
+        former: list[Any] = [*map(self._exact.__getitem__, existing), *repeat(None, len(added))]
         items = list(dict.values(value)) if value.is_exposed else _entries(value, keys)
         try:
             packed = pack_each_exact(items)

@@ -44,7 +44,7 @@ def test_arguments_and_fields_of_every_type(world: TestWorld) -> None:
         "small": 0,
         "rings": 0,
     }
-    given = {
+    arguments = {
         "nick": "Änn",
         "seal": b"\x00\xfe",
         "memo": {"deep": [1, -2, 3.5, None, True, {"x": b"\x00"}], "far": 2**53 - 1, "near": -(2**53) + 1},
@@ -52,8 +52,8 @@ def test_arguments_and_fields_of_every_type(world: TestWorld) -> None:
         "marks": {"maths": [1.0, 2.5]},
         "small": -(2**31),
     }
-    assert ok(ann.call("wrapper.keep", **given)) == given
-    assert world.fields(ann) == {**given, "rings": 0}
+    assert ok(ann.call("wrapper.keep", **arguments)) == arguments
+    assert world.fields(ann) == {**arguments, "rings": 0}
     usual = {"nick": None, "seal": b"s", "memo": "x", "friends": [], "marks": {}, "small": 3}
     assert ok(ann.call("wrapper.keep", memo="x")) == usual
     assert ann.call("wrapper.keep", memo=1, nick=5)["error"] == "bad_argument"

@@ -190,7 +190,7 @@ def test_a_failed_callback_loses_no_invisible_member(world: TestWorld) -> None:
 
 @pytest.mark.parametrize("more", [0, 600])
 def test_an_entry_from_another_object_brings_its_invisible_member(world: TestWorld, more: int) -> None:
-    """Also to an object that had none, and its client does not see it."""
+    """The receiving object had no invisible data, and its client does not see the member."""
     ann = world.login("ann")
     chest = world.create("chest", near=ann, items=[AXE])
 
@@ -215,7 +215,7 @@ def test_an_entry_from_another_object_brings_its_invisible_member(world: TestWor
 def test_a_rollback_keeps_what_was_stored_together_with_invisible_members(
     world: TestWorld, more: int
 ) -> None:
-    """The player has none, but is packed as a whole because the chest has some."""
+    """The player has no invisible members, but is packed as a whole because the chest has some."""
     ann = world.login("ann")
     world.create("chest", near=ann, items=[AXE, ROPE])
 
@@ -233,7 +233,7 @@ def test_a_rollback_keeps_what_was_stored_together_with_invisible_members(
 
 
 def test_entries_of_a_new_version_lack_only_the_invisible_member(world: TestWorld) -> None:
-    """What is created meanwhile has no value, so the member needs a default to come back."""
+    """Entries created in between lack the member, so declaring it again needs a default."""
     ann = world.login("ann")
     world.put(ann, bag=[SWORD])
     with pytest.warns(UserWarning):
@@ -278,9 +278,9 @@ def test_a_large_object_is_logged_as_patches(world: TestWorld) -> None:
     images = []
 
     def image() -> Image:
-        found = world._cluster.store(int(ann.oid, 16)).image(int(ann.oid, 16))
-        assert found is not None
-        return found
+        stored_object = world._cluster.store(int(ann.oid, 16)).image(int(ann.oid, 16))
+        assert stored_object is not None
+        return stored_object
 
     encoder, backup = EntryEncoder(), {}
     with pytest.warns(UserWarning):
@@ -296,8 +296,8 @@ def test_a_large_object_is_logged_as_patches(world: TestWorld) -> None:
     loaded = Store()
     loaded.load(backup.values())
     loaded.bind(assemble([game()]).kinds)
-    found: Any = loaded.live(int(ann.oid, 16))
-    assert found.bag[0] == {"name": "thing3", "charge": 3} and len(found.bag) == 397
+    stored_object: Any = loaded.live(int(ann.oid, 16))
+    assert stored_object.bag[0] == {"name": "thing3", "charge": 3} and len(stored_object.bag) == 397
 
 
 # --- rooms ---

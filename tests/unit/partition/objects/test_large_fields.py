@@ -81,7 +81,7 @@ def limits(large: int, block: int, size: int) -> Iterator[None]:
 
 
 def whole() -> AbstractContextManager[None]:
-    """How the tests know what is right: every object is packed as a whole, and has plain maps."""
+    """The reference behavior: every object is packed as a whole, and has plain maps."""
     return limits(10**9, 1, 10**9)
 
 
@@ -103,7 +103,7 @@ def name_of(number: int) -> str:
 
 
 def insert(value: Any, at: int, entry: Any) -> None:
-    """A map has no place for it: it is added, or replaces the entry with this key."""
+    """In a map, which has no positions, the entry is added or replaces the one with its key."""
     if isinstance(value, dict):
         value[name_of(at)] = entry
     else:
@@ -151,7 +151,7 @@ def retype(entry: Any, number: int) -> None:
         entry.update(change)
 
 
-def step_on(me: Player, field: str, what: str, number: int, at: int, kept: list[Any]) -> None:
+def step_on(me: Player, field: str, what: str, number: int, at: int, retained: list[Any]) -> None:
     value = getattr(me, field)
     fresh = MAKERS[field](number)
     match what:
@@ -159,7 +159,7 @@ def step_on(me: Player, field: str, what: str, number: int, at: int, kept: list[
             insert(value, at, fresh)
         case "insert kept":
             insert(value, at, fresh)
-            kept.append(fresh)
+            retained.append(fresh)
         case "remove":
             remove(value, at)
         case "fill":
@@ -168,14 +168,14 @@ def step_on(me: Player, field: str, what: str, number: int, at: int, kept: list[
         case "spoil":
             spoil(entry_of(value, at), number)
         case "keep":
-            kept.append(entry_of(value, at))
+            retained.append(entry_of(value, at))
         case "keep all":
-            kept.append(value)
+            retained.append(value)
         case "keep inner" if isinstance(entry := entry_of(value, at), dict) and "tags" in entry:
-            kept.append(entry["tags"])
+            retained.append(entry["tags"])
         case "replace inner" if isinstance(entry := entry_of(value, at), dict) and "tags" in entry:
             entry["tags"] = copied(entry["tags"])
-            kept.append(entry["tags"])
+            retained.append(entry["tags"])
         case "retype":
             retype(entry_of(value, at), number)
         case "assign equal":
@@ -193,42 +193,46 @@ def step_on(me: Player, field: str, what: str, number: int, at: int, kept: list[
 
 
 MAP_STEPS: dict[str, Callable[[dict[str, Any], str, Any, list[Any]], Any]] = {
-    "set": lambda value, name, fresh, kept: value.__setitem__(name, fresh),
-    "delete": lambda value, name, fresh, kept: value.__delitem__(name) if name in value else None,
-    "add again": lambda value, name, fresh, kept: value.__setitem__(name, value.pop(name, fresh)),
-    "pop item": lambda value, name, fresh, kept: value.popitem() if value else None,
-    "set default": lambda value, name, fresh, kept: kept.append(value.setdefault(name, fresh)),
-    "get": lambda value, name, fresh, kept: kept.append(value.get(name)),
-    "update": lambda value, name, fresh, kept: value.update({name: fresh}, more=fresh),
-    "update with pairs": lambda value, name, fresh, kept: value.update([(name, fresh)]),
-    "clear": lambda value, name, fresh, kept: value.clear(),
-    "merge": lambda value, name, fresh, kept: kept.extend((value | {name: fresh}).values()),
-    "merge into another": lambda value, name, fresh, kept: kept.extend(({name: fresh} | value).values()),
-    "spread": lambda value, name, fresh, kept: kept.extend({**value}.values()),
-    "arguments": lambda value, name, fresh, kept: kept.extend(dict(**value).values()),
-    "copy": lambda value, name, fresh, kept: kept.extend(value.copy().values()),
-    "shallow copy": lambda value, name, fresh, kept: kept.extend(copy.copy(value).values()),
-    "deep copy": lambda value, name, fresh, kept: kept.append(copy.deepcopy(value)),
-    "pickle": lambda value, name, fresh, kept: kept.append(pickle.loads(pickle.dumps(value))),
-    "items": lambda value, name, fresh, kept: kept.extend(one for _, one in sorted(value.items(), key=str)),
-    "values": lambda value, name, fresh, kept: kept.append(next(reversed(value.values()), None)),
-    "keep view": lambda value, name, fresh, kept: kept.append(value.values()),
-    "spoil all": lambda value, name, fresh, kept: [spoil(one, 1) for one in value.values()],
-    "nothing": lambda value, name, fresh, kept: (len(value), name in value, sorted(value), repr(value)),
+    "set": lambda value, name, fresh, retained: value.__setitem__(name, fresh),
+    "delete": lambda value, name, fresh, retained: value.__delitem__(name) if name in value else None,
+    "add again": lambda value, name, fresh, retained: value.__setitem__(name, value.pop(name, fresh)),
+    "pop item": lambda value, name, fresh, retained: value.popitem() if value else None,
+    "set default": lambda value, name, fresh, retained: retained.append(value.setdefault(name, fresh)),
+    "get": lambda value, name, fresh, retained: retained.append(value.get(name)),
+    "update": lambda value, name, fresh, retained: value.update({name: fresh}, more=fresh),
+    "update with pairs": lambda value, name, fresh, retained: value.update([(name, fresh)]),
+    "clear": lambda value, name, fresh, retained: value.clear(),
+    "merge": lambda value, name, fresh, retained: retained.extend((value | {name: fresh}).values()),
+    "merge into another": lambda value, name, fresh, retained: retained.extend(
+        ({name: fresh} | value).values()
+    ),
+    "spread": lambda value, name, fresh, retained: retained.extend({**value}.values()),
+    "arguments": lambda value, name, fresh, retained: retained.extend(dict(**value).values()),
+    "copy": lambda value, name, fresh, retained: retained.extend(value.copy().values()),
+    "shallow copy": lambda value, name, fresh, retained: retained.extend(copy.copy(value).values()),
+    "deep copy": lambda value, name, fresh, retained: retained.append(copy.deepcopy(value)),
+    "pickle": lambda value, name, fresh, retained: retained.append(pickle.loads(pickle.dumps(value))),
+    "items": lambda value, name, fresh, retained: retained.extend(
+        one for _, one in sorted(value.items(), key=str)
+    ),
+    "values": lambda value, name, fresh, retained: retained.append(next(reversed(value.values()), None)),
+    "keep view": lambda value, name, fresh, retained: retained.append(value.values()),
+    "spoil all": lambda value, name, fresh, retained: [spoil(one, 1) for one in value.values()],
+    "nothing": lambda value, name, fresh, retained: (len(value), name in value, sorted(value), repr(value)),
 }
 
 
-def step_on_map(me: Player, field: str, what: str, number: int, at: int, kept: list[Any]) -> None:
+def step_on_map(me: Player, field: str, what: str, number: int, at: int, retained: list[Any]) -> None:
     value = getattr(me, field)
     if what == "merge in place":
         value |= {name_of(at): MAKERS[field](number)}
         setattr(me, field, value)
     elif what == "match":
         match value:
-            case {"n1": found, **others}:
-                kept += [found, *others.values()]
+            case {"n1": actual, **others}:
+                retained += [actual, *others.values()]
     else:
-        MAP_STEPS[what](value, name_of(at), MAKERS[field](number), kept)
+        MAP_STEPS[what](value, name_of(at), MAKERS[field](number), retained)
 
 
 STEPS = st.tuples(
@@ -269,9 +273,9 @@ class Run:
 
     def __init__(self) -> None:
         self.stage = Stage(plugin)
-        self.kept: list[Any] = []
+        self.retained: list[Any] = []
         self.changes: list[SharedChange] = []
-        """The last ones, of which clients can get one difference."""
+        """The latest changes, which can be combined into one difference for clients."""
         acts["now"] = lambda ctx, me: ctx.objects.create(Player, nick="taken") and None
         self.stage.ok("stage.do")
         for field in FIELDS:
@@ -281,7 +285,7 @@ class Run:
         def act(ctx: Context, me: Player) -> None:
             for field, what, number, at in steps:
                 step = step_on_map if what in (*MAP_STEPS, "merge in place", "match") else step_on
-                step(me, field, what, number, at, self.kept)
+                step(me, field, what, number, at, self.retained)
             if end == "clash":
                 me.nick = "taken"
             elif end == "raise":
@@ -290,7 +294,7 @@ class Run:
         acts["now"] = act
         outcome = self.stage.call("stage.do")
         error = outcome.error and (outcome.error.error, self.stage.incidents[-1:])
-        for number, one in enumerate(self.kept):  # between two callbacks, or in one for another object
+        for number, one in enumerate(self.retained):  # between two callbacks, or in one for another object
             if isinstance(one, list):
                 one.append(number)
             elif isinstance(one, dict):
@@ -304,12 +308,12 @@ class Run:
         kind = self.stage.run.plugins.kinds.by_name["player"]
         changes, self.stage.store.shared_changes = self.stage.store.shared_changes, []
         for change in changes:
-            found = change.difference(kind)
+            actual = change.difference(kind)
             expected = SharedChange(change.image, change.former).difference(kind)
-            assert exactly(found.get("set")) == exactly(expected.get("set"))
-            assert sorted(found.get("gone", [])) == sorted(expected.get("gone", []))
+            assert exactly(actual.get("set")) == exactly(expected.get("set"))
+            assert sorted(actual.get("gone", [])) == sorted(expected.get("gone", []))
             state = shared_state(kind, change.former)
-            apply(state, found)  # the same item can be inserted before or behind an equal one
+            apply(state, actual)  # the same item can be inserted before or after an equal one
             assert exactly(state) == exactly(shared_state(kind, change.image))
         self.changes += changes
         if changes:
@@ -377,7 +381,7 @@ class World:
 
 
 def test_only_changed_blocks_of_a_list_are_copied() -> None:
-    """Also after items were inserted and removed, and while a list grows."""
+    """This also holds after insertions and removals, and while a list grows."""
     world = World(20 * LARGE_LIST_ITEMS)
     for change in (
         lambda me: me.board[5_000].update(x=0),
@@ -438,17 +442,17 @@ def test_entries_of_a_large_map_keep_their_order(field: str) -> None:
 
 @pytest.mark.parametrize("reorder", [False, True])
 def test_a_large_map_that_a_plugin_keeps_is_copied(reorder: bool) -> None:
-    kept: list[dict[str, list[int]]] = []
+    retained: list[dict[str, list[int]]] = []
 
     def keep(me: Player) -> None:
-        kept.append(me.places)
+        retained.append(me.places)
         if reorder:
             me.places["n1"] = me.places.pop("n1")
 
     world = World(500)
     world.call(keep)
-    kept[0]["n2"].append(9)
-    kept[0]["later"] = [1]
+    retained[0]["n2"].append(9)
+    retained[0]["later"] = [1]
     places = world.stage.fields()["places"]
     assert places["n2"] == [2] and "later" not in places
 
@@ -460,9 +464,9 @@ def test_a_plugin_gets_ordinary_maps() -> None:
         plain = {name_of(number): number for number in range(500)}
         assert value == plain and plain == value and repr(value) == repr(plain)
         assert json.dumps(value) == json.dumps(plain)
-        made = (value.copy(), value | {}, {} | value, {**value}, dict(value), copy.copy(value))
-        made += (copy.deepcopy(value), pickle.loads(pickle.dumps(value)), value.fromkeys(["a"]))
-        assert {type(one) for one in made} == {dict}
+        copies = (value.copy(), value | {}, {} | value, {**value}, dict(value), copy.copy(value))
+        copies += (copy.deepcopy(value), pickle.loads(pickle.dumps(value)), value.fromkeys(["a"]))
+        assert {type(one) for one in copies} == {dict}
         with pytest.raises(KeyError, match="popitem"):
             type(value)().popitem()
         with pytest.raises(KeyError):
@@ -488,7 +492,7 @@ def test_an_invalid_item_is_reported_with_its_index_in_the_whole_list() -> None:
 
 
 def test_a_callback_that_runs_out_of_memory_changes_nothing() -> None:
-    """An allocation fails at each eleventh line of what stores the changes."""
+    """An allocation fails at every eleventh executed line of the code that stores the changes."""
 
     def change(me: Player) -> None:
         me.places["n3"].append(1)

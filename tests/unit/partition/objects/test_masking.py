@@ -85,7 +85,7 @@ def test_a_search_reveals_nothing_by_its_matches_or_its_cost(guess: str) -> None
 
 
 def test_undeclared_bytes_are_masked() -> None:
-    """Such as the password hashes of a kind that no attached plugin declares."""
+    """They could be the password hashes of a kind that no attached plugin declares."""
     fields = {"player": "ann", "proof": b"hash", "older": [{"proof": b"hash"}]}
     assert Masking().apply("account-name", fields) == {
         "player": "ann",

@@ -46,7 +46,7 @@ class Machine:
         self.memory = MemoryLimit(LIMIT, lambda: self.used, "group 3")
 
     def use(self, mebibytes: int) -> None:
-        """Use so much; the worker measures that once a second."""
+        """Set the memory in use, and measure it as the worker does once a second."""
         self.used = mebibytes * MIB
         self.memory.measure()
 
@@ -77,7 +77,7 @@ def test_all_calls_are_admitted_until_only_the_reserve_is_left() -> None:
 
 
 def test_a_world_that_grows_never_uses_up_the_reserve() -> None:
-    """Also in the smallest steps, and if each byte takes its place in memory for ever."""
+    """This holds even for the smallest steps, and if memory is never released."""
     machine = Machine()
     memory = machine.memory
     stored = 0

@@ -33,8 +33,8 @@ def test_a_fast_field_is_transient_and_the_others_are_stored() -> None:
     assert [one.name for one in kind.shared] == ["ends", "hands"]
     assert [one.name for one in kind.fast] == ["pawns"]
     assert kind.stored == ("ends", "hands", "seed") and kind.transients == ("pawns", "mood")
-    made: Any = kind.make(1, "", {})
-    assert made.ends == 0.0 and made.pawns == {} and made.hands == {}
+    instance: Any = kind.make(1, "", {})
+    assert instance.ends == 0.0 and instance.pawns == {} and instance.hands == {}
 
 
 @pytest.mark.parametrize(

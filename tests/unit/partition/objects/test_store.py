@@ -119,13 +119,13 @@ def test_an_interrupted_lookup_continues_where_it_was(store: Store) -> None:
         before = sys.gettrace()
         sys.settrace(interrupt)
         try:
-            found = index.holders("colour", "1", 3)
+            holders = index.holders("colour", "1", 3)
             break
         except TimeoutError:
             assert attempts < 100
         finally:
             sys.settrace(before)
-    assert attempts > 3 and found == {oid(number) for number in range(1, 30, 3)}
+    assert attempts > 3 and holders == {oid(number) for number in range(1, 30, 3)}
     store.check_invariants()
 
 

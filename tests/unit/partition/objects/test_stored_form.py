@@ -63,7 +63,7 @@ def test_an_image_is_one_map_that_fills_its_bytes() -> None:
     "stale", [[{"text": "x" * 100}], [SWORD, SWORD], ["bag"], [7, {"a": [1]}, None]], ids=repr
 )
 def test_an_object_after_stale_bytes_is_recovered(stale: list[Any]) -> None:
-    """Every result that the packer could not return was whole."""
+    """The stale bytes were always complete outputs of the packer."""
     assert read_fields(image(packed(*stale, SWORD))) == SWORD
 
 

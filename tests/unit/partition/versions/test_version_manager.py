@@ -49,7 +49,7 @@ class World:
         self.manager = self.started()
 
     def started(self) -> VersionManager:
-        """A worker that starts with the state as it is."""
+        """The version manager of a worker that starts from the current state."""
         versions = new_version_manager(self.config, self.node, 0)
         versions.load_configured()
         versions.load_from(self.store)
@@ -77,16 +77,16 @@ class World:
 
     def runs(self) -> str:
         """The version whose code runs."""
-        found: str = self.manager.current.table.methods["pet.version"].function(None, None)
-        return found
+        version: str = self.manager.current.table.methods["pet.version"].function(None, None)
+        return version
 
 
 @pytest.fixture
 def world(config: ClusterConfig, tmp_path: Path) -> Iterator[World]:
-    made = World(config, tmp_path / "n1")
-    made.manager.store_plugin_set(made.store, made.system_objects)
-    yield made
-    made.manager.current.plugin_set.check_invariants()
+    world = World(config, tmp_path / "n1")
+    world.manager.store_plugin_set(world.store, world.system_objects)
+    yield world
+    world.manager.current.plugin_set.check_invariants()
 
 
 def modules() -> int:
@@ -364,14 +364,14 @@ def test_a_reload_names_stored_fields_that_become_invisible(world: World, tmp_pa
         world.manager.plan(plan, world.manager.plan_input(world.store)).invisible == ()
     )  # nothing is stored
     stored(world, 1, name="rex", noise=3)
-    (found,) = world.change("reload", "pets", newer)["invisible"]
-    assert (found["kind"], found["field"], found["objects"], found["successor"]) == (
+    (invisible,) = world.change("reload", "pets", newer)["invisible"]
+    assert (invisible["kind"], invisible["field"], invisible["objects"], invisible["successor"]) == (
         "pet",
         "noise",
         1,
         "volume",
     )
-    assert 'plugin.migrate("pet", to=2, renamed={"noise": "volume"})' in found["text"]
+    assert 'plugin.migrate("pet", to=2, renamed={"noise": "volume"})' in invisible["text"]
     line = '\nplugin.migrate("pet", to=2, renamed={"noise": "volume"})\n'
     plugin_folder(newer, "pets", renamed.replace("schema=1", "schema=2") + line, version="2.1")
     result = world.change("reload", "pets", newer)
