@@ -17,7 +17,7 @@ from typing import Any
 from tests.compatibility.external_names import Name, record
 from tests.integration.cluster import PATIENT, Cluster, new_cluster, wait_for
 from tests.integration.voices import login
-from tests.unit.partition.plugin_folders import plugin_folder
+from tests.support.plugin_folders import plugin_folder
 
 GAME = """
 from connserver.parts import Chat, Leaderboard, Ranking

@@ -21,8 +21,8 @@ from websockets.typing import Origin
 from connserver.storage.embedded import PORT, USER
 from tests.integration.cluster import Cluster, new_cluster, wait_for
 from tests.integration.voices import login, names_in_groups
+from tests.support.plugin_folders import plugin_folder
 from tests.support.ports import free_port
-from tests.unit.partition.plugin_folders import plugin_folder
 
 pytestmark = pytest.mark.integration
 

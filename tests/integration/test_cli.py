@@ -19,7 +19,7 @@ from connserver.cli import COMMANDS
 from tests.integration.cluster import Cluster, new_cluster, wait_for
 from tests.integration.forked import run_command
 from tests.integration.voices import login
-from tests.unit.partition.plugin_folders import plugin_folder
+from tests.support.plugin_folders import plugin_folder
 
 pytestmark = pytest.mark.integration
 

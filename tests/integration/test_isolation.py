@@ -16,7 +16,7 @@ import pytest
 
 from tests.integration.cluster import PATIENT, Cluster, new_cluster, wait_for
 from tests.integration.voices import Message, login, names_in_groups
-from tests.unit.partition.plugin_folders import plugin_folder
+from tests.support.plugin_folders import plugin_folder
 
 pytestmark = pytest.mark.integration
 

@@ -15,7 +15,7 @@ from connserver.protocol.ids import even_groups, named_id
 from tests.integration.cluster import Cluster, new_cluster, wait_for
 from tests.integration.crowd import Crowd
 from tests.integration.voices import login, names_in_groups
-from tests.unit.partition.plugin_folders import plugin_folder
+from tests.support.plugin_folders import plugin_folder
 
 pytestmark = pytest.mark.integration
 

@@ -15,7 +15,7 @@ from partition.objects.store import Store
 from partition.plugin_commands import PLUGIN_CHECK, PLUGIN_SET, PluginCommands
 from partition.testing import TestWorld
 from partition.versions.version_manager import VersionManager, new_version_manager
-from tests.unit.partition.plugin_folders import plugin_folder
+from tests.support.plugin_folders import plugin_folder
 
 RINKS = ("rink:north", "rink:south", "rink:west")
 

@@ -20,7 +20,7 @@ from connserver.config import ClusterConfig
 from connserver.errors import OUTCOME_UNKNOWN, OUTCOME_UNKNOWN_CHECK_FIRST, TRY_AGAIN, ClusterError
 from connserver.plugin.invisible_fields import InvisibleField
 from connserver.protocol.ids import Groups, even_groups
-from tests.unit.partition.plugin_folders import plugin_folder
+from tests.support.plugin_folders import plugin_folder
 
 NODES = ("n1", "n2", "n3")
 

@@ -26,7 +26,7 @@ from partition.objects.masking import MASK, Masking
 from partition.objects.store import Store
 from partition.versions.plugin_set import read_code
 from partition.versions.version_manager import PluginChange, VersionManager, new_version_manager
-from tests.unit.partition.plugin_folders import DOWN, UP, pets, plugin_folder
+from tests.support.plugin_folders import DOWN, UP, pets, plugin_folder
 
 OID = 1 << 20
 
