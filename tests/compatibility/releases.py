@@ -62,31 +62,31 @@ class Release:
     def write_files(self, page: str, folder: Path) -> set[str]:
         """Write or extend the files as the commands of a page do (`cat >name <<'END'`, `cat >>`); returns
         their names."""
-        found = re.findall(
+        heredocs = re.findall(
             r"^cat >(>?) ?(\S+) <<'(\w+)'\n(.*?\n)\3$",
             (self.folder / page).read_text(),
             re.MULTILINE | re.DOTALL,
         )
-        for more, name, _, text in found:
+        for more, name, _, text in heredocs:
             with (folder / name).open("a" if more else "w") as file:
                 file.write(text)
-        return {name for _, name, _, _ in found}
+        return {name for _, name, _, _ in heredocs}
 
 
 def run_python(
     *arguments: str | Path,
     environment: Mapping[str, str] | None = None,
     folder: Path | None = None,
-    given: str = "",
+    stdin: str = "",
 ) -> subprocess.CompletedProcess[str]:
     """Run Python with today's code, or with that of a release if `environment` is `Release.environment`."""
-    kept = {name: value for name, value in os.environ.items() if not name.startswith(("CS_", "PYTEST_"))}
-    kept.pop("PYTHONPATH", None)
+    inherited = {name: value for name, value in os.environ.items() if not name.startswith(("CS_", "PYTEST_"))}
+    inherited.pop("PYTHONPATH", None)
     return subprocess.run(
         [sys.executable, *map(str, arguments)],
         cwd=folder,
-        env={**kept, "NO_COLOR": "1", **(environment or {})},
-        input=given,
+        env={**inherited, "NO_COLOR": "1", **(environment or {})},
+        input=stdin,
         capture_output=True,
         text=True,
         timeout=600,
@@ -104,7 +104,7 @@ def run_commands(
     commands: Iterable[Sequence[str | Path]], environment: Mapping[str, str] | None = None
 ) -> list[Any]:
     """Run `cs-cluster` commands in one process, and return their --json output."""
-    given = json.dumps([[str(word) for word in command] for command in commands])
-    found = json.loads(output_of(run_python("-P", COMMANDS, environment=environment, given=given)))
-    assert isinstance(found, list)
-    return found
+    stdin = json.dumps([[str(word) for word in command] for command in commands])
+    outputs = json.loads(output_of(run_python("-P", COMMANDS, environment=environment, stdin=stdin)))
+    assert isinstance(outputs, list)
+    return outputs

@@ -39,7 +39,7 @@ def test_accounts_survive_an_upgrade_a_rollback_and_the_finished_upgrade(
     def play(environment: dict[str, str] | None, *steps: tuple[str, str, str, dict[str, Any]]) -> Any:
         program = Path(__file__).with_name("account_world.py")
         arguments = ("-P", program, tmp_path / "world", provider.address)
-        return json.loads(output_of(run_python(*arguments, environment=environment, given=json.dumps(steps))))
+        return json.loads(output_of(run_python(*arguments, environment=environment, stdin=json.dumps(steps))))
 
     token = {"token": provider.token(iss="issuer", aud="web")}
     assert play(
@@ -110,7 +110,7 @@ def test_players_sign_in_while_groups_run_different_releases(
         ann, token = register(world, "ann"), provider.token(iss="issuer", aud="web")
         for client in (ann, open_as(world, "tablet")):
             assert outcome(ask(world, client, "connect", token=token)) == ANN
-        assert [enter(world, "phone", "ann", given) for given in (NEW, PASSWORD)] == ["wrong", ANN]
+        assert [enter(world, "phone", "ann", password) for password in (NEW, PASSWORD)] == ["wrong", ANN]
         assert outcome(ask(world, ann, "change", old=PASSWORD, new=NEW)) == "ok"
         assert not can_open(world, "phone", ANN) and enter(world, "phone", "ann", NEW) == ANN
     assert not world.incidents

@@ -16,8 +16,8 @@ CLIENT = Path(__file__).with_name("client.py")
 
 
 def test_a_client_can_read_maps_with_any_keys(release: Release) -> None:
-    def client(given: str = "") -> list[Any]:
-        done = run_python("-P", CLIENT, environment=release.environment, given=given)
+    def client(stdin: str = "") -> list[Any]:
+        done = run_python("-P", CLIENT, environment=release.environment, stdin=stdin)
         return [json.loads(line) for line in output_of(done).splitlines()]
 
     (hello,) = client()

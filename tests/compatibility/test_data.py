@@ -97,16 +97,16 @@ def past(release: Release) -> Iterator[Past]:
     with new_cluster(nodes=1, groups=GROUPS, plugins=plugins, more=SETTINGS, database=False) as cluster:
         cluster.environment = release.environment
         cluster.up()
-        made = Past(cluster)
+        record = Past(cluster)
         if (release.folder / "connserver/parts").exists():
-            play(made)
-        live(made)
-        leave_work_undone(made)
+            play(record)
+        live(record)
+        leave_work_undone(record)
         copy_as_killed(cluster)
         assert cluster.down() == 0
         (cluster.folder / "state").rename(cluster.folder / STOPPED)
-        assert made.code and all(Path(file).is_relative_to(release.folder) for file in made.code)
-        yield made
+        assert record.code and all(Path(file).is_relative_to(release.folder) for file in record.code)
+        yield record
 
 
 def attach(past: Past, name: str) -> None:
@@ -204,7 +204,7 @@ def copy_as_killed(cluster: Cluster) -> None:
 def suspended(process: psutil.Process) -> list[psutil.Process]:
     """Suspend a process before its children, so that it neither starts new ones nor notices their end."""
     process.suspend()
-    return [process, *(one for child in process.children() for one in suspended(child))]
+    return [process, *(descendant for child in process.children() for descendant in suspended(child))]
 
 
 # --- today --------------------------------------------------------------------------------------------
@@ -248,10 +248,10 @@ def lost(then: Any, now: Any, path: str = "") -> list[str]:
     """Return the values of a document that another one lacks. The other may have additional values."""
     if isinstance(then, dict) and isinstance(now, dict):
         return [
-            found
+            loss
             for name, value in then.items()
             if name not in MAY_DIFFER
-            for found in (lost(value, now[name], f"{path}.{name}") if name in now else [f"{path}.{name}"])
+            for loss in (lost(value, now[name], f"{path}.{name}") if name in now else [f"{path}.{name}"])
         ]
     if isinstance(then, list) and isinstance(now, list) and then and isinstance(then[0], dict):
         return [f"{path}: {row}" for row in then if all(lost(row, other) for other in now)]
@@ -262,12 +262,12 @@ def keys(document: Any, path: str = "") -> set[str]:
     """The paths of all keys."""
     if isinstance(document, dict):
         return {
-            found
+            key_path
             for name, value in document.items()
-            for found in {f"{path}.{name}"} | keys(value, f"{path}.{name}")
+            for key_path in {f"{path}.{name}"} | keys(value, f"{path}.{name}")
         }
     if isinstance(document, list):
-        return {found for value in document for found in keys(value, path)}
+        return {key_path for value in document for key_path in keys(value, path)}
     return set()
 
 

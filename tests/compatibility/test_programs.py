@@ -29,8 +29,8 @@ def run_tests(folder: Path, *tests: Path) -> int:
     """Run tests with the current code and return how many passed. Raise AssertionError if one fails."""
     options = ("-q", "-p", "no:cacheprovider", "--import-mode=importlib", "-k", f"not {QUOTES}")
     done = run_python("-m", "pytest", *options, *tests, folder=folder)
-    found = re.search(r"(\d+) passed", output_of(done))
-    return int(found[1]) if found else 0
+    summary = re.search(r"(\d+) passed", output_of(done))
+    return int(summary[1]) if summary else 0
 
 
 @pytest.mark.parametrize("release", SAMPLES, indirect=True)
@@ -78,9 +78,9 @@ def test_a_new_game_and_the_tutorials_pass_their_tests(release: Release, tmp_pat
     new.parent.mkdir()
     game.parent.mkdir()
     page = (release.folder / "docs/tutorial.md").read_text()
-    found = re.search(r"^\$ \./cs new bazaar(.*)$", page, re.MULTILINE)
-    assert found is not None
-    run_commands([("new", new), ("new", game, *found[1].split())], release.environment)
+    command = re.search(r"^\$ \./cs new bazaar(.*)$", page, re.MULTILINE)
+    assert command is not None
+    run_commands([("new", new), ("new", game, *command[1].split())], release.environment)
     written = release.write_files("docs/tutorial.md", game)
     assert "plugin/main.py" in written and any(name.startswith("tests/") for name in written)
     assert run_tests(tmp_path, new / "tests", game / "tests") >= 5

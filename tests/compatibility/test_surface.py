@@ -34,8 +34,8 @@ MODULES = ("connserver", "connserver.plugin", "connserver.parts", "partition.tes
 def surfaces(release: Release) -> tuple[dict[str, Any], dict[str, Any]]:
     """Return the public names and commands of the release and of the current code."""
     names = json.dumps(MODULES)
-    then = json.loads(output_of(run_python("-P", DESCRIBE, environment=release.environment, given=names)))
-    now = json.loads(output_of(run_python("-P", DESCRIBE, given=names)))
+    then = json.loads(output_of(run_python("-P", DESCRIBE, environment=release.environment, stdin=names)))
+    now = json.loads(output_of(run_python("-P", DESCRIBE, stdin=names)))
     assert Path(then["origin"]).is_relative_to(release.folder)
     assert Path(now["origin"]).is_relative_to(ROOT)
     return then, now

@@ -49,7 +49,9 @@ class Stage:
     def __init__(self, plugin: Path | Plugin) -> None:
         self.world = TestWorld([plugin], secrets={"PAY_SECRET": SECRET})
         self.cluster = self.world._cluster
-        self.plausible = defaultdict[str, list[Any]](list, {name: [*one] for name, one in PLAUSIBLE.items()})
+        self.plausible = defaultdict[str, list[Any]](
+            list, {name: [*values] for name, values in PLAUSIBLE.items()}
+        )
         self.requests: dict[tuple[str, str], dict[str, Any]] = {}
         self.undeclared: dict[str, dict[str, Any]] = {}
         self.staff, self.guest, self.bystander = self.players = [

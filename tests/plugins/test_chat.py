@@ -31,10 +31,10 @@ def code(reply: dict[str, Any]) -> Any:
 
 def events(client: Client, kind: str = "") -> list[dict[str, Any]]:
     """Return a client's channel events of one kind, and its direct messages."""
-    found = [
+    selected = [
         event for event in client.events() if event["msg"] != "room.shared"
     ]  # that a member is in a room
-    return [event for event in found if not kind or kind in (event["msg"], event.get("event"))]
+    return [event for event in selected if not kind or kind in (event["msg"], event.get("event"))]
 
 
 def test_members_receive_all_texts_in_one_order(world: TestWorld) -> None:
@@ -106,8 +106,8 @@ def test_the_topic_is_kept(world: TestWorld) -> None:
 def test_direct_messages_wait_for_absent_users(world: TestWorld) -> None:
     ann, dora = world.login("ann"), world.login("dora")
     ok(ann.call("chat.tell", to="user:dora", text="one"))
-    (told,) = events(dora, "chat.told")
-    assert (told["sender"], told["text"]) == ("ann", "one")
+    (delivered,) = events(dora, "chat.told")
+    assert (delivered["sender"], delivered["text"]) == ("ann", "one")
     world.drop(dora)
     world.advance(130)
     ok(ann.call("chat.tell", to=dora.oid, text="two"))

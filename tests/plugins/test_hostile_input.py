@@ -163,8 +163,8 @@ class Attack:
             for parameter in target.parameters
         ]
         for values in product(*options):
-            given = zip(target.parameters, values, strict=True)
-            fields = {**dict(target.fixed), **{one.name: value for one, value in given if value is not ...}}
+            pairs = zip(target.parameters, values, strict=True)
+            fields = {**dict(target.fixed), **{one.name: value for one, value in pairs if value is not ...}}
             if self.run(f"{target.msg} {_shown(fields)}", partial(self.call, client, target.msg, fields)):
                 return fields
         return None
@@ -218,10 +218,12 @@ def attack_methods(game: str, attack: Attack) -> list[Callable[[], bool]]:
     stage, calls = attack.stage, list[Callable[[], bool]]()
     targets, succeeded = list(targets_of(game, stage)), set(NEVER_SUCCEED.get(game, ()))
     for target in targets:
-        found = {client: attack.plausible_call(client, target) for client in (stage.guest, stage.staff)}
-        able = {client: fields for client, fields in found.items() if fields is not None}
+        calls_by_client = {
+            client: attack.plausible_call(client, target) for client in (stage.guest, stage.staff)
+        }
+        able = {client: fields for client, fields in calls_by_client.items() if fields is not None}
         first, usual = next(iter(able.items()), (stage.guest, dict(target.fixed)))
-        for client in (first,) if target.is_sampled else found:
+        for client in (first,) if target.is_sampled else calls_by_client:
             stride = 1 if client is first and not target.is_sampled else SAMPLE_STRIDE
             attack.mutate(client, target, able.get(client, usual), stride)
         calls += [partial(attack.call, client, target.msg, fields) for client, fields in able.items()]
@@ -279,8 +281,11 @@ def attack_routes(attack: Attack) -> None:
         def send(
             body: bytes, query: str = "", route: tuple[str, str] = (method, path), **headers: str
         ) -> bool:
-            given = {**stage.signed(body), **{name.replace("_", "-"): text for name, text in headers.items()}}
-            return stage.world.http(route[0], route[1] + query, body=body, headers=given).status < 300
+            all_headers = {
+                **stage.signed(body),
+                **{name.replace("_", "-"): text for name, text in headers.items()},
+            }
+            return stage.world.http(route[0], route[1] + query, body=body, headers=all_headers).status < 300
 
         valid = stage.requests[method, path]
         body = json.dumps(valid).encode()
@@ -318,7 +323,7 @@ def _measurable(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     and garbage collection of other tests' objects."""
     monkeypatch.setattr(Group, "check_invariants", lambda group: None)
     cheap = {"iterations": 1, "lanes": 1, "memory_cost": 8}
-    monkeypatch.setattr(argon2, "Argon2id", lambda real=argon2.Argon2id, **given: real(**given | cheap))
+    monkeypatch.setattr(argon2, "Argon2id", lambda real=argon2.Argon2id, **options: real(**options | cheap))
     alarm = signal.getsignal(signal.SIGALRM)
     gc.freeze()
     yield

@@ -26,10 +26,10 @@ class Table(RoomObject):
 
     @method("table.kick")
     def kick(self, ctx: Context, member: Member, name: str) -> None:
-        for one in ctx.room().members():
-            if one.name == name:
+        for other in ctx.room().members():
+            if other.name == name:
                 self.kicked.append(name)
-                ctx.room().leave(one.user)
+                ctx.room().leave(other.user)
 
 
 @plugin.room("duel", members=(2, 2))
@@ -115,7 +115,11 @@ class Evening:
                     assert state == self.state(name), (player.user, name)
         for user in {player.user for player in self.players}:
             duels = {
-                room for one in self.players if one.user == user for room in one.rooms if "duel:" in room
+                room
+                for client in self.players
+                if client.user == user
+                for room in client.rooms
+                if "duel:" in room
             }
             assert len(duels) <= 1, (user, duels)
 
@@ -124,9 +128,9 @@ class Evening:
         for group in self.mesh.members:
             room = group.rooms.get(name)
             if room is not None:
-                one = group.store.live(room.object)
-                assert one is not None
+                room_object = group.store.live(room.object)
+                assert room_object is not None
                 kind = group.plugins.rooms[room.kind].kind
                 assert kind is not None
-                return {field.name: one.__dict__[field.name] for field in kind.shared}
+                return {field.name: room_object.__dict__[field.name] for field in kind.shared}
         raise AssertionError(name)

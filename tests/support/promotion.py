@@ -36,8 +36,8 @@ class Promoted:
         self._replication = ReplicationConfig(durability=durability)
         self.loop = Loop()
         self.incidents: list[str] = []
-        vars(self.loop)["call_soon_threadsafe"] = lambda call, *given: self.loop.call_soon(
-            lambda: call(*given)
+        vars(self.loop)["call_soon_threadsafe"] = lambda call, *arguments: self.loop.call_soon(
+            lambda: call(*arguments)
         )
         self.note = NoteReader(folder / "note")
         backup = backup or Backup(Store(), 0, 1, 10, Archive())
@@ -62,7 +62,7 @@ class Promoted:
             report=lambda text: "",
         )
         plugins = SimpleNamespace(current=SimpleNamespace(table=table, time_limits=TimeLimits({}, 0.05)))
-        made: Any = (self.loop, None, config, "n1", 0, plugins, incidents, RunningNote(folder / "note"))
+        services: Any = (self.loop, None, config, "n1", 0, plugins, incidents, RunningNote(folder / "note"))
         nothing = lambda *_: None  # noqa: E731
         more: Any = (nothing, 1, route, lambda: 1000.0, SimpleNamespace(), self.reading.append, nothing)
-        return WorkerServices(*made, *more)
+        return WorkerServices(*services, *more)

@@ -139,8 +139,8 @@ async def carry_out(
             return {"ok": played.open[:1]}
         case "wait":
             return await later.pop(step["for"])
-    given = {name: value for name, value in step.items() if name not in ("later", "gives")}
-    doing = asyncio.create_task(driver.do({**given, "gateways": [address]}))
+    arguments = {name: value for name, value in step.items() if name not in ("later", "gives")}
+    doing = asyncio.create_task(driver.do({**arguments, "gateways": [address]}))
     if "later" in step:
         later[step["later"]] = doing
         await asyncio.sleep(0)  # the driver gets it before the ping
@@ -153,9 +153,9 @@ async def carry_out(
 def rounded(value: Any) -> Any:
     """Round floats, because positions accumulate rounding errors."""
     if isinstance(value, dict):
-        return {name: rounded(one) for name, one in value.items()}
+        return {name: rounded(item) for name, item in value.items()}
     if isinstance(value, list):
-        return [rounded(one) for one in value]
+        return [rounded(item) for item in value]
     return round(value, 6) if isinstance(value, float) else value
 
 
