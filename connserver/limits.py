@@ -224,11 +224,11 @@ INITIAL_STATE_BYTES_PER_S = 1 << 20
 state of a large game every second.
 """
 INITIAL_STATE_BURST_BYTES = 8 << 20
-"""Burst of initial state per user, such as twice the histories of 50 rooms. Beyond this, joins are delayed.
-"""
+"""Burst of initial state per user, such as twice the histories of 50 rooms. Further joins are delayed."""
 INITIAL_STATE_MAX_BYTES = 32 << 20
-"""So much of it from the rooms of one group, which do not know whether the joins had to wait. Then they are
-refused."""
+"""Hard limit on a user's initial state from the rooms of one group, which cannot know whether the joins were
+delayed. Further joins are rejected.
+"""
 SLOW_CALLBACK_MS = 20.0
 """A callback that takes longer is logged: all other callbacks of the worker had to wait."""
 TRACEBACK_CHARS = 16_384

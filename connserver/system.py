@@ -145,8 +145,8 @@ def descriptor_path(descriptor: int) -> str:
 
 def user_cache_directory() -> Path:
     """$XDG_CACHE_HOME if it is an absolute path, else ~/.cache. RuntimeError if the user has no home."""
-    given = Path(os.environ.get("XDG_CACHE_HOME", ""))
-    return given if given.is_absolute() else Path.home() / ".cache"
+    configured = Path(os.environ.get("XDG_CACHE_HOME", ""))
+    return configured if configured.is_absolute() else Path.home() / ".cache"
 
 
 def raise_open_files_limit(wanted: int) -> int:

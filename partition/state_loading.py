@@ -218,7 +218,7 @@ class _SnapshotFetch:
             identity,
             endpoint,
             self._received,
-            on_piece=lambda: self._receiver.hears(loop.time()),
+            on_chunk=lambda: self._receiver.hears(loop.time()),
         )
         self._timer = loop.call_soon(self._tick)
 

@@ -20,13 +20,13 @@ from connserver.errors import ConfigError, Fault
 from connserver.transport.security import is_exposed
 from connserver.util.text_file import decode_text, secret_forms, versions
 
-SECRET_BYTES: Final = 32
+MIN_SECRET_BYTES: Final = 32
 """Shortest HMAC secret: RFC 7518 requires as many bytes as the hash has."""
 
 MAX_KEYS: Final = 100
-"""Keys of a JWKS; providers have two to four."""
+"""Maximum number of keys read from a JWKS. Providers have two to four."""
 
-MAX_TRIED: Final = 20
+MAX_KEYS_PER_TOKEN: Final = 20
 """Keys that are tried with one token: each takes up to half a millisecond."""
 
 EXPOSED: Final = "other users can read the secret for logins, which the next release refuses"
@@ -42,7 +42,7 @@ _READERS: Final[dict[str, Callable[[bytes], Key]]] = {
 }
 """The function that reads a single key, by the first two letters of an algorithm of RFC 7518 or RFC 8037."""
 
-UNREADABLE: Final = (JoseError, ValueError, TypeError, KeyError, AttributeError, RecursionError)
+PARSE_ERRORS: Final = (JoseError, ValueError, TypeError, KeyError, AttributeError, RecursionError)
 """The exceptions that joserfc raises for malformed keys and tokens."""
 
 log = telemetry.get_logger(__name__)
@@ -71,20 +71,20 @@ class KeySource(Protocol):
         """Block until a fetch in progress has finished. Never call this on a gateway's event loop."""
 
 
-def fitting(keys: Iterable[Key], algorithm: str, kid: str | None) -> list[Key]:
+def matching_keys(keys: Iterable[Key], algorithm: str, kid: str | None) -> list[Key]:
     """Return the keys for this algorithm: those with this `kid` first, then those without one.
 
     If `kid` is None, all keys for the algorithm match.
     """
-    found, model = [], JWSRegistry.algorithms[algorithm]
+    matches, model = [], JWSRegistry.algorithms[algorithm]
     for key in keys:
         try:
             model.check_key(key)
         except JoseError:
             continue
         if kid is None or key.kid in (None, kid):
-            found.append(key)
-    return sorted(found, key=lambda key: key.kid != kid)[:MAX_TRIED]
+            matches.append(key)
+    return sorted(matches, key=lambda key: key.kid != kid)[:MAX_KEYS_PER_TOKEN]
 
 
 class FileKeys:
@@ -97,23 +97,23 @@ class FileKeys:
         if config.secret_file is None:
             raise _fault("cluster.toml", f"[auth]: provider {config.provider!r} needs `secret_file`")
         self._file, self._algorithms = config.secret_file, algorithms
-        self._may_be_set = config.provider == "jwt"
+        self._allows_jwks = config.provider == "jwt"
         self._version = versions([self._file])
         self._keys = self._read()
-        self.problem = self._exposure()
+        self.problem = self._exposure_warning()
 
     def find(self, algorithm: str, kid: str | None) -> list[Key]:
         """See KeySource."""
-        return fitting(self._keys, algorithm, kid)
+        return matching_keys(self._keys, algorithm, kid)
 
     def renew(self, algorithm: str, kid: str | None, has_signed: Callable[[Key], bool], wall: float) -> None:
         """See KeySource. The file is read again at intervals only."""
 
     def refresh(self, wall: float) -> None:
         """See KeySource."""
-        found = versions([self._file])
-        if found == self._version:
-            self.problem = self._exposure()
+        version = versions([self._file])
+        if version == self._version:
+            self.problem = self._exposure_warning()
             return
         try:
             self._keys = self._read()
@@ -123,13 +123,13 @@ class FileKeys:
                 log.warning("auth.keys_not_changed", reason=str(error))
             self.problem = problem
             return
-        self._version, self.problem = found, self._exposure()
+        self._version, self.problem = version, self._exposure_warning()
         log.info("auth.keys_changed", file=str(self._file))
 
     def wait(self) -> None:
         """See KeySource. Keys from a file are always available."""
 
-    def _exposure(self) -> str:
+    def _exposure_warning(self) -> str:
         """Return a warning if other users can read a shared secret, which would let them log in as anyone."""
         if not any(isinstance(key, OctKey) for key in self._keys):
             return ""
@@ -143,46 +143,46 @@ class FileKeys:
     def _read(self) -> tuple[Key, ...]:
         try:
             content = self._file.read_bytes()
-            if self._may_be_set and isinstance(_json(content), dict):
-                keys = read_set(content)
-                if not any(fitting(keys, name, None) for name in self._algorithms):
+            if self._allows_jwks and isinstance(_parse_json(content), dict):
+                keys = parse_jwks(content)
+                if not any(matching_keys(keys, name, None) for name in self._algorithms):
                     raise ValueError(f"none of its keys fits jwt_algorithms {list(self._algorithms)}")
                 return keys
-            return _single(content, self._algorithms)
-        except (OSError, *UNREADABLE) as error:
-            what = str(error) if isinstance(error, (OSError, ValueError)) else type(error).__name__
-            raise _fault(str(self._file), f"cannot be used as the key for logins: {what}") from None
+            return _parse_single_key(content, self._algorithms)
+        except (OSError, *PARSE_ERRORS) as error:
+            reason = str(error) if isinstance(error, (OSError, ValueError)) else type(error).__name__
+            raise _fault(str(self._file), f"cannot be used as the key for logins: {reason}") from None
 
 
-def read_set(content: bytes) -> tuple[Key, ...]:
+def parse_jwks(content: bytes) -> tuple[Key, ...]:
     """The usable keys of a JWKS; ValueError says why there is none.
 
     Google also publishes its keys as a map of `kid` to certificate, which is read, too.
     """
-    document = _json(content)
+    document = _parse_json(content)
     if not isinstance(document, dict):
         raise ValueError("it is not a JWKS but " + ("other JSON" if document is not None else "no JSON"))
     entries = document.get("keys")
     if isinstance(entries, list):
-        keys = [_imported(JWKRegistry.import_key, entry) for entry in entries[:MAX_KEYS]]
+        keys = [_try_import(JWKRegistry.import_key, entry) for entry in entries[:MAX_KEYS]]
     elif str(next(iter(document.values()), "")).startswith("-----BEGIN CERTIFICATE-----"):
         pairs = list(document.items())[:MAX_KEYS]
-        keys = [_imported(RSAKey.import_key, pem, {"kid": kid}) for kid, pem in pairs]
+        keys = [_try_import(RSAKey.import_key, pem, {"kid": kid}) for kid, pem in pairs]
     elif isinstance(address := document.get("jwks_uri"), str):
         raise ValueError(f"it describes the provider; write the address in its jwks_uri: {address[:200]!a}")
     else:
         raise ValueError('it is not a JWKS, which has the form {"keys": [...]}')
-    found = tuple(key for key in keys if key is not None and not _is_short(key))
-    if not found:
+    usable = tuple(key for key in keys if key is not None and not _is_short(key))
+    if not usable:
         raise ValueError("it is a JWKS without a usable key")
-    return found
+    return usable
 
 
 def _is_short(key: Key) -> bool:
-    return isinstance(key, OctKey) and len(key.raw_value) < SECRET_BYTES
+    return isinstance(key, OctKey) and len(key.raw_value) < MIN_SECRET_BYTES
 
 
-def _json(content: bytes) -> Any:
+def _parse_json(content: bytes) -> Any:
     """Parse JSON; return None if it is invalid."""
     try:
         return json.loads(decode_text(content))
@@ -190,15 +190,15 @@ def _json(content: bytes) -> Any:
         return None
 
 
-def _imported(read: Callable[..., Key], *arguments: Any) -> Key | None:
+def _try_import(read: Callable[..., Key], *arguments: Any) -> Key | None:
     """A key of a set; None if it is of an unknown kind, which RFC 7517 says to ignore."""
     try:
         return read(*arguments)
-    except UNREADABLE:
+    except PARSE_ERRORS:
         return None
 
 
-def _single(content: bytes, algorithms: tuple[str, ...]) -> tuple[Key, ...]:
+def _parse_single_key(content: bytes, algorithms: tuple[str, ...]) -> tuple[Key, ...]:
     """Read a file that is not a JWKS, and so holds a public key or a shared secret.
 
     A secret yields one key for each way in which other programs may have read the file.
@@ -209,19 +209,19 @@ def _single(content: bytes, algorithms: tuple[str, ...]) -> tuple[Key, ...]:
     forms = secret_forms(content)
     if "HS" not in kinds:
         pem = next((form for form in forms if form.startswith(b"-----BEGIN")), forms[0])
-        read = [_imported(reader, pem) for reader in {_READERS[kind] for kind in kinds}]
-        found = [key for key in read if key is not None]
-        if not any(fitting(found, name, None) for name in algorithms):
+        imported = [_try_import(reader, pem) for reader in {_READERS[kind] for kind in kinds}]
+        keys = [key for key in imported if key is not None]
+        if not any(matching_keys(keys, name, None) for name in algorithms):
             raise ValueError(f"it has no public key for jwt_algorithms {list(algorithms)}")
-        return tuple(found)
-    if len(forms[0]) < SECRET_BYTES:
-        raise ValueError(f"the secret must have at least {SECRET_BYTES} bytes")
+        return tuple(keys)
+    if len(forms[0]) < MIN_SECRET_BYTES:
+        raise ValueError(f"the secret must have at least {MIN_SECRET_BYTES} bytes")
     if any(form.startswith(b"-----BEGIN") for form in forms):
         raise ValueError(
             'the file holds a PEM key, but HS… needs a shared secret; write jwt_algorithms = ["RS256"] or '
             "what the tokens are signed with"
         )
-    return tuple(OctKey.import_key(form) for form in forms if len(form) >= SECRET_BYTES)
+    return tuple(OctKey.import_key(form) for form in forms if len(form) >= MIN_SECRET_BYTES)
 
 
 def _fault(file: str, message: str) -> ConfigError:

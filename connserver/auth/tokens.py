@@ -22,34 +22,34 @@ from joserfc.registry import HeaderParameter
 
 from connserver.auth.identity import UserIdentity, user_name
 from connserver.auth.jwks import FetchedKeys
-from connserver.auth.keys import UNREADABLE, FileKeys, Key, KeySource
+from connserver.auth.keys import PARSE_ERRORS, FileKeys, Key, KeySource
 from connserver.config import AuthConfig
 from connserver.errors import ClientError
 from connserver.limits import BOT_ROLE, GUEST_ROLE, LARGEST_INTEGER, SESSION_ROLES
 from connserver.protocol.model import Message, is_name
 from connserver.protocol.names import forms_of
 
-HEADER_BYTES: Final = 8_192
+MAX_HEADER_BYTES: Final = 8_192
 """Longest header of a token, encoded: some have the certificates of the key."""
 
-SIGNATURE_BYTES: Final = 2_048
+MAX_SIGNATURE_BYTES: Final = 2_048
 """Longest signature, encoded: that of an RSA key with 12,288 bits."""
 
-SHOWN_CHARS: Final = 200
+MAX_QUOTED_CHARS: Final = 200
 """Longest value of a claim in an error message."""
 
-_SHOWN_CLAIMS: Final = {"name": 256, "picture": 2_048}
+_PLUGIN_CLAIMS: Final = {"name": 256, "picture": 2_048}
 """The claims passed to plugins, with their maximum lengths; see OpenID Connect Core, 5.1."""
 
-_AROUND_TOKEN: Final = "\ufeff\"' \t\r\n"
+_TOKEN_PADDING: Final = "\ufeff\"' \t\r\n"
 """Characters that can surround a token read from a file, and never occur in one."""
 
 
 class _Registry(jws.JWSRegistry):
     """Accepts all header fields: those that matter are checked by `Tokens`."""
 
-    max_header_length = HEADER_BYTES
-    max_signature_length = SIGNATURE_BYTES
+    max_header_length = MAX_HEADER_BYTES
+    max_signature_length = MAX_SIGNATURE_BYTES
 
     def __init__(self, algorithms: tuple[str, ...]) -> None:
         super().__init__(algorithms=algorithms, strict_check_header=False)
@@ -88,11 +88,11 @@ class Tokens:
         if type(token) is not str or not token:
             raise ClientError("unauthorized", "login: missing field `token`")
         try:
-            claims = self._claims(token.strip(_AROUND_TOKEN).removeprefix("Bearer "), wall)
-        except UNREADABLE as error:
+            claims = self._claims(token.strip(_TOKEN_PADDING).removeprefix("Bearer "), wall)
+        except PARSE_ERRORS as error:
             # joserfc's `error` names what is wrong with the form, never the key or the token
-            what = getattr(error, "error", "") or "unreadable"
-            raise _refused(f"it is not a signed JWT ({what})") from None
+            reason = getattr(error, "error", "") or "unreadable"
+            raise _refused(f"it is not a signed JWT ({reason})") from None
         self._check(claims, wall)
         config = self._config
         subject = claim(claims, config.jwt_user_claim)
@@ -101,30 +101,35 @@ class Tokens:
         try:
             user = user_name(subject, "unauthorized")
         except ClientError as error:
-            raise _refused(f"`{config.jwt_user_claim}` is {_shown(subject)}, and {error.reason}") from None
-        named = message.get("user")
-        if named not in (None, "") and forms_of(user_name(named, "unauthorized"))[-1] != forms_of(user)[-1]:
+            raise _refused(f"`{config.jwt_user_claim}` is {_quote(subject)}, and {error.reason}") from None
+        claimed_user = message.get("user")
+        if (
+            claimed_user not in (None, "")
+            and forms_of(user_name(claimed_user, "unauthorized"))[-1] != forms_of(user)[-1]
+        ):
             raise ClientError("unauthorized", "login: `user` is not the user of the token; leave `user` out")
-        roles = roles_in(claim(claims, config.jwt_roles_claim))
+        roles = parse_roles(claim(claims, config.jwt_roles_claim))
         # A provider's roles can collide with these names, which have a special meaning here.
-        owned = (GUEST_ROLE, BOT_ROLE) if config.provider == "jwt" else (BOT_ROLE,)
-        roles = tuple(role for role in roles if role not in owned)
+        reserved = (GUEST_ROLE, BOT_ROLE) if config.provider == "jwt" else (BOT_ROLE,)
+        roles = tuple(role for role in roles if role not in reserved)
         until = float(min(claims["exp"], LARGEST_INTEGER) + config.jwt_leeway_s)
-        shown = {
-            name: claims[name] for name, most in _SHOWN_CLAIMS.items() if _is_text(claims.get(name), most)
+        plugin_claims = {
+            name: claims[name]
+            for name, max_chars in _PLUGIN_CLAIMS.items()
+            if _is_text(claims.get(name), max_chars)
         }
-        return UserIdentity(user, roles, until if config.jwt_roles_expire else None, claims=shown)
+        return UserIdentity(user, roles, until if config.jwt_roles_expire else None, claims=plugin_claims)
 
     def _claims(self, token: str, wall: float) -> dict[str, Any]:
         """The claims of a token that one of the keys has signed."""
         signed = jws.extract_compact(token.encode(), registry=self._registry)
         header = signed.headers()
         if "crit" in header:
-            raise _refused(f"its header requires extensions: `crit` is {_shown(header['crit'])}")
+            raise _refused(f"its header requires extensions: `crit` is {_quote(header['crit'])}")
         algorithm, kid = header["alg"], header.get("kid")
         allowed = self._registry.allowed or ()
         if algorithm not in allowed:
-            raise _refused(f"it is signed with {_shown(algorithm)}, and {' and '.join(allowed)} are accepted")
+            raise _refused(f"it is signed with {_quote(algorithm)}, and {' and '.join(allowed)} are accepted")
         name = kid if isinstance(kid, str) else None
         keys = self._keys.find(algorithm, name)
 
@@ -134,7 +139,7 @@ class Tokens:
         if not any(map(has_signed, keys)):
             self._keys.renew(algorithm, name, has_signed, wall)
             if not keys:
-                raise _refused(f"its key (`kid` is {_shown(kid)}) is not among the keys for {algorithm}")
+                raise _refused(f"its key (`kid` is {_quote(kid)}) is not among the keys for {algorithm}")
             raise _refused("its signature is wrong: it was made with another key, or the token was changed")
         claims = json.loads(signed.payload)
         if not isinstance(claims, dict):
@@ -152,19 +157,19 @@ class Tokens:
         try:
             registry.validate({name: claims[name] for name in ("exp", "nbf", *options) if name in claims})
         except ClaimError as error:
-            raise _refused(self._what_is_wrong(error, claims, int(wall))) from None
+            raise _refused(self._describe_claim_error(error, claims, int(wall))) from None
 
-    def _what_is_wrong(self, error: ClaimError, claims: Mapping[str, Any], now: int) -> str:
+    def _describe_claim_error(self, error: ClaimError, claims: Mapping[str, Any], now: int) -> str:
         name, value = error.claim, claims.get(error.claim)
         if isinstance(error, MissingClaimError):
             return f"it has no `{name.replace(',', '` and no `')}`"
         if isinstance(error, ExpiredTokenError):
             return f"it has expired: `exp` was {now - int(claims['exp'])} s ago"
         if name in self._expected:
-            return f"`{name}` is {_shown(value)}, expected {_shown(self._expected[name])}"
+            return f"`{name}` is {_quote(value)}, expected {_quote(self._expected[name])}"
         if isinstance(value, (int, float)) and name == "nbf":
-            return f"`{name}` is {_shown(value)}, which is {value - now:.0f} s from now; compare the clocks"
-        return f"`{name}` is {_shown(value)}, expected seconds since 1970"
+            return f"`{name}` is {_quote(value)}, which is {value - now:.0f} s from now; compare the clocks"
+        return f"`{name}` is {_quote(value)}, expected seconds since 1970"
 
 
 def tokens(config: AuthConfig, folder: Path | None = None) -> Tokens:
@@ -188,7 +193,7 @@ def unverified_claim(token: str, name: str) -> list[str]:
 
 
 def claim(claims: Mapping[str, Any], name: str) -> Any:
-    """Return a claim's value. A dotted name such as `realm_access.roles` is a path, unless it names a claim."""
+    """Return a claim's value. A name such as `realm_access.roles` is a path, unless a claim has that name."""
     if name in claims:
         return claims[name]
     value: Any = claims
@@ -197,7 +202,7 @@ def claim(claims: Mapping[str, Any], name: str) -> Any:
     return value
 
 
-def roles_in(value: object) -> tuple[str, ...]:
+def parse_roles(value: object) -> tuple[str, ...]:
     """Extract the roles from a claim: a list, a delimited string, or a map with the roles as keys.
 
     Other values are ignored, because providers have roles that mean nothing here.
@@ -205,20 +210,20 @@ def roles_in(value: object) -> tuple[str, ...]:
     if isinstance(value, str):
         value = re.split(r"[\s,]+", value)
     elif isinstance(value, dict):
-        value = [name for name, given in value.items() if given]
+        value = [name for name, enabled in value.items() if enabled]
     names = value if isinstance(value, list) else []
     roles = dict.fromkeys(name for name in names if type(name) is str and is_name(name))
     return tuple(roles)[:SESSION_ROLES]
 
 
-def _is_text(value: object, most: int) -> bool:
-    return isinstance(value, str) and 0 < len(value) <= most and value.isprintable()
+def _is_text(value: object, max_chars: int) -> bool:
+    return isinstance(value, str) and 0 < len(value) <= max_chars and value.isprintable()
 
 
-def _shown(value: object) -> str:
+def _quote(value: object) -> str:
     """A value of a token as JSON, in printable ASCII."""
     text = json.dumps(value)
-    return text if len(text) <= SHOWN_CHARS else text[:SHOWN_CHARS] + "…"
+    return text if len(text) <= MAX_QUOTED_CHARS else text[:MAX_QUOTED_CHARS] + "…"
 
 
 def _refused(reason: str) -> ClientError:

@@ -30,19 +30,19 @@ from typing import Annotated, TypeAlias
 from connserver.protocol.records import Meta, Number, Row
 from connserver.system import allocate, boot_clock_ns, boot_id, started_at
 
-_NOTE = struct.Struct("<QQQQ")  # start serial (0 if idle), followed by a Source
+_SLOT = struct.Struct("<QQQQ")  # start serial (0 if idle), followed by a Source
 _PROGRESS = struct.Struct("<Q")
-_PROGRESS_AT = _NOTE.size
+_PROGRESS_AT = _SLOT.size
 _OWNER = struct.Struct("<QQ36s")  # pid, its start time, the id of the machine's boot
 _OWNER_AT = _PROGRESS_AT + _PROGRESS.size
 _LEASE = struct.Struct("<QQQ")  # grant, end, checksum
 _LEASE_AT = 128  # not in a cache line that the worker writes
 _CALLBACK_AT = 256
 _SIZE = 4096
-_JOBS_AT = range(_CALLBACK_AT + _NOTE.size, _SIZE, _NOTE.size)
-_LARGEST = (1 << 64) - 1
+_JOBS_AT = range(_CALLBACK_AT + _SLOT.size, _SIZE, _SLOT.size)
+_UINT64_MAX = (1 << 64) - 1
 
-_BILLION = 1_000_000_000
+_NS_PER_S = 1_000_000_000
 
 _Word: TypeAlias = Annotated[int, Meta(ge=0)]
 Source: TypeAlias = tuple[_Word, _Word, _Word]
@@ -67,7 +67,7 @@ class RunningNote:
 
     def __init__(self, path: Path) -> None:
         self._memory = _map(path, os.O_RDWR | os.O_CREAT)
-        self._pack = _NOTE.pack_into
+        self._pack = _SLOT.pack_into
         self._steps = 0
         self._serials = count(1)
         self._free_slots = deque(_JOBS_AT)
@@ -83,7 +83,7 @@ class RunningNote:
     @property
     def source(self) -> Source:
         """The request that is running."""
-        return _NOTE.unpack_from(self._memory, 0)[1:]
+        return _SLOT.unpack_from(self._memory, 0)[1:]
 
     def enter_callback(self, source: Source) -> None:
         """Record the start of a callback on behalf of this client."""
@@ -109,7 +109,7 @@ class RunningNote:
         """Start a batch of requests."""
 
     def __exit__(self, failure: type[BaseException] | None, *_: object) -> None:
-        """End the batch. After an exception, keep the request recorded, because the process is about to exit."""
+        """End the batch. After an exception the process exits, so the request stays recorded."""
         if failure is None:
             self.leave()
 
@@ -135,8 +135,8 @@ class RunningNote:
 
         Call this after executing a turn: a lease that is valid then covers all reads of the turn.
         """
-        noted, end, check = _LEASE.unpack_from(self._memory, _LEASE_AT)
-        is_valid = noted == grant and _checksum(noted, end) == check
+        lease_grant, end, checksum = _LEASE.unpack_from(self._memory, _LEASE_AT)
+        is_valid = lease_grant == grant and _checksum(lease_grant, end) == checksum
         return is_valid and boot_clock_ns() < int(end)
 
     def close(self) -> None:
@@ -154,13 +154,13 @@ class NoteReader:
     @property
     def source(self) -> Source | None:
         """The request that is running, or was when the worker crashed; None if there is none."""
-        running, boot, connection, sequence = _NOTE.unpack_from(self._memory, 0)
+        running, boot, connection, sequence = _SLOT.unpack_from(self._memory, 0)
         return (boot, connection, sequence) if running else None
 
     @property
     def hanging(self) -> Source | None:
         """The source of the running request, callback or background job that started last."""
-        serial, *source = max(_NOTE.unpack_from(self._memory, slot) for slot in (0, _CALLBACK_AT, *_JOBS_AT))
+        serial, *source = max(_SLOT.unpack_from(self._memory, slot) for slot in (0, _CALLBACK_AT, *_JOBS_AT))
         return (source[0], source[1], source[2]) if serial else None
 
     @property
@@ -170,11 +170,11 @@ class NoteReader:
 
     def forget(self) -> None:
         """Clear the request after a crash was reported."""
-        _NOTE.pack_into(self._memory, 0, 0, 0, 0, 0)
+        _SLOT.pack_into(self._memory, 0, 0, 0, 0, 0)
 
     def set_lease(self, grant: int, until: float) -> None:
         """Allow the worker with this grant to answer reads until `until`, in seconds of the boot clock."""
-        end = min(int(max(until, 0.0) * _BILLION), _LARGEST) if until < inf else _LARGEST
+        end = min(int(max(until, 0.0) * _NS_PER_S), _UINT64_MAX) if until < inf else _UINT64_MAX
         _LEASE.pack_into(self._memory, _LEASE_AT, grant, end, _checksum(grant, end))
 
     def close(self) -> None:
@@ -184,15 +184,15 @@ class NoteReader:
 
 def _checksum(grant: int, end: int) -> int:
     """Detects a mixture of the bytes of two leases, except with a probability of 2^-64."""
-    return (grant * 0x9E3779B97F4A7C15 + end * 0xC2B2AE3D27D4EB4F + 1) & _LARGEST
+    return (grant * 0x9E3779B97F4A7C15 + end * 0xC2B2AE3D27D4EB4F + 1) & _UINT64_MAX
 
 
 def end_leases(node_dir: Path) -> None:
     """Revoke the leases that a previous gossip process gave to workers that are still running."""
     for path in node_dir.glob("w-*.running"):
-        note = NoteReader(path)
-        note.set_lease(0, 0.0)
-        note.close()
+        reader = NoteReader(path)
+        reader.set_lease(0, 0.0)
+        reader.close()
 
 
 def note_path(node_dir: Path, group: int) -> Path:
@@ -203,7 +203,7 @@ def note_path(node_dir: Path, group: int) -> Path:
 def read_crash(path: Path, group: int) -> WorkerCrash | None:
     """Return the crash recorded in a page; None if no request was running or its worker may be alive."""
     page = path.read_bytes().ljust(_SIZE, b"\0")
-    running, boot, connection, sequence = _NOTE.unpack_from(page, 0)
+    running, boot, connection, sequence = _SLOT.unpack_from(page, 0)
     pid, started, kernel = _OWNER.unpack_from(page, _OWNER_AT)
     if not running or not pid:
         return None

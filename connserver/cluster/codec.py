@@ -25,9 +25,11 @@ _VERSION = bytes((WIRE_VERSION,))
 _SMALL_BYTES = 16_384
 
 _MESSAGES: list[Any] = [
-    found
-    for found in vars(messages).values()
-    if isinstance(found, type) and issubclass(found, Row) and found.__struct_config__.tag is not None
+    candidate
+    for candidate in vars(messages).values()
+    if isinstance(candidate, type)
+    and issubclass(candidate, Row)
+    and candidate.__struct_config__.tag is not None
 ]
 _read = record_reader(reduce(or_, _MESSAGES))
 _read_items = record_reader(list[Raw])
@@ -50,15 +52,15 @@ def decode(data: bytes) -> Any:
     try:
         return _read(packed)
     except WireError as error:
-        raise WireError(_with_names(packed, str(error))) from None
+        raise WireError(_name_error_path(packed, str(error))) from None
 
 
-def _with_names(packed: bytes | memoryview, problem: str) -> str:
+def _name_error_path(packed: bytes | memoryview, problem: str) -> str:
     """Rewrite a validation error to name the message and the field, instead of a position such as `$[7]`."""
     try:
         tag = _read_tag(_read_items(packed)[0])
-        message = next(each for each in _MESSAGES if each.__struct_config__.tag == tag)
+        message = next(kind for kind in _MESSAGES if kind.__struct_config__.tag == tag)
     except (WireError, LookupError, StopIteration):
         return problem
     fields = ("tag", *message.__struct_fields__)
-    return f"{message.__name__}: " + re.sub(r"\$\[(\d+)\]", lambda found: fields[int(found[1])], problem)
+    return f"{message.__name__}: " + re.sub(r"\$\[(\d+)\]", lambda match: fields[int(match[1])], problem)

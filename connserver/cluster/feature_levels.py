@@ -66,10 +66,10 @@ def stored_level(folders: Iterable[Path]) -> int | None:
 
     The nodes may be running. Damaged files are left for their gossip processes to report.
     """
-    return max(filter(None, map(_stored, folders)), default=None)
+    return max(filter(None, map(_read_stored_level, folders)), default=None)
 
 
-def _stored(folder: Path) -> int | None:
+def _read_stored_level(folder: Path) -> int | None:
     try:
         return int(json.loads((folder / LEVEL_FILE).read_bytes().partition(b"\n")[0])["level"])
     except (OSError, ValueError, KeyError, TypeError):

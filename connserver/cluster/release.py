@@ -15,19 +15,19 @@ from connserver import __version__
 from connserver.cluster import messages
 from connserver.cluster.codec import WIRE_VERSION
 from connserver.protocol.records import Record
-from connserver.transport.chunks import FORM
+from connserver.transport.chunks import CHUNK_FORMAT
 
 
 @cache
 def release() -> str:
     """Return the release identifier, such as "0.1.0+2c92d709"."""
-    said = [f"{name}: {_describe(getattr(messages, name))}" for name in sorted(messages.__all__)]
-    text = "\n".join([str(WIRE_VERSION), FORM, *said])
+    definitions = [f"{name}: {_describe(getattr(messages, name))}" for name in sorted(messages.__all__)]
+    text = "\n".join([str(WIRE_VERSION), CHUNK_FORMAT, *definitions])
     return f"{__version__}+{blake2b(text.encode(), digest_size=4).hexdigest()}"
 
 
-def _describe(what: Any) -> str:
-    if isinstance(what, type) and issubclass(what, Record):
-        fields = " ".join(f"{name} {hint}" for name, hint in what.__annotations__.items())
-        return f"{what.__struct_config__.tag} {fields}"
-    return repr(list(what) if isinstance(what, EnumMeta) else what)
+def _describe(definition: Any) -> str:
+    if isinstance(definition, type) and issubclass(definition, Record):
+        fields = " ".join(f"{name} {hint}" for name, hint in definition.__annotations__.items())
+        return f"{definition.__struct_config__.tag} {fields}"
+    return repr(list(definition) if isinstance(definition, EnumMeta) else definition)

@@ -55,7 +55,7 @@ class RouteReader:
         return routes
 
 
-class TableQueries:
+class TablePolling:
     """Decides how long to poll for the routing table. `nodes` are the nodes on this host."""
 
     def __init__(self, nodes: Iterable[str]) -> None:
@@ -108,7 +108,7 @@ class RouteFeed:
     def _reset(self) -> None:
         self._table = RouteTable(self._digest, self._config.cluster.partition_groups)
         self._reader = RouteReader(2 * len(self._config.nodes))
-        self._queries = TableQueries(node.name for node in self._config.host_nodes)
+        self._queries = TablePolling(node.name for node in self._config.host_nodes)
 
     def listen(self) -> None:
         """Subscribe, unless already subscribed."""
@@ -117,11 +117,11 @@ class RouteFeed:
         for node in self._config.nodes:
             endpoint = self._locations.publish_endpoint(node.name)
             socket = sockets.subscriber(self._context, endpoint, [ROUTES_TOPIC])
-            self._ports.append(Port(self._loop, socket, partial(self._published, node.name)))
+            self._ports.append(Port(self._loop, socket, partial(self._on_published, node.name)))
         for node in self._config.host_nodes:
             endpoint = self._locations.gossip_endpoint(node.name)
             socket = sockets.dealer(self._context, self._identity, endpoint)
-            self._query_ports.append(Port(self._loop, socket, self._received_table))
+            self._query_ports.append(Port(self._loop, socket, self._on_table))
         self._timer = self._loop.call_soon(self._send_queries)
 
     def entry(self, group: int) -> RouteEntry | None:
@@ -154,12 +154,12 @@ class RouteFeed:
         self.ask()
         self._timer = self._loop.call_later(self._queries.next_delay_s(), self._send_queries)
 
-    def _published(self, node: str, frames: list[bytes]) -> None:
+    def _on_published(self, node: str, frames: list[bytes]) -> None:
         if len(frames) == 2:
             self._queries.subscribed(node)
             self._merge(frames[1])
 
-    def _received_table(self, frames: list[bytes]) -> None:
+    def _on_table(self, frames: list[bytes]) -> None:
         self._merge(frames[-1])
 
     def _merge(self, data: bytes) -> None:

@@ -110,12 +110,12 @@ class Duplex:
         self._ack_due = False
 
     def send(self, make: Callable[[int, int], Any], now: float) -> bool:
-        """Send `make(number, acked)`. Return False if the peer lags so far that the stream must be reopened."""
+        """Send `make(number, acked)`. Return False if the peer lags so far that the stream must reopen."""
         data = encode(make(self.sender.number(), self.receiver.received))
         self._ack_due = False
-        within = self.sender.sent(data, now)
+        is_within_limit = self.sender.sent(data, now)
         self._send(data)
-        return within
+        return is_within_limit
 
     def accept(self, number: int, acked: int, now: float) -> bool:
         """Whether this numbered message is the next one. A missing one is requested again."""

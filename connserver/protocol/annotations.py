@@ -53,7 +53,7 @@ class Bounds:
 
 @dataclass(frozen=True, slots=True)
 class Boundable:
-    """A type that can have `Bounds`. Bounds restrict what callers send, but are ignored when comparing types."""
+    """A type that can have `Bounds`. They restrict what callers send, but do not affect type equality."""
 
     bounds: Bounds | None = field(default=None, compare=False, kw_only=True, repr=False)
 
@@ -135,7 +135,7 @@ class Unknown(Struct, frozen=True):
 
 Type: TypeAlias = Word | ListOf | TupleOf | MapOf | OneOf | Choice | Record | Unknown
 
-_WORDS: Final[dict[Any, Word]] = {
+_PRIMITIVES: Final[dict[Any, Word]] = {
     str: Word("text"),
     int: Word("integer"),
     float: Word("number"),
@@ -153,32 +153,32 @@ _WORDS: Final[dict[Any, Word]] = {
 _ANY: Final = Word("any")
 _MEMBER_QUALIFIERS: Final = ("Required", "NotRequired", "ReadOnly")
 """By name, because `typing.ReadOnly` needs Python 3.13."""
-ALIAS_DEPTH: Final = 4
+MAX_ALIAS_DEPTH: Final = 4
 """A generic alias can occur in its own arguments, as in `Pair[Pair[int]]`; deeper, it is recursive."""
 
 
-def read_annotation(annotation: Any, inside: tuple[Any, ...] = ()) -> Type:
-    """Parse an annotation. `inside` holds the enclosing TypedDicts and aliases, to detect recursion."""
+def read_annotation(annotation: Any, enclosing: tuple[Any, ...] = ()) -> Type:
+    """Parse an annotation. `enclosing` holds the enclosing TypedDicts and aliases, to detect recursion."""
     with suppress(KeyError, TypeError):  # the metadata of `Annotated` need not be hashable
-        return _WORDS[annotation]
+        return _PRIMITIVES[annotation]
     if annotation == Value:
         return _ANY
     if isinstance(annotation, typing.NewType):
-        return read_annotation(annotation.__supertype__, inside)
+        return read_annotation(annotation.__supertype__, enclosing)
     if typing.is_typeddict(annotation):
-        return _record(annotation, inside)
+        return _record(annotation, enclosing)
     origin, arguments = typing.get_origin(annotation), typing.get_args(annotation)
     if type(origin or annotation).__name__ == "TypeAliasType":  # Python 3.11 lacks the class
-        return _alias(origin or annotation, arguments, inside)
+        return _alias(origin or annotation, arguments, enclosing)
     if origin is typing.Annotated:
-        inner_type = read_annotation(arguments[0], inside)
+        inner_type = read_annotation(arguments[0], enclosing)
         bounds = [mark for mark in arguments[1:] if isinstance(mark, Bounds)]
         return _bounded(inner_type, bounds[-1], annotation) if bounds else inner_type
     if getattr(origin, "_name", "") in _MEMBER_QUALIFIERS:
-        return read_annotation(arguments[0], inside)
+        return read_annotation(arguments[0], enclosing)
     if origin is typing.Literal:
         return Choice(arguments)
-    inner = tuple(read_annotation(one, inside) for one in arguments if one is not Ellipsis)
+    inner = tuple(read_annotation(argument, enclosing) for argument in arguments if argument is not Ellipsis)
     if origin is typing.Union or origin is types.UnionType:
         return OneOf(inner)
     if annotation is list or origin is list:
@@ -201,12 +201,12 @@ def _bounded(type_: Type, bounds: Bounds, annotation: Any) -> Type:
         return type_
     options = type_.options if isinstance(type_, OneOf) else (type_,)
     has_length = any(
-        isinstance(option, ListOf | TupleOf | MapOf) or option in (_WORDS[str], _WORDS[bytes], _ANY)
+        isinstance(option, ListOf | TupleOf | MapOf) or option in (_PRIMITIVES[str], _PRIMITIVES[bytes], _ANY)
         for option in options
     )
     if not has_length and (bounds.min_length, bounds.max_length) != (None, None):
         return Unknown(annotation, "`min_length` and `max_length` are for str, bytes, lists and dicts")
-    is_number = any(option in (_WORDS[int], _WORDS[float], _ANY) for option in options)
+    is_number = any(option in (_PRIMITIVES[int], _PRIMITIVES[float], _ANY) for option in options)
     if not is_number and (bounds.min, bounds.max) != (None, None):
         return Unknown(annotation, "`min` and `max` are for int and float")
     limited = tuple(
@@ -237,25 +237,25 @@ def _reference(annotation: Any, origin: Any) -> Type:
     return Unknown(annotation, advice)
 
 
-def _alias(alias: Any, arguments: tuple[Any, ...], inside: tuple[Any, ...]) -> Type:
+def _alias(alias: Any, arguments: tuple[Any, ...], enclosing: tuple[Any, ...]) -> Type:
     """The type that a `type` statement names, with the arguments of a generic alias filled in."""
-    if inside.count(alias) > (ALIAS_DEPTH if arguments else 0):
+    if enclosing.count(alias) > (MAX_ALIAS_DEPTH if arguments else 0):
         return Unknown(alias, "it contains itself: write Any for the inner one")
     value = alias.__value__
-    given = dict(zip(alias.__type_params__, arguments, strict=False))
+    bindings = dict(zip(alias.__type_params__, arguments, strict=False))
     if isinstance(value, typing.TypeVar):
-        return read_annotation(given.get(value, Any), inside)
+        return read_annotation(bindings.get(value, Any), enclosing)
     if parameters := getattr(value, "__parameters__", ()):
-        value = value[tuple(given.get(parameter, Any) for parameter in parameters)]
-    return read_annotation(value, (*inside, alias))
+        value = value[tuple(bindings.get(parameter, Any) for parameter in parameters)]
+    return read_annotation(value, (*enclosing, alias))
 
 
-def _record(record: Any, inside: tuple[Any, ...]) -> Type:
-    if record in inside:
+def _record(record: Any, enclosing: tuple[Any, ...]) -> Type:
+    if record in enclosing:
         return Unknown(record, "it contains itself: write Any for the inner one")
-    inside = (*inside, record)
+    enclosing = (*enclosing, record)
     members = [
-        Member(one.name, read_annotation(one.annotation, inside), one.is_optional, one.default)
+        Member(one.name, read_annotation(one.annotation, enclosing), one.is_optional, one.default)
         for one in members_of(record)
     ]
     return Record(record.__name__, tuple(members))

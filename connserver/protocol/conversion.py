@@ -61,17 +61,17 @@ def convert(value: Value, annotation: Any) -> Value:
     Supports all annotations of object fields, ObjectId, and tuple[A, B], which yields a list because the data
     model has no tuples. Any other annotation raises TypeError.
     """
-    return _kind(annotation).convert(value)
+    return _compile_cached(annotation).convert(value)
 
 
 def converter(annotation: Any) -> Converter:
     """Compile an annotation into a function that behaves like `convert`."""
-    return _prepared(read_annotation(annotation)).convert
+    return _compile(read_annotation(annotation)).convert
 
 
 def type_name(annotation: Any) -> str:
     """The name of the type in messages to client authors, such as "list of integer"."""
-    return _prepared(read_annotation(annotation)).name
+    return _compile(read_annotation(annotation)).name
 
 
 def to_text(value: Value) -> str:
@@ -93,7 +93,7 @@ _WRITERS: Final[dict[type, Callable[[Any], str]]] = {
 
 
 @dataclass(frozen=True, slots=True)
-class _Kind:
+class _Compiled:
     """A compiled annotation. Values of the `native` types need no conversion."""
 
     name: str
@@ -101,8 +101,8 @@ class _Kind:
     native: frozenset[type]
 
 
-def _mismatch(what: str, value: Value) -> ValueError:
-    return ValueError(f"must be {what}, not {shown(value)}")
+def _mismatch(expected: str, value: Value) -> ValueError:
+    return ValueError(f"must be {expected}, not {shown(value)}")
 
 
 def _text(value: Value) -> Value:
@@ -193,7 +193,7 @@ def _refuse_siblings(value: Value) -> None:
             _refuse_siblings(item)
 
 
-def _reference_kind() -> _Kind:
+def _compile_reference() -> _Compiled:
     """A reference is an object id as a string, or "user:NAME" for a user's object."""
     from connserver.protocol.references import Ref  # as in `annotations`: only for plugins
 
@@ -206,74 +206,76 @@ def _reference_kind() -> _Kind:
             return Ref(named_id("user", value[5:]), value[5:])
         return Ref(value)
 
-    return _Kind("object id", to_reference, frozenset({str, Ref}))
+    return _Compiled("object id", to_reference, frozenset({str, Ref}))
 
 
-_WORDS: Final = {
-    "text": _Kind("text", _text, frozenset({str})),
-    "integer": _Kind("integer", _integer, frozenset({int})),
-    "number": _Kind("number", _float, frozenset({float})),
-    "boolean": _Kind("boolean", _boolean, frozenset({bool})),
-    "bytes": _Kind("base64", _bytes, frozenset({bytes})),
-    "null": _Kind("null", _null, frozenset({type(None)})),
-    "any": _Kind("anything", _anything, frozenset({type(None), bool, int, float, str, bytes, list, dict})),
-    "id": _Kind("object id", _object_id, frozenset()),
+_PRIMITIVES: Final = {
+    "text": _Compiled("text", _text, frozenset({str})),
+    "integer": _Compiled("integer", _integer, frozenset({int})),
+    "number": _Compiled("number", _float, frozenset({float})),
+    "boolean": _Compiled("boolean", _boolean, frozenset({bool})),
+    "bytes": _Compiled("base64", _bytes, frozenset({bytes})),
+    "null": _Compiled("null", _null, frozenset({type(None)})),
+    "any": _Compiled(
+        "anything", _anything, frozenset({type(None), bool, int, float, str, bytes, list, dict})
+    ),
+    "id": _Compiled("object id", _object_id, frozenset()),
 }
 
 
 @lru_cache(maxsize=4096, typed=True)
-def _kind(annotation: Any) -> _Kind:
+def _compile_cached(annotation: Any) -> _Compiled:
     """Compile and cache one of the server's own annotations.
 
     Plugins' annotations are not cached, because `A | B` equals `B | A` although the order affects conversion.
     """
-    return _prepared(read_annotation(annotation))
+    return _compile(read_annotation(annotation))
 
 
-def _prepared(type_: Type) -> _Kind:
-    kind = _unbounded(type_)
+def _compile(type_: Type) -> _Compiled:
+    kind = _compile_unbounded(type_)
     bounds = type_.bounds if isinstance(type_, Boundable) else None
-    return kind if bounds is None or type_ == Word("reference") else _bounded_kind(kind, bounds)
+    return kind if bounds is None or type_ == Word("reference") else _add_bounds(kind, bounds)
 
 
-def _bounded_kind(kind: _Kind, bounds: Bounds) -> _Kind:
+def _add_bounds(kind: _Compiled, bounds: Bounds) -> _Compiled:
     def to_bounded(value: Value) -> Value:
         value = kind.convert(value)  # linear in the size of the value
         if isinstance(value, str | bytes | list | dict):
-            if limit := _violated(len(value), bounds.min_length, bounds.max_length):
+            if limit := _violated_bound(len(value), bounds.min_length, bounds.max_length):
                 raise ValueError(f"its length must be {limit}, not {len(value)}")
-        elif isinstance(value, int | float) and (limit := _violated(value, bounds.min, bounds.max)):
+        elif isinstance(value, int | float) and (limit := _violated_bound(value, bounds.min, bounds.max)):
             raise ValueError(f"must be {limit}, not {value}")
         return value
 
-    return _Kind(kind.name, to_bounded, kind.native)
+    return _Compiled(kind.name, to_bounded, kind.native)
 
 
-def _violated(number: float, lowest: float | None, highest: float | None) -> str:
+def _violated_bound(number: float, lowest: float | None, highest: float | None) -> str:
     """Describe the bound that a number violates, or return ""."""
     if lowest is not None and number < lowest:
         return f"at least {lowest}"
     return f"at most {highest}" if highest is not None and number > highest else ""
 
 
-def _unbounded(type_: Type) -> _Kind:
+def _compile_unbounded(type_: Type) -> _Compiled:
     match type_:
         case Word("reference"):
-            return _reference_kind()
+            return _compile_reference()
         case Word(name):
-            return _WORDS[name]
+            return _PRIMITIVES[name]
         case OneOf(options):
-            return _union_kind([_prepared(option) for option in options])
+            return _compile_union([_compile(option) for option in options])
         case Choice(values):
-            return _literal_kind(values)
+            return _compile_literal(values)
         case ListOf(item) | TupleOf((item,), repeats=True):
-            return _list_kind(_prepared(item))
+            return _compile_list(_compile(item))
         case TupleOf(items):
-            return _tuple_kind([_prepared(item) for item in items])
+            return _compile_tuple([_compile(item) for item in items])
         case MapOf(item):
-            return _map_kind(_prepared(item))
+            return _compile_map(_compile(item))
         case Record():
-            return _record_kind(type_)
+            return _compile_record(type_)
         case Unknown():
             raise TypeError(f"values of the type {type_} cannot be sent in messages; {type_.advice}")
         case _:
@@ -290,7 +292,7 @@ def _items(value: Value) -> list[Value] | None:
     return [value] if kind is dict else None
 
 
-def _converted(kinds: Iterable[_Kind], items: list[Value]) -> list[Value]:
+def _convert_items(kinds: Iterable[_Compiled], items: list[Value]) -> list[Value]:
     """Convert each item with its converter. An error names the item's index."""
     out: list[Value] = []
     for kind, item in zip(kinds, items, strict=False):
@@ -301,28 +303,28 @@ def _converted(kinds: Iterable[_Kind], items: list[Value]) -> list[Value]:
     return out
 
 
-def _list_kind(item: _Kind) -> _Kind:
+def _compile_list(item: _Compiled) -> _Compiled:
     name = f"list of {item.name}"
 
     def to_list(value: Value) -> Value:
         items = _items(value)
         if items is None:
             raise _mismatch(f"a {name}", value)
-        return _converted(repeat(item), items)
+        return _convert_items(repeat(item), items)
 
-    return _Kind(name, to_list, frozenset({list}))
+    return _Compiled(name, to_list, frozenset({list}))
 
 
-def _tuple_kind(kinds: list[_Kind]) -> _Kind:
+def _compile_tuple(kinds: list[_Compiled]) -> _Compiled:
     name = f"list of ({', '.join(kind.name for kind in kinds)})"
 
     def to_list(value: Value) -> Value:
         items = _items(value)
         if items is None or len(items) != len(kinds):
             raise _mismatch(f"a {name}", value)
-        return _converted(kinds, items)
+        return _convert_items(kinds, items)
 
-    return _Kind(name, to_list, frozenset({list}))
+    return _Compiled(name, to_list, frozenset({list}))
 
 
 def _members(value: Value, name: str) -> dict[str, Value]:
@@ -334,23 +336,23 @@ def _members(value: Value, name: str) -> dict[str, Value]:
     raise _mismatch(f"a {name}", value)
 
 
-def _map_kind(item: _Kind) -> _Kind:
+def _compile_map(item: _Compiled) -> _Compiled:
     name = f"map of {item.name}"
 
     def to_map(value: Value) -> Value:
         out: dict[str, Value] = {}
-        for key, one in _members(value, name).items():
+        for key, member_value in _members(value, name).items():
             try:
-                out[key] = item.convert(one)
+                out[key] = item.convert(member_value)
             except ValueError as error:
                 raise ValueError(f"{key!r}: {error}") from None
         return out
 
-    return _Kind(name, to_map, frozenset({dict}))
+    return _Compiled(name, to_map, frozenset({dict}))
 
 
-def _record_kind(record: Record) -> _Kind:
-    kinds = {member.name: _prepared(member.type) for member in record.members}
+def _compile_record(record: Record) -> _Compiled:
+    kinds = {member.name: _compile(member.type) for member in record.members}
     required = {member.name for member in record.members if member.is_required}
     defaults = {member.name: member.default for member in record.members if member.default is not NO_DEFAULT}
     name = "map of " + ", ".join(f"{key}: {kind.name}" for key, kind in kinds.items())
@@ -361,11 +363,11 @@ def _record_kind(record: Record) -> _Kind:
         if missing:
             raise ValueError(f"{min(missing)!r} is missing (must be a {name})")
         out: dict[str, Value] = {}
-        for key, one in members.items():
+        for key, member_value in members.items():
             if key not in kinds:
                 raise ValueError(f"{key!r} is unknown (must be a {name})")
             try:
-                out[key] = kinds[key].convert(one)
+                out[key] = kinds[key].convert(member_value)
             except ValueError as error:
                 raise ValueError(f"{key!r}: {error}") from None
         for key, default in defaults.items():
@@ -373,10 +375,10 @@ def _record_kind(record: Record) -> _Kind:
                 out[key] = deepcopy(default)
         return out
 
-    return _Kind(name, to_map, frozenset({dict}))
+    return _Compiled(name, to_map, frozenset({dict}))
 
 
-def _union_kind(kinds: list[_Kind]) -> _Kind:
+def _compile_union(kinds: list[_Compiled]) -> _Compiled:
     # Try null last, so that an empty string becomes the empty value of another type if possible.
     kinds.sort(key=lambda kind: kind.convert is _null)
     name = " or ".join(kind.name for kind in kinds)
@@ -394,22 +396,22 @@ def _union_kind(kinds: list[_Kind]) -> _Kind:
             raise failure
         raise _mismatch(name, value)
 
-    return _Kind(name, to_first, native)
+    return _Compiled(name, to_first, native)
 
 
-def _literal_kind(options: tuple[Any, ...]) -> _Kind:
+def _compile_literal(options: tuple[Any, ...]) -> _Compiled:
     name = "one of " + ", ".join(repr(option) for option in options)
     option_types: list[Any] = [type(option) for option in options]
-    kinds = [_kind(option_type) for option_type in option_types]
+    kinds = [_compile_cached(option_type) for option_type in option_types]
 
     def to_option(value: Value) -> Value:
         for option, kind in zip(options, kinds, strict=True):
             try:
-                found = kind.convert(value)
+                converted = kind.convert(value)
             except ValueError:
                 continue
-            if type(found) is type(option) and found == option:
-                return found
+            if type(converted) is type(option) and converted == option:
+                return converted
         raise _mismatch(name, value)
 
-    return _Kind(name, to_option, frozenset(option_types))
+    return _Compiled(name, to_option, frozenset(option_types))

@@ -17,15 +17,15 @@ def hello_fields(message: Message, limits: Limits, keepalive_ms: int, wall: floa
     A client that requests a later protocol version gets the newest one that this server supports. `wall` is
     Unix time in seconds. Raises ClientError `bad_argument` if the version is invalid.
     """
-    asked = message.get("protocol", PROTOCOL_VERSION)
+    requested = message.get("protocol", PROTOCOL_VERSION)
     try:
-        version = convert(asked, int)
+        version = convert(requested, int)
     except ValueError as error:
         raise ClientError("bad_argument", f"protocol: {error}") from None
     assert isinstance(version, int)
     if version < 1:
         raise ClientError("bad_argument", "protocol: must be 1 or more")
-    shown: dict[str, Value] = {
+    client_limits: dict[str, Value] = {
         "message_bytes": limits.message_bytes,
         "messages_per_s": limits.messages_per_s,
         "bytes_per_s": limits.bytes_per_s,
@@ -37,7 +37,7 @@ def hello_fields(message: Message, limits: Limits, keepalive_ms: int, wall: floa
     return {
         "protocol": min(version, PROTOCOL_VERSION),
         "server": SERVER,
-        "limits": shown,
+        "limits": client_limits,
         "keepalive_ms": keepalive_ms,
         "time_ms": int(wall * 1000),
     }

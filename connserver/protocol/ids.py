@@ -22,7 +22,7 @@ GroupId = NewType("GroupId", int)
 
 PARTITIONS = 65_536
 MAX_GROUPS = 1_024
-"""Partition groups of a cluster, with those that came from divisions."""
+"""Maximum number of partition groups in a cluster, including those created by splits."""
 LOCAL_BITS = 48
 LOCALS = 1 << LOCAL_BITS
 FIRST_NAMED_LOCAL = 1 << (LOCAL_BITS - 1)
@@ -93,7 +93,7 @@ def from_bigint(number: int) -> ObjectId:
 
 
 SPLIT_ERA = 2
-"""The first era of a group that came from a division."""
+"""The first era of a group created by a split."""
 
 
 def op_before(group: int) -> int:

@@ -122,11 +122,11 @@ def measure(container: Any, levels: int, fields: int, is_message: bool = False) 
         kind = type(value)
         if kind is str:
             if not value.isprintable() and _outside_xml(value):
-                raise ClientError("bad_message", f"{_place(container, value)} {bad_text(value)}")
+                raise ClientError("bad_message", f"{_describe_position(container, value)} {bad_text(value)}")
         elif kind is int:
             if not _MIN_INTEGER <= value <= LARGEST_INTEGER:
                 raise ClientError(
-                    "bad_message", f"{_place(container, value)} is an integer outside ±(2^53-1)"
+                    "bad_message", f"{_describe_position(container, value)} is an integer outside ±(2^53-1)"
                 )
         elif kind is dict or kind is list or kind is Siblings:
             if value or levels == 1:  # saves a call for each of possibly thousands of empty containers
@@ -134,11 +134,14 @@ def measure(container: Any, levels: int, fields: int, is_message: bool = False) 
         elif kind is float:
             if not _MIN_INTEGER <= value <= LARGEST_INTEGER:
                 if not isfinite(value):
-                    raise ClientError("bad_message", f"{_place(container, value)} is not a finite number")
+                    raise ClientError(
+                        "bad_message", f"{_describe_position(container, value)} is not a finite number"
+                    )
                 members += LARGE_FLOAT
         elif not (value is None or kind is bool or kind is bytes):
             raise ClientError(
-                "bad_message", f"{_place(container, value)} is {type_word(value)}, outside the model"
+                "bad_message",
+                f"{_describe_position(container, value)} is {type_word(value)}, outside the model",
             )
     return members
 
@@ -173,7 +176,7 @@ def _remember(names: Collection[str]) -> None:
     _known_names.update(names)
 
 
-def _place(container: Any, value: object) -> str:
+def _describe_position(container: Any, value: object) -> str:
     """Describe the position of an invalid value in its map or list, for an error message."""
     if type(container) is dict:
         return "the field " + next(shown(name) for name, member in container.items() if member is value)
@@ -201,8 +204,8 @@ def bad_key(key: object) -> str:
 
 def bad_text(text: str) -> str:
     """Describe the character that XML 1.0 forbids in a string. The result follows the field's name."""
-    found = _outside_xml(text)
-    where = f"U+{ord(found[0]):04X} at {found.start()}" if found else "a character"
+    match = _outside_xml(text)
+    where = f"U+{ord(match[0]):04X} at {match.start()}" if match else "a character"
     return f"contains {where}, which XML 1.0 does not allow"
 
 
@@ -215,10 +218,10 @@ def shown(value: object) -> str:
 
 def type_word(value: object) -> str:
     """Name a value's type in the protocol's terms."""
-    return _TYPE_WORDS.get(type(value)) or f"a {type(value).__name__}"
+    return _TYPE_NAMES.get(type(value)) or f"a {type(value).__name__}"
 
 
-_TYPE_WORDS: Final[dict[type, str]] = {
+_TYPE_NAMES: Final[dict[type, str]] = {
     type(None): "null",
     bool: "a boolean",
     int: "an integer",
@@ -234,15 +237,15 @@ _TYPE_WORDS: Final[dict[type, str]] = {
 _SIBLINGS_CODE: Final = 1
 
 
-def _pack_rest(value: object) -> msgpack.ExtType:
+def _pack_extension(value: object) -> msgpack.ExtType:
     """The packer's fallback for values whose exact type is not in the data model."""
     if type(value) is Siblings:
-        items = msgpack.packb(list(value), strict_types=True, default=_pack_rest)
+        items = msgpack.packb(list(value), strict_types=True, default=_pack_extension)
         return msgpack.ExtType(_SIBLINGS_CODE, items)
     raise TypeError(f"{type_word(value)} cannot be part of a message")
 
 
-pack: Callable[[Message], bytes] = reusable_packer(strict_types=True, default=_pack_rest)
+pack: Callable[[Message], bytes] = reusable_packer(strict_types=True, default=_pack_extension)
 """Pack a message, or another map of the model; TypeError for other types."""
 
 
@@ -250,7 +253,7 @@ def unpack(data: bytes) -> Message:
     """Unpack what `pack` has packed; WireError for anything else. Limits and names are not checked again."""
     try:
         message = msgpack.unpackb(
-            data, raw=False, strict_map_key=True, object_pairs_hook=unique_map, ext_hook=_unpack_rest
+            data, raw=False, strict_map_key=True, object_pairs_hook=unique_map, ext_hook=_unpack_extension
         )
     except (ValueError, TypeError, msgpack.UnpackException) as error:
         raise WireError(
@@ -267,7 +270,7 @@ def unpack_checked(data: bytes) -> Message:
     It is twice as fast as `unpack`, because it does not detect duplicate names.
     """
     try:
-        message = msgpack.unpackb(data, strict_map_key=True, ext_hook=_unpack_rest)
+        message = msgpack.unpackb(data, strict_map_key=True, ext_hook=_unpack_extension)
     except (ValueError, TypeError, msgpack.UnpackException):
         return unpack(data)  # raises an error that says what is wrong
     return message if type(message) is dict else unpack(data)
@@ -275,21 +278,21 @@ def unpack_checked(data: bytes) -> Message:
 
 def unique_map(pairs: list[tuple[Any, Any]]) -> dict[Any, Any]:
     """Build a dict from pairs. Raises ValueError if a name occurs twice."""
-    found = dict(pairs)
-    if len(found) != len(pairs):
+    members = dict(pairs)
+    if len(members) != len(pairs):
         seen: set[Any] = set()
         for name, _ in pairs:
             if name in seen:
                 raise ValueError(f"the name {shown(name)} occurs twice")
             seen.add(name)
-    return found
+    return members
 
 
-def _unpack_rest(code: int, data: bytes) -> Siblings:
+def _unpack_extension(code: int, data: bytes) -> Siblings:
     if code != _SIBLINGS_CODE:
         raise ValueError(f"unknown extension type {code}")
     items = msgpack.unpackb(
-        data, raw=False, strict_map_key=True, object_pairs_hook=unique_map, ext_hook=_unpack_rest
+        data, raw=False, strict_map_key=True, object_pairs_hook=unique_map, ext_hook=_unpack_extension
     )
     if type(items) is not list:
         raise ValueError("repeated elements are not a list")

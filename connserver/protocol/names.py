@@ -14,10 +14,10 @@ from unicodedata import name as unicode_name
 
 from connserver.limits import USER_NAME_CHARS
 
-EARLIER_CHARS: Final = 64
+LEGACY_NAME_CHARS: Final = 64
 """Maximum length of a name in earlier releases, which did not normalize names."""
 
-NORMALIZED_CHARS: Final = 4 * USER_NAME_CHARS
+MAX_NORMALIZED_CHARS: Final = 4 * USER_NAME_CHARS
 
 BENCH_ROOMS: Final = "bench-"
 DRILL_ROOMS: Final = "drill-"
@@ -66,25 +66,25 @@ _INVISIBLE: Final = re.compile(
 
 def composed(name: str) -> str:
     """Return the NFC form, in which room names are stored and sent. It can be up to three times as long."""
-    return _normalized("NFC", name)
+    return _normalize("NFC", name)
 
 
-def _normalized(form: Literal["NFC", "NFD", "NFKC"], name: str) -> str:
-    """Normalize a name. This takes quadratic time, so a string too long to be a name is returned unchanged."""
-    return name if len(name) > NORMALIZED_CHARS or name.isascii() else normalize(form, name)
+def _normalize(form: Literal["NFC", "NFD", "NFKC"], name: str) -> str:
+    """Normalize a name. This takes quadratic time, so a string too long to be a name is left as it is."""
+    return name if len(name) > MAX_NORMALIZED_CHARS or name.isascii() else normalize(form, name)
 
 
 def folded(name: str) -> str:
     """The form in which account names are stored and compared: `Ann` and `ann` are the same."""
-    return _normalized("NFKC", name.strip()).casefold()
+    return _normalize("NFKC", name.strip()).casefold()
 
 
 def forms_of(name: str) -> list[str]:
     """Return the forms under which a user may be stored, in lookup order. A new user gets the last one."""
     if name.isascii():
         return [name]
-    stored, decomposed = composed(name), _normalized("NFD", name)
-    if stored == decomposed or len(decomposed) > EARLIER_CHARS:
+    stored, decomposed = composed(name), _normalize("NFD", name)
+    if stored == decomposed or len(decomposed) > LEGACY_NAME_CHARS:
         return [name, stored] if name != stored else [name]
     return [*dict.fromkeys((name, decomposed)), stored]
 
@@ -115,20 +115,20 @@ def invisible_in(name: str) -> str:
     Such a character would let a new user impersonate another. Users created by earlier releases can have
     them.
     """
-    for found in () if name.isascii() and "  " not in name else _INVISIBLE.finditer(name):
-        if not (_JOINERS.match(found[0]) and _joins(found)):
-            return f"U+{ord(found[0]):04X} {unicode_name(found[0], '')}".rstrip()
+    for match in () if name.isascii() and "  " not in name else _INVISIBLE.finditer(name):
+        if not (_JOINERS.match(match[0]) and _affects_neighbours(match)):
+            return f"U+{ord(match[0]):04X} {unicode_name(match[0], '')}".rstrip()
     return ""
 
 
-def _joins(found: re.Match[str]) -> bool:
+def _affects_neighbours(match: re.Match[str]) -> bool:
     """Whether a joiner changes how its neighbours look."""
-    before, after = found.string[: found.start()][-1:], found.string[found.end() :][:1]
-    if not before or (not after and found[0] == _NON_JOINER):
+    before, after = match.string[: match.start()][-1:], match.string[match.end() :][:1]
+    if not before or (not after and match[0] == _NON_JOINER):
         return False
     if combining(before) == _VIRAMA or (after and combining(after) == _VIRAMA):
         return True
-    if found[0] == _NON_JOINER:
+    if match[0] == _NON_JOINER:
         return bidirectional(before) in ("AL", "NSM") and bidirectional(after) == "AL"
     is_emoji = category(before) in ("So", "Sk") or before == "\ufe0f"
     return is_emoji and after != "" and category(after) in ("So", "Sm")

@@ -57,7 +57,7 @@ R = TypeVar("R")
 Number: TypeAlias = Annotated[int, Meta(ge=0, le=2**63 - 1)]
 """A non-negative 64-bit integer, such as a position, a count or an id."""
 
-_FIRST_BYTES = 256
+_INITIAL_BUFFER_BYTES = 256
 """Initial size of the encoding buffer, which is enough for most records."""
 
 
@@ -85,7 +85,7 @@ class Row(Record, array_like=True):
 
 def pack_record(record: Struct | tuple[Struct, ...] | dict[Any, Any] | int, before: bytes = b"") -> bytes:
     """Pack a record, a tuple of records or a plain value, prefixed with `before`."""
-    buffer = bytearray(_FIRST_BYTES)
+    buffer = bytearray(_INITIAL_BUFFER_BYTES)
     _pack_into(record, buffer)
     return before + buffer
 

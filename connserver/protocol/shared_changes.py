@@ -40,7 +40,7 @@ def _changed(
     if old.keys() != new.keys():
         gone += _missing(old, new, path)
     for name, value in new.items():
-        before = old.get(name, _NOTHING)
+        before = old.get(name, _MISSING)
         cls = type(value)
         if cls is float:  # the most frequent case comes first
             if value != before or type(before) is not float:
@@ -69,32 +69,32 @@ def _missing(old: Message, new: Message, path: tuple[str, ...]) -> list[Value]:
 
 def _splice(old: list[Value], new: list[Value]) -> list[Value]:
     """Return `[at, dropped, added]` for the part between the common prefix and suffix; empty if equal."""
-    most = min(len(old), len(new))
+    shorter = min(len(old), len(new))
     head = 0
-    while head < most and _same(old[head], new[head]):
+    while head < shorter and _same(old[head], new[head]):
         head += 1
     if head == len(old) == len(new):
         return []
     tail = 0
-    while tail < most - head and _same(old[-1 - tail], new[-1 - tail]):
+    while tail < shorter - head and _same(old[-1 - tail], new[-1 - tail]):
         tail += 1
     return [head, len(old) - tail - head, new[head : len(new) - tail]]
 
 
-_NOTHING: Any = object()
+_MISSING: Any = object()
 
 
-def _same(one: Any, other: Any) -> bool:
+def _same(left: Any, right: Any) -> bool:
     """Whether a client sees no difference; 1 and True are different, as are 1 and 1.0."""
-    if one is other:
+    if left is right:
         return True
-    kind = type(one)
-    if kind is not type(other) or one != other:
+    kind = type(left)
+    if kind is not type(right) or left != right:
         return False
     if kind is list:
-        return all(map(_same, one, other))
+        return all(map(_same, left, right))
     if kind is dict:
-        return all(_same(value, other[name]) for name, value in one.items())
+        return all(_same(value, right[name]) for name, value in left.items())
     return True
 
 
@@ -113,8 +113,8 @@ class Combined:
     @property
     def difference(self) -> Message:
         """The delta that has the effect of all merged ones."""
-        found: dict[str, Value] = {"gone": [list[Value](path) for path in self._gone], "set": self._set}
-        return {name: value for name, value in found.items() if value}
+        delta: dict[str, Value] = {"gone": [list[Value](path) for path in self._gone], "set": self._set}
+        return {name: value for name, value in delta.items() if value}
 
 
 def apply(state: Message, change: Message, replaced: dict[tuple[str, ...], None] | None = None) -> None:
@@ -123,7 +123,7 @@ def apply(state: Message, change: Message, replaced: dict[tuple[str, ...], None]
     `replaced` collects the paths at which a map replaces a value of another type.
     """
     for path in _lists(change.get("gone")):
-        parent = _at(state, path[:-1])
+        parent = _lookup(state, path[:-1])
         if path and isinstance(parent, dict):
             parent.pop(str(path[-1]), None)
     changed = change.get("set")
@@ -132,9 +132,9 @@ def apply(state: Message, change: Message, replaced: dict[tuple[str, ...], None]
     for splice in _lists(change.get("splice")):
         match splice:
             case [list(path), int(at), int(dropped), list(added)]:
-                found = _at(state, path)
-                if isinstance(found, list):
-                    found[at : at + dropped] = added
+                target = _lookup(state, path)
+                if isinstance(target, list):
+                    target[at : at + dropped] = added
 
 
 def _merge(
@@ -154,13 +154,13 @@ def _merge(
 
 
 def _lists(values: Value) -> Iterable[list[Value]]:
-    return [one for one in values if isinstance(one, list)] if isinstance(values, list) else []
+    return [item for item in values if isinstance(item, list)] if isinstance(values, list) else []
 
 
-def _at(state: Message, path: list[Value]) -> Value:
-    found: Value = state
+def _lookup(state: Message, path: list[Value]) -> Value:
+    value: Value = state
     for name in path:
-        if not isinstance(found, dict):
+        if not isinstance(value, dict):
             return None
-        found = found.get(str(name))
-    return found
+        value = value.get(str(name))
+    return value

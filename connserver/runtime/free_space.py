@@ -22,17 +22,17 @@ def free_memory(cgroup: Path = CGROUP) -> tuple[int, int, str]:
     import psutil  # not at the top, because that would delay the start
 
     memory = psutil.virtual_memory()
-    free, limit, whose = memory.available, memory.total, "this machine"
+    free, limit, scope = memory.available, memory.total, "this machine"
     try:
         own_limit, used = (int((cgroup / f"memory.{name}").read_text()) for name in ("max", "current"))
         stat = dict(line.split() for line in (cgroup / "memory.stat").read_text().splitlines())
         # the kernel can reclaim inactive_file
         own_free = own_limit - used + int(stat.get("inactive_file", 0))
         if own_limit < limit and own_free / own_limit < free / limit:
-            free, limit, whose = own_free, own_limit, "the container"
+            free, limit, scope = own_free, own_limit, "the container"
     except (OSError, ValueError):
         pass  # there is no limit
-    return free, limit, whose
+    return free, limit, scope
 
 
 def full_disk(folder: Path) -> str:

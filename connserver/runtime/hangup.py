@@ -15,11 +15,12 @@ from contextlib import contextmanager
 from math import inf
 from typing import Final
 
-DETACHED_S: Final = 0.1
+DETACH_DELAY_S: Final = 0.1
 """Delay after SIGHUP until the kernel has certainly detached this process from a closed terminal."""
 POLL_INTERVAL_S: Final = 2.0
-"""Interval for looking whether the terminal is still open. If it was found closed longer than this before a
-SIGHUP, that signal is not about the terminal."""
+"""Interval at which the terminal is checked. A SIGHUP that arrives more than this long after the terminal was
+found closed is a reload request.
+"""
 
 _HANGUP: Final = {signal.SIGHUP}
 
@@ -68,30 +69,30 @@ class Hangup:
         self._loop = loop
         self._read_again = read_again
         self._on_closed = on_closed if on_closed is not None and ends_with_terminal() else None
-        self._before = signal.getsignal(signal.SIGHUP)
-        self._found_closed_at = inf
+        self._previous_handler = signal.getsignal(signal.SIGHUP)
+        self._closed_at = inf
         self._timer: asyncio.TimerHandle | None = None
         if self._on_closed is not None:
-            self._look()
-        loop.add_signal_handler(signal.SIGHUP, loop.call_later, DETACHED_S, self._received)
+            self._poll_terminal()
+        loop.add_signal_handler(signal.SIGHUP, loop.call_later, DETACH_DELAY_S, self._on_signal)
         signal.pthread_sigmask(signal.SIG_UNBLOCK, _HANGUP)
 
     def close(self) -> None:
         """Block SIGHUP again, before this process exits or calls exec."""
         hold()
         self._loop.remove_signal_handler(signal.SIGHUP)
-        signal.signal(signal.SIGHUP, self._before)
+        signal.signal(signal.SIGHUP, self._previous_handler)
         if self._timer is not None:
             self._timer.cancel()
 
-    def _look(self) -> None:
+    def _poll_terminal(self) -> None:
         if has_terminal():
-            self._timer = self._loop.call_later(POLL_INTERVAL_S, self._look)
+            self._timer = self._loop.call_later(POLL_INTERVAL_S, self._poll_terminal)
         else:
-            self._found_closed_at = self._loop.time()
+            self._closed_at = self._loop.time()
 
-    def _received(self) -> None:
-        was_open = self._loop.time() - self._found_closed_at < POLL_INTERVAL_S
+    def _on_signal(self) -> None:
+        was_open = self._loop.time() - self._closed_at < POLL_INTERVAL_S
         if self._on_closed is not None and was_open and not has_terminal():
             self._on_closed()
         else:

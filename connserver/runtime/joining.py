@@ -30,7 +30,7 @@ from connserver.transport.security import Keyring
 from connserver.transport.sockets import Peer, PeerMonitor, Sent
 from connserver.util.resolver import RESOLVER, UNKNOWN_HOST
 
-ANSWER_S: Final = 5.0
+JOIN_TIMEOUT_S: Final = 5.0
 """Timeout for connecting to a node and receiving its reply."""
 
 
@@ -52,7 +52,7 @@ def request_configuration(node: Endpoint, secrets: SecretFiles) -> Configuration
     NoAnswer if it cannot be reached; another ClusterError if it refuses.
     """
     assert secrets.cluster_secret_file is not None
-    addresses = RESOLVER.find(node.host, node.port + 1, ANSWER_S)
+    addresses = RESOLVER.find(node.host, node.port + 1, JOIN_TIMEOUT_S)
     if not addresses:
         raise NoAnswer(f"cannot join the cluster at {node}: {node.host} has no address here; {UNKNOWN_HOST}")
     context = sockets.context(Keyring(secrets.cluster_secret_file))
@@ -60,7 +60,7 @@ def request_configuration(node: Endpoint, secrets: SecretFiles) -> Configuration
     identity = b"gateway:joining:%x" % int.from_bytes(os.urandom(8))
     dealer, monitor = sockets.watched_dealer(context, identity, f"tcp://{peer}")
     try:
-        answer = _ask(dealer, monitor, f"{node}")
+        answer = _exchange(dealer, monitor, f"{node}")
     finally:
         monitor.close()
         context.destroy(linger=0)
@@ -69,22 +69,22 @@ def request_configuration(node: Endpoint, secrets: SecretFiles) -> Configuration
     return answer
 
 
-def _ask(dealer: sockets.Socket, monitor: PeerMonitor, node: str) -> Configuration:
+def _exchange(dealer: sockets.Socket, monitor: PeerMonitor, node: str) -> Configuration:
     request = [encode(GetConfiguration(release(), KNOWN))]
     poller = zmq.Poller()
     poller.register(monitor.socket, zmq.POLLIN)
     poller.register(dealer, zmq.POLLIN | zmq.POLLOUT)
-    why = "nothing answers there: check the address, and that the firewalls let its ports through"
-    until = time.monotonic() + ANSWER_S
-    while (left := until - time.monotonic()) > 0:
-        ready = dict(poller.poll(int(left * 1000) + 1))
+    reason = "nothing answers there: check the address, and that the firewalls let its ports through"
+    deadline = time.monotonic() + JOIN_TIMEOUT_S
+    while (remaining_s := deadline - time.monotonic()) > 0:
+        ready = dict(poller.poll(int(remaining_s * 1000) + 1))
         if monitor.socket in ready:
             event = sockets.receive(monitor.socket)
             if event is not None and monitor.read(event) is Peer.OTHER_SECRET:
-                why = "it has another secret"
+                reason = "it has another secret"
         if ready.get(dealer, 0) & zmq.POLLOUT and sockets.send(dealer, request) is Sent.YES:
             poller.modify(dealer, zmq.POLLIN)
-            why = "it does not answer; see the log of its gossip process"
+            reason = "it does not answer; see the log of its gossip process"
         frames = sockets.receive(dealer)
         if frames is not None:
             try:
@@ -93,7 +93,7 @@ def _ask(dealer: sockets.Socket, monitor: PeerMonitor, node: str) -> Configurati
                 raise ClusterError(f"{node} runs another version of ConnServer: {error}") from None
             if isinstance(answer, Configuration):
                 return answer
-    raise NoAnswer(f"cannot join the cluster at {node}: {why}")
+    raise NoAnswer(f"cannot join the cluster at {node}: {reason}")
 
 
 def update_files(config: ClusterConfig, configuration: Configuration) -> None:
@@ -113,14 +113,14 @@ def options(
 ) -> Iterator[ProcessOptions]:
     """The options of a gateway process. `secrets`: files of this machine, which replace those of the node."""
     with tempfile.TemporaryDirectory(prefix="connserver-gateway-") as folder:
-        given = {
+        secret_files = {
             "tls_certificate_file": secrets.tls_certificate_file,
             "tls_key_file": secrets.tls_key_file,
             "auth_secret_file": secrets.auth_secret_file,
         }
         for key, content in configuration.files.items():
-            if key in given and given[key] is None:
-                file = given[key] = Path(folder, key)
+            if key in secret_files and secret_files[key] is None:
+                file = secret_files[key] = Path(folder, key)
                 file.touch(mode=0o600)
                 file.write_bytes(content)
         config = from_text(configuration.config)
@@ -128,11 +128,11 @@ def options(
             config,
             gateway=replace(
                 config.gateway,
-                tls_certificate_file=given["tls_certificate_file"],
-                tls_key_file=given["tls_key_file"],
+                tls_certificate_file=secret_files["tls_certificate_file"],
+                tls_key_file=secret_files["tls_key_file"],
                 files=None,  # this machine does not have them
             ),
-            auth=replace(config.auth, secret_file=given["auth_secret_file"]),
+            auth=replace(config.auth, secret_file=secret_files["auth_secret_file"]),
             metrics=MetricsConfig(),  # no process of this machine would read them
             local=LocalConfig(
                 node=configuration.node,

@@ -11,9 +11,9 @@ from typing import Final, Literal
 
 from msgspec import Struct
 
-REPLY_S: Final = (0.0025, 0.005, 0.01, 0.025, 0.1, 0.5, 2.5)
+LATENCY_BUCKETS_S: Final = (0.0025, 0.005, 0.01, 0.025, 0.1, 0.5, 2.5)
 """Upper bounds of histograms that are measured with the clock of an event loop, which counts milliseconds."""
-CALLBACK_S: Final = (0.0001, 0.0005, 0.0025, 0.01, 0.05, 0.25, 1.0)
+CALLBACK_BUCKETS_S: Final = (0.0001, 0.0005, 0.0025, 0.01, 0.05, 0.25, 1.0)
 
 
 class Metric(Struct, frozen=True):
@@ -31,7 +31,9 @@ METRICS: Final[dict[str, Metric]] = {
     "connserver_process_restarts_total": Metric("counter", "Restarts of the process by its supervisor."),
     # gateways, workers and gossip processes
     "connserver_loop_delay_seconds": Metric(
-        "histogram", "How late a timer of the event loop ran, measured once a second.", bounds=REPLY_S
+        "histogram",
+        "How late a timer of the event loop ran, measured once a second.",
+        bounds=LATENCY_BUCKETS_S,
     ),
     "connserver_log_lines_suppressed_total": Metric("counter", "Log lines left out by rate limits."),
     "connserver_log_lines_lost_total": Metric("counter", "Log lines that could not be written."),
@@ -44,7 +46,7 @@ METRICS: Final[dict[str, Metric]] = {
     ),
     "connserver_gateway_messages_sent_total": Metric("counter", "Replies and events sent to clients."),
     "connserver_gateway_reply_seconds": Metric(
-        "histogram", "Time from receiving a request of a client to its reply.", bounds=REPLY_S
+        "histogram", "Time from receiving a request of a client to its reply.", bounds=LATENCY_BUCKETS_S
     ),
     "connserver_gateway_unanswered_bytes": Metric("gauge", "Size of the requests that wait for a reply."),
     "connserver_gateway_slow_clients_total": Metric(
@@ -55,13 +57,13 @@ METRICS: Final[dict[str, Metric]] = {
     ),
     # the primary worker of a group
     "connserver_callback_seconds": Metric(
-        "histogram", "Time that a callback of a plugin ran.", ("group", "method"), CALLBACK_S
+        "histogram", "Time that a callback of a plugin ran.", ("group", "method"), CALLBACK_BUCKETS_S
     ),
     "connserver_commit_seconds": Metric(
         "histogram",
         "Time from submitting entries to their commit; one measurement at a time.",
         ("group",),
-        REPLY_S,
+        LATENCY_BUCKETS_S,
     ),
     "connserver_committed_entries_total": Metric("counter", "Entries committed by this worker.", ("group",)),
     "connserver_dropped_inputs_total": Metric(

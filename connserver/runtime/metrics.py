@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from connserver.config import Locations
     from connserver.runtime.process import ProcessOptions
 
-DELAY_S: Final = 1.0
+LOOP_PROBE_INTERVAL_S: Final = 1.0
 """Interval of the timer that measures how late the event loop runs."""
 
 Value = float | list[float]
@@ -102,14 +102,16 @@ class MetricsSocket:
     async def _open(self, path: Path) -> None:
         try:
             path.unlink(missing_ok=True)
-            self._server = await self._loop.create_unix_server(lambda: _Answer(self._answer), str(path))
+            self._server = await self._loop.create_unix_server(
+                lambda: _ReplyProtocol(self._answer), str(path)
+            )
         except OSError as error:
             log.error("metrics.cannot_listen", path=str(path), reason=str(error))
 
     def _measure_delay(self) -> None:
         now = self._loop.time()
         self._delay.observe(max(0.0, now - self._due))
-        self._due = now + DELAY_S
+        self._due = now + LOOP_PROBE_INTERVAL_S
         self._timer = self._loop.call_at(self._due, self._measure_delay)
 
     def _answer(self) -> bytes:
@@ -121,7 +123,7 @@ class MetricsSocket:
         return pack_record(Answer(self._problem(), [*common, *self._collect()]))
 
 
-class _Answer(asyncio.Protocol):
+class _ReplyProtocol(asyncio.Protocol):
     def __init__(self, answer: Callable[[], bytes]) -> None:
         self._answer = answer
 

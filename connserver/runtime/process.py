@@ -102,12 +102,12 @@ class Lifeline:
         self._last_status: dict[str, Any] = {}
         self._stopping = False
         self._closed = False
-        loop.add_signal_handler(signal.SIGTERM, self._signalled, "received SIGTERM")
-        loop.add_signal_handler(signal.SIGINT, self._signalled, "received SIGINT")
+        loop.add_signal_handler(signal.SIGTERM, self._on_signal, "received SIGTERM")
+        loop.add_signal_handler(signal.SIGINT, self._on_signal, "received SIGINT")
         # The fork server blocks SIGTERM, so one that arrived before this line is handled now.
         signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGTERM})
         if options.lifeline_fd >= 0:
-            loop.add_reader(options.lifeline_fd, self._lifeline_readable)
+            loop.add_reader(options.lifeline_fd, self._on_lifeline_readable)
 
     def ready(self, endpoint: str = "") -> None:
         """Report to the supervisor that this process is ready, and its endpoint if it has one."""
@@ -144,12 +144,12 @@ class Lifeline:
             lifeline.register(self._options.lifeline_fd, select.POLLIN)
         return bool(lifeline.poll(0))  # nothing is ever written to it
 
-    def _lifeline_readable(self) -> None:
+    def _on_lifeline_readable(self) -> None:
         if self._is_orphan():
             self._loop.remove_reader(self._options.lifeline_fd)
             self._stop(SUPERVISOR_GONE)
 
-    def _signalled(self, reason: str) -> None:
+    def _on_signal(self, reason: str) -> None:
         # the fork server sends SIGTERM when the supervisor has exited
         self._stop(SUPERVISOR_GONE if self._is_orphan() else reason)
 

@@ -33,11 +33,11 @@ class Buckets(Generic[K]):
     def __len__(self) -> int:
         return len(self._empty_at)
 
-    def level(self, key: K, most: float, now: float) -> float:
-        """Return a bucket's level, capped at `most` in case the clock was set back."""
+    def level(self, key: K, max_level: float, now: float) -> float:
+        """Return a bucket's level, capped at `max_level` in case the clock was set back."""
         empty_at = self._empty_at.get(key, 0.0)
-        if empty_at > now + most:
-            empty_at = self._empty_at[key] = now + most
+        if empty_at > now + max_level:
+            empty_at = self._empty_at[key] = now + max_level
         return max(empty_at - now, 0.0)
 
     def fill(self, key: K, level: float, now: float) -> None:

@@ -64,10 +64,10 @@ class JoinedTimers:
             if self._handle is not None:
                 self._handle.cancel()
             self._handle = (
-                self._loop.call_at(wakes_at + ROUNDING_S, self._expired) if wakes_at < inf else None
+                self._loop.call_at(wakes_at + ROUNDING_S, self._on_timer) if wakes_at < inf else None
             )
 
-    def _expired(self) -> None:
+    def _on_timer(self) -> None:
         self._handle, self._wakes_at = None, inf
         self._run()
 

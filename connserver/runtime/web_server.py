@@ -24,7 +24,7 @@ from connserver.util.addresses import is_loopback, packed_address
 if TYPE_CHECKING:
     from _typeshed import WriteableBuffer
 
-CONNECTIONS: Final = 32
+MAX_CONNECTIONS: Final = 32
 """Default limit on concurrent connections. Further ones are closed immediately."""
 REQUEST_S: Final = 10.0
 
@@ -39,13 +39,13 @@ class WebServer(ThreadingHTTPServer):
 
     daemon_threads = True
     block_on_close = False
-    request_queue_size = CONNECTIONS
+    request_queue_size = MAX_CONNECTIONS
 
     def __init__(
-        self, address: str, port: int, handler: type[WebHandler], connections: int = CONNECTIONS
+        self, address: str, port: int, handler: type[WebHandler], connections: int = MAX_CONNECTIONS
     ) -> None:
         self.address_family = socket.AF_INET6 if ":" in address else socket.AF_INET
-        self._free = BoundedSemaphore(connections)
+        self._slots = BoundedSemaphore(connections)
         self._thread = Thread(target=self.serve_forever, name="web", daemon=True)
         super().__init__((address, port), handler)
 
@@ -67,7 +67,7 @@ class WebServer(ThreadingHTTPServer):
 
     def process_request(self, request: Any, client_address: Any) -> None:
         """Start a thread for a connection, if one is free."""
-        if self._free.acquire(blocking=False):
+        if self._slots.acquire(blocking=False):
             super().process_request(request, client_address)
         else:
             self.shutdown_request(request)
@@ -77,7 +77,7 @@ class WebServer(ThreadingHTTPServer):
         try:
             super().process_request_thread(request, client_address)
         finally:
-            self._free.release()
+            self._slots.release()
 
     def handle_error(self, request: Any, client_address: Any) -> None:
         """Log errors, but not that a client has closed the connection or was too slow."""
@@ -86,18 +86,18 @@ class WebServer(ThreadingHTTPServer):
             log.error("web.failed", **telemetry.describe(error))
 
 
-class _Arriving(RawIOBase):
+class _DeadlineReader(RawIOBase):
     """Reads from a connection with an overall deadline, so that a trickle of bytes cannot extend it."""
 
     def __init__(self, connection: socket.socket) -> None:
-        self.until = 0.0
+        self.deadline = 0.0
         self._connection = connection
 
     def readable(self) -> bool:
         return True
 
     def readinto(self, buffer: WriteableBuffer) -> int:
-        self._connection.settimeout(max(0.001, self.until - time.monotonic()))
+        self._connection.settimeout(max(0.001, self.deadline - time.monotonic()))
         return self._connection.recv_into(buffer)
 
 
@@ -110,12 +110,12 @@ class WebHandler(BaseHTTPRequestHandler):
         """Prepare the connection."""
         super().setup()
         self.rfile.close()
-        self._arriving = _Arriving(self.connection)
-        self.rfile = BufferedReader(self._arriving)
+        self._reader = _DeadlineReader(self.connection)
+        self.rfile = BufferedReader(self._reader)
 
     def handle_one_request(self) -> None:
         """Receive a request and respond."""
-        self._arriving.until = time.monotonic() + REQUEST_S
+        self._reader.deadline = time.monotonic() + REQUEST_S
         super().handle_one_request()
 
     @property

@@ -18,7 +18,7 @@ from connserver.telemetry.logs import get_logger
 Attribution = Callable[[], dict[str, str]]
 """Returns fields that name the plugin that runs on the present thread; empty if none does."""
 
-UNFINISHED_CHARS: Final = 8_192
+MAX_PARTIAL_LINE_CHARS: Final = 8_192
 """A printed line is cut after this length, so that text without line ends is logged, too."""
 
 _LOG = get_logger("connserver.telemetry")
@@ -37,7 +37,7 @@ def attribute(attribution: Attribution) -> None:
     sys.stderr = PrintLogger("stderr", attribution, sys.stderr)
 
 
-class _Unfinished(threading.local):
+class _PartialLine(threading.local):
     """The incomplete line that a thread has printed so far."""
 
     text = ""
@@ -56,7 +56,7 @@ class PrintLogger(io.TextIOBase):
         self._stream = stream
         self._attribution = attribution
         self._original = original
-        self._unfinished = _Unfinished()
+        self._partial = _PartialLine()
 
     @property
     def buffer(self) -> object:
@@ -73,23 +73,23 @@ class PrintLogger(io.TextIOBase):
 
     def write(self, text: str) -> int:
         """Log each complete line. The rest waits for its end, or until another plugin prints."""
-        unfinished, fields = self._unfinished, self._attribution()
-        if unfinished.text and unfinished.fields != fields:
+        partial, fields = self._partial, self._attribution()
+        if partial.text and partial.fields != fields:
             self.flush()
-        *lines, rest = (unfinished.text + text).split("\n")
-        unfinished.text, unfinished.fields = rest, fields
+        *lines, rest = (partial.text + text).split("\n")
+        partial.text, partial.fields = rest, fields
         for line in lines:
             self._log(line, fields)
-        if len(rest) > UNFINISHED_CHARS:
+        if len(rest) > MAX_PARTIAL_LINE_CHARS:
             self.flush()
         return len(text)
 
     def flush(self) -> None:
         """Log an incomplete line as it is."""
-        unfinished = self._unfinished
-        if unfinished.text:
-            text, unfinished.text = unfinished.text, ""
-            self._log(text, unfinished.fields)
+        partial = self._partial
+        if partial.text:
+            text, partial.text = partial.text, ""
+            self._log(text, partial.fields)
 
     def _log(self, text: str, fields: dict[str, str]) -> None:
         if text.strip():

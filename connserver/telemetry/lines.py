@@ -15,14 +15,14 @@ from datetime import UTC, datetime
 from typing import Any, Final
 from urllib.parse import quote, quote_plus
 
-VALUE_CHARS: Final = 2_000
+MAX_VALUE_CHARS: Final = 2_000
 """Longer values are cut, because clients choose some of them."""
-TRACEBACK_CHARS: Final = 20_000
+MAX_TRACEBACK_CHARS: Final = 20_000
 """Longer tracebacks lose their beginning; the end has the error."""
-FIELDS: Final = 40
-ITEMS: Final = 50
+MAX_FIELDS: Final = 40
+MAX_ITEMS: Final = 50
 """Items shown of a list or map in a value."""
-LEVELS_DEEP: Final = 4
+MAX_DEPTH: Final = 4
 REDACTED: Final = "[redacted]"
 MIN_HIDDEN_CHARS: Final = 4
 """Shorter secrets are not redacted, because they would match all over the log."""
@@ -103,31 +103,33 @@ def prepare(fields: Mapping[str, Any]) -> dict[str, Any]:
     """Clean the names of fields, replace secrets and limit sizes."""
     out: dict[str, Any] = {}
     for number, (key, value) in enumerate(fields.items()):
-        if number == FIELDS:
-            out["fields_left_out"] = len(fields) - FIELDS
+        if number == MAX_FIELDS:
+            out["fields_left_out"] = len(fields) - MAX_FIELDS
             break
         name = _KEY.sub("_", str(key))[:100] or "_"
         # A field must not be able to impersonate one in HEAD.
         name = f"{name}_" if name in HEAD else name
-        out[name] = REDACTED if is_secret(name) else _plain(value, name in LONG_FIELDS, LEVELS_DEEP)
+        out[name] = REDACTED if is_secret(name) else _plain(value, name in LONG_FIELDS, MAX_DEPTH)
     return out
 
 
 def _plain(value: Any, long: bool, levels: int) -> Any:
     """Convert a value to JSON types, and limit its size."""
     if value is None or isinstance(value, bool | int | float):
-        return value if not isinstance(value, int) or value.bit_length() <= 128 else hex(value)[:VALUE_CHARS]
+        return (
+            value if not isinstance(value, int) or value.bit_length() <= 128 else hex(value)[:MAX_VALUE_CHARS]
+        )
     if isinstance(value, bytes | bytearray | memoryview):
-        value = bytes(value[:VALUE_CHARS]).decode("utf-8", "backslashreplace")
+        value = bytes(value[:MAX_VALUE_CHARS]).decode("utf-8", "backslashreplace")
     if isinstance(value, Mapping) and levels:
-        items = list(value.items())[:ITEMS]
+        items = list(value.items())[:MAX_ITEMS]
         return {
             scrub(str(key)): REDACTED if is_secret(str(key)) else _plain(item, False, levels - 1)
             for key, item in items
         }
     if isinstance(value, list | tuple | set | frozenset) and levels:
-        return [_plain(item, False, levels - 1) for item in list(value)[:ITEMS]]
-    return _cut(scrub(value if isinstance(value, str) else _text(value)), long)
+        return [_plain(item, False, levels - 1) for item in list(value)[:MAX_ITEMS]]
+    return _truncate(scrub(value if isinstance(value, str) else _text(value)), long)
 
 
 def _text(value: object) -> str:
@@ -137,10 +139,10 @@ def _text(value: object) -> str:
         return f"<{type(value).__name__}: {type(error).__name__} in str()>"
 
 
-def _cut(text: str, long: bool) -> str:
+def _truncate(text: str, long: bool) -> str:
     if long:
-        return text if len(text) <= TRACEBACK_CHARS else "…" + text[-TRACEBACK_CHARS:]
-    return text if len(text) <= VALUE_CHARS else text[:VALUE_CHARS] + "…"
+        return text if len(text) <= MAX_TRACEBACK_CHARS else "…" + text[-MAX_TRACEBACK_CHARS:]
+    return text if len(text) <= MAX_VALUE_CHARS else text[:MAX_VALUE_CHARS] + "…"
 
 
 def logfmt(head: Mapping[str, str], fields: Mapping[str, Any]) -> str:

@@ -29,7 +29,7 @@ LEVELS: Final = {
     "error": logging.ERROR,
 }
 STDERR: Final = 2
-LIMITED_EVENTS: Final = 256
+MAX_LIMITED_EVENTS: Final = 256
 """Events that a RateLimited logger counts separately. Event names are constants, so there are never more
 unless by mistake."""
 
@@ -99,26 +99,26 @@ class RateLimited:
 
     def info(self, event: str, /, **fields: Any) -> None:
         """Like Logger.info, within the limit."""
-        self._limited(logging.INFO, event, fields)
+        self._log_limited(logging.INFO, event, fields)
 
     def warning(self, event: str, /, **fields: Any) -> None:
         """Like Logger.warning, within the limit."""
-        self._limited(logging.WARNING, event, fields)
+        self._log_limited(logging.WARNING, event, fields)
 
     def error(self, event: str, /, **fields: Any) -> None:
         """Like Logger.error, within the limit."""
-        self._limited(logging.ERROR, event, fields)
+        self._log_limited(logging.ERROR, event, fields)
 
-    def _limited(self, level: int, event: str, fields: dict[str, Any]) -> None:
-        key = event if event in self._buckets or len(self._buckets) < LIMITED_EVENTS else ""
+    def _log_limited(self, level: int, event: str, fields: dict[str, Any]) -> None:
+        key = event if event in self._buckets or len(self._buckets) < MAX_LIMITED_EVENTS else ""
         now = self._clock()
-        left, since, suppressed = self._buckets.get(key, (float(self._burst), now, 0))
-        left = min(self._burst, left + (now - since) * self._per_s)
-        if left < 1:
-            self._buckets[key] = (left, now, suppressed + 1)
+        tokens, since, suppressed = self._buckets.get(key, (float(self._burst), now, 0))
+        tokens = min(self._burst, tokens + (now - since) * self._per_s)
+        if tokens < 1:
+            self._buckets[key] = (tokens, now, suppressed + 1)
             MissingLines.suppressed += 1
             return
-        self._buckets[key] = (left - 1, now, 0)
+        self._buckets[key] = (tokens - 1, now, 0)
         self._log.log(level, event, {**fields, "suppressed": suppressed} if suppressed else fields)
 
 

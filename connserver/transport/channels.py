@@ -52,16 +52,16 @@ def connect(
     endpoint: str,
     on_message: Callable[[bytes], None],
     on_connected: Callable[[], None] = lambda: None,
-    on_piece: Callable[[], None] = lambda: None,
+    on_chunk: Callable[[], None] = lambda: None,
 ) -> Channel:
     """Connect to a worker. Raises zmq.ZMQError if the endpoint is invalid.
 
-    Pipes call `on_connected()` after each connect. ZeroMQ calls `on_piece()` while a large message is
+    Pipes call `on_connected()` after each connect. ZeroMQ calls `on_chunk()` while a large message is
     arriving.
     """
     if endpoint.startswith(PIPE):
         return Pipe(loop, endpoint.removeprefix(PIPE), identity, on_message, on_connected)
-    return _Dealer(loop, sockets.dealer(context, identity, endpoint), on_message, on_piece)
+    return _Dealer(loop, sockets.dealer(context, identity, endpoint), on_message, on_chunk)
 
 
 def listen(
@@ -69,11 +69,11 @@ def listen(
     context: Context,
     endpoint: str,
     on_message: Callable[[bytes, bytes], None],
-    on_piece: Callable[[bytes], None] = lambda identity: None,
+    on_chunk: Callable[[bytes], None] = lambda identity: None,
 ) -> tuple[Listener, str]:
     """Listen, and return the listener and its endpoint, with a wildcard port resolved.
 
-    `on_message(identity, payload)` is called for each message, and `on_piece(identity)` while a large one is
+    `on_message(identity, payload)` is called for each message, and `on_chunk(identity)` while a large one is
     arriving over ZeroMQ. Raises OSError or zmq.ZMQError.
     """
     if endpoint.startswith(PIPE):
@@ -84,7 +84,7 @@ def listen(
     except Exception:
         router.close()
         raise
-    return _Router(loop, router, on_message, on_piece), bound
+    return _Router(loop, router, on_message, on_chunk), bound
 
 
 class _Dealer:
@@ -95,9 +95,9 @@ class _Dealer:
         loop: asyncio.AbstractEventLoop,
         socket: sockets.Socket,
         on_message: Callable[[bytes], None],
-        on_piece: Callable[[], None],
+        on_chunk: Callable[[], None],
     ) -> None:
-        self._port = Port(loop, socket, lambda frames: on_message(frames[-1]), lambda frames: on_piece())
+        self._port = Port(loop, socket, lambda frames: on_message(frames[-1]), lambda frames: on_chunk())
         self.close = self._port.close
 
     def send(self, payload: bytes) -> Sent:
@@ -112,16 +112,16 @@ class _Router:
         loop: asyncio.AbstractEventLoop,
         socket: sockets.Socket,
         on_message: Callable[[bytes, bytes], None],
-        on_piece: Callable[[bytes], None],
+        on_chunk: Callable[[bytes], None],
     ) -> None:
         self._on_message = on_message
-        self._port = Port(loop, socket, self._received, lambda frames: on_piece(frames[0]))
+        self._port = Port(loop, socket, self._on_frames, lambda frames: on_chunk(frames[0]))
         self.set_reading, self.close = self._port.set_reading, self._port.close
 
     def send(self, identity: bytes, payload: bytes) -> Sent:
         return self._port.send([identity, payload])
 
-    def _received(self, frames: list[bytes]) -> None:
+    def _on_frames(self, frames: list[bytes]) -> None:
         if len(frames) == 2 and is_newest_connection(frames[0]):
             self._on_message(frames[0], frames[1])
 

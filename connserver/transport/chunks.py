@@ -17,54 +17,54 @@ from typing import Final
 
 from connserver.limits import WIRE_MESSAGE_BYTES
 
-PIECE_BYTES: Final = 32_768
+CHUNK_BYTES: Final = 32_768
 """Size of a chunk. At 2 Mbit/s it takes an eighth of a second, which is below every timeout."""
 MARK: Final = b"\xc1"
 """MessagePack never uses this byte."""
-UNFINISHED_BYTES: Final = 4 * WIRE_MESSAGE_BYTES
+MAX_PARTIAL_BYTES: Final = 4 * WIRE_MESSAGE_BYTES
 """Total size of the incomplete messages that a socket buffers. Only this limit evicts those of lost
 connections.
 """
 
-_HEAD = Struct(">c8sII")
+_HEADER = Struct(">c8sII")
 """MARK, the message id, the offset of the chunk, and the size of the whole message."""
-FORM: Final = f"{PIECE_BYTES} {_HEAD.format}"
+CHUNK_FORMAT: Final = f"{CHUNK_BYTES} {_HEADER.format}"
 """Describes the chunk format, on which all processes must agree."""
 
 
 def split(message: bytes) -> Iterator[bytes]:
     """Yield the chunks of a message that is larger than one chunk."""
-    name, step = os.urandom(8), PIECE_BYTES - _HEAD.size
+    message_id, step = os.urandom(8), CHUNK_BYTES - _HEADER.size
     for offset in range(0, len(message), step):
-        yield _HEAD.pack(MARK, name, offset, len(message)) + message[offset : offset + step]
+        yield _HEADER.pack(MARK, message_id, offset, len(message)) + message[offset : offset + step]
 
 
-class Joiner:
+class Reassembler:
     """Reassembles the chunks that one socket receives, one message per source at a time."""
 
     def __init__(self) -> None:
-        self._unfinished: dict[tuple[bytes, ...], tuple[bytes, bytearray]] = {}
+        self._partial: dict[tuple[bytes, ...], tuple[bytes, bytearray]] = {}
         """The id and received prefix of each source's message, least recently extended first."""
         self._bytes = 0
 
-    def add(self, source: tuple[bytes, ...], piece: bytes) -> bytes | None:
+    def add(self, source: tuple[bytes, ...], chunk: bytes) -> bytes | None:
         """Add a chunk. Return the message if it is now complete and no chunk was lost, otherwise None."""
-        if len(piece) < _HEAD.size:
+        if len(chunk) < _HEADER.size:
             return None
-        _, name, offset, size = _HEAD.unpack_from(piece)
-        begun, message = self._unfinished.pop(source, (b"", bytearray()))
+        _, message_id, offset, size = _HEADER.unpack_from(chunk)
+        current_id, message = self._partial.pop(source, (b"", bytearray()))
         self._bytes -= len(message)
         if offset == 0:
-            begun, message = name, bytearray()
-        is_next = name == begun and offset == len(message)
-        is_whole = len(piece) == min(PIECE_BYTES, _HEAD.size + size - offset)
+            current_id, message = message_id, bytearray()
+        is_next = message_id == current_id and offset == len(message)
+        is_whole = len(chunk) == min(CHUNK_BYTES, _HEADER.size + size - offset)
         if not is_next or not is_whole or size > WIRE_MESSAGE_BYTES:
             return None
-        message += memoryview(piece)[_HEAD.size :]
+        message += memoryview(chunk)[_HEADER.size :]
         if len(message) == size:
             return bytes(message)
-        self._unfinished[source] = begun, message
+        self._partial[source] = current_id, message
         self._bytes += len(message)
-        while self._bytes > UNFINISHED_BYTES:
-            self._bytes -= len(self._unfinished.pop(next(iter(self._unfinished)))[1])
+        while self._bytes > MAX_PARTIAL_BYTES:
+            self._bytes -= len(self._partial.pop(next(iter(self._partial)))[1])
         return None

@@ -21,9 +21,9 @@ from connserver.transport import sockets
 from connserver.transport.security import Keyring
 from connserver.transport.sockets import Context, Sent, Socket
 
-DRAIN_MESSAGES = 256
-DRAIN_S = 0.02
-"""One socket is read for at most this long, and at most DRAIN_MESSAGES, before other sockets get a turn."""
+MAX_DRAIN_MESSAGES = 256
+MAX_DRAIN_S = 0.02
+"""Other sockets get a turn after one has been read for this long, or for MAX_DRAIN_MESSAGES."""
 
 BURST_GAP_S = 0.00006
 """Marks at most this far apart belong to one burst; reading one message takes as long."""
@@ -35,7 +35,7 @@ less than the separate flushes. Lower where a flush is expensive for others."""
 WINDOW_DELAYS = 8
 """Length of the window over which bursts are counted, as a multiple of the flush delay."""
 
-FOLLOW_S = 2.0
+REFRESH_INTERVAL_S = 2.0
 """Interval at which a process checks whether the cluster's secret or a host's address has changed."""
 
 _EVENTS, _POLLIN = zmq.EVENTS, int(zmq.POLLIN)
@@ -75,7 +75,7 @@ def open_context(loop: asyncio.AbstractEventLoop, secret_file: Path | None) -> C
     reported = ""
     timer: asyncio.TimerHandle | None = None
 
-    def follow() -> None:
+    def refresh() -> None:
         nonlocal reported, timer
         if timer is not None:
             timer.cancel()
@@ -86,22 +86,24 @@ def open_context(loop: asyncio.AbstractEventLoop, secret_file: Path | None) -> C
             reported = keyring.problem
             if reported:
                 log.warning("secret.unusable", reason=reported, used="the last one that could be read")
-        timer = loop.call_later(FOLLOW_S, follow)
+        timer = loop.call_later(REFRESH_INTERVAL_S, refresh)
 
-    def answered() -> None:
+    def on_lookup_done() -> None:
         with contextlib.suppress(RuntimeError):  # the loop is closed
-            loop.call_soon_threadsafe(follow)
+            loop.call_soon_threadsafe(refresh)
 
-    context.links.on_answer = answered  # starts the timer, which is not needed without host names or a secret
+    context.links.on_lookup_done = (
+        on_lookup_done  # starts the timer, which is not needed without host names or a secret
+    )
     if keyring is not None:
-        timer = loop.call_later(FOLLOW_S, follow)
+        timer = loop.call_later(REFRESH_INTERVAL_S, refresh)
     return context
 
 
 class Port:
     """A ZeroMQ socket on the event loop.
 
-    Calls `on_message(frames)` for each message, and `on_piece(frames)` while a large one is arriving.
+    Calls `on_message(frames)` for each message, and `on_chunk(frames)` while a large one is arriving.
     """
 
     __slots__ = ("_closed", "_descriptor", "_is_paused", "_loop", "_on_message", "_pending", "socket")
@@ -111,11 +113,11 @@ class Port:
         loop: asyncio.AbstractEventLoop,
         socket: Socket,
         on_message: Callable[[list[bytes]], None],
-        on_piece: Callable[[list[bytes]], None] | None = None,
+        on_chunk: Callable[[list[bytes]], None] | None = None,
     ) -> None:
         self.socket = socket
-        if on_piece is not None:
-            socket.on_piece = on_piece
+        if on_chunk is not None:
+            socket.on_chunk = on_chunk
         self._loop = loop
         self._on_message = on_message
         self._pending = False
@@ -164,9 +166,9 @@ class Port:
     def _drain(self) -> None:
         self._pending = True  # sends from the callbacks need not schedule another drain
         is_drained = False
-        until = time.monotonic() + DRAIN_S
+        deadline = time.monotonic() + MAX_DRAIN_S
         try:
-            for _ in range(DRAIN_MESSAGES):
+            for _ in range(MAX_DRAIN_MESSAGES):
                 # there is nearly always a message now, so the first one is read without a check
                 frames = None if self._is_paused else sockets.receive(self.socket)
                 if frames is None:
@@ -176,7 +178,7 @@ class Port:
                 if self._is_paused or not self._is_readable():
                     is_drained = True
                     return
-                if time.monotonic() >= until:
+                if time.monotonic() >= deadline:
                     return
         finally:
             self._pending = False
@@ -254,8 +256,8 @@ class Flush:
     def _run(self) -> None:
         self._marked = False
         self._last_flush = now = self._clock()
-        passed = now - self._window
-        if passed >= WINDOW_DELAYS * self._delay_s:
-            self._is_batching = self._bursts * self._delay_s >= self._batching_bursts * passed
+        elapsed = now - self._window
+        if elapsed >= WINDOW_DELAYS * self._delay_s:
+            self._is_batching = self._bursts * self._delay_s >= self._batching_bursts * elapsed
             self._bursts, self._window = 0, now
         self._action()

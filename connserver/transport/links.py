@@ -20,12 +20,12 @@ import zmq
 from connserver import telemetry
 from connserver.transport.security import KeyPair, Keyring
 from connserver.util.backoff import Backoff
-from connserver.util.resolver import RESOLVER, UNKNOWN_HOST, Schedule, is_address
+from connserver.util.resolver import RESOLVER, UNKNOWN_HOST, LookupSchedule, is_address
 
 RECONNECT_MS = Backoff(10, 200)
 """Backoff before reconnecting."""
 
-SPARE_RECONNECT_MS = 250
+ROTATION_RECONNECT_MS = 250
 """Reconnect interval during a secret rotation, when each socket has one connection that always fails."""
 
 Socket = zmq.Socket[bytes]
@@ -37,11 +37,11 @@ class Links:
     """The connections of all sockets of a context, encrypted if it has a `keyring`."""
 
     def __init__(self, keyring: Keyring | None) -> None:
-        self.on_answer: Callable[[], None] = lambda: None
+        self.on_lookup_done: Callable[[], None] = lambda: None
         """Called from the resolver's thread when a lookup completes. It must schedule `update`."""
         self._keyring = keyring
         self._links: WeakKeyDictionary[Socket, Link] = WeakKeyDictionary()
-        self._schedules: dict[str, Schedule] = {}
+        self._schedules: dict[str, LookupSchedule] = {}
         self._unknown: set[str] = set()
         """The unresolvable host names that have already been logged."""
 
@@ -49,19 +49,21 @@ class Links:
         """Connect a new socket, now or as soon as the address of the host is known."""
         host, port = split(endpoint)
         link = self._links[socket] = Link(host, port, urgent=urgent)
-        if not is_address(host) and self._schedules.setdefault(host, Schedule()).connecting(time.time()):
+        if not is_address(host) and self._schedules.setdefault(host, LookupSchedule()).connecting(
+            time.time()
+        ):
             self._look_up(link)
-        self._follow(socket, link)
+        self._refresh(socket, link)
 
     def update(self) -> None:
         """Apply the current keys and addresses to the connected sockets.
 
-        Call this from the sockets' thread, every few seconds and after `on_answer`.
+        Call this from the sockets' thread, every few seconds and after `on_lookup_done`.
         """
         names: dict[str, Link] = {}
         for socket, link in list(self._links.items()):
             if not socket.closed:
-                self._follow(socket, link)
+                self._refresh(socket, link)
                 names.setdefault(link.host, link)
         for name in names.keys() & self._schedules.keys():
             answered_at, is_known = RESOLVER.answered_at(name), bool(RESOLVER.known(name))
@@ -74,12 +76,12 @@ class Links:
                 self._unknown.discard(name)
 
     def _look_up(self, link: Link) -> None:
-        RESOLVER.look_up(link.host, int(link.port)).add_done_callback(lambda _: self.on_answer())
+        RESOLVER.look_up(link.host, int(link.port)).add_done_callback(lambda _: self.on_lookup_done())
 
-    def _follow(self, socket: Socket, link: Link) -> None:
-        found = (link.host,) if is_address(link.host) else RESOLVER.known(link.host)
-        if found:
-            link.use(socket, found[0], self._keyring.pairs if self._keyring is not None else (None,))
+    def _refresh(self, socket: Socket, link: Link) -> None:
+        addresses = (link.host,) if is_address(link.host) else RESOLVER.known(link.host)
+        if addresses:
+            link.use(socket, addresses[0], self._keyring.pairs if self._keyring is not None else (None,))
 
 
 class Link:
@@ -97,7 +99,7 @@ class Link:
         self._zeros = count()
 
     def use(self, socket: Socket, address: str, pairs: tuple[KeyPair | None, ...]) -> None:
-        """Connect with new keys and disconnect removed ones. If the address has changed, reconnect all keys."""
+        """Connect with new keys and disconnect removed ones. If the address has changed, reconnect all."""
         has_moved = address != self._address
         for pair in list(self._endpoints):
             if has_moved or pair not in pairs:
@@ -110,7 +112,7 @@ class Link:
             endpoint = join(self._address, f"{'0' * next(self._zeros)}{self.port}")
             if pair is not None:
                 is_quick = len(pairs) == 1 or (self._urgent and pair is pairs[0])
-                wait = int(RECONNECT_MS.first) if is_quick else SPARE_RECONNECT_MS
+                wait = int(RECONNECT_MS.first) if is_quick else ROTATION_RECONNECT_MS
                 socket.setsockopt(zmq.RECONNECT_IVL, wait)
                 socket.setsockopt(zmq.CURVE_SERVERKEY, pair.public)
                 socket.setsockopt(zmq.CURVE_PUBLICKEY, pair.public)

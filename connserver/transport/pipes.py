@@ -21,7 +21,7 @@ from connserver.limits import PIPE_UNREAD_BYTES, WIRE_MESSAGE_BYTES
 from connserver.transport.links import RECONNECT_MS
 from connserver.transport.sockets import Sent
 
-NAME_BYTES = 255
+MAX_NAME_BYTES = 255
 """Maximum size of a connecting process's name."""
 BACKLOG = 1_024
 """Connections that may wait to be accepted: all workers of a node start together."""
@@ -148,7 +148,7 @@ class PipeServer:
         self._server = await loop.create_unix_server(self._new_connection, sock=self._socket, backlog=BACKLOG)
 
     def _new_connection(self) -> _Connection:
-        connection = _Connection(self._received, self._lost)
+        connection = _Connection(self._on_payload, self._on_connection_lost)
         self._accepted += 1
         connection.number = self._accepted
         connection.set_reading(self._is_reading, self._loop)
@@ -177,23 +177,23 @@ class PipeServer:
         self._connections.clear()
         self._unnamed.clear()
 
-    def _received(self, connection: _Connection, payload: bytes) -> None:
+    def _on_payload(self, connection: _Connection, payload: bytes) -> None:
         if connection.name:
             self._on_message(connection.name, payload)
-        elif 0 < len(payload) <= NAME_BYTES:
+        elif 0 < len(payload) <= MAX_NAME_BYTES:
             self._unnamed.discard(connection)
             connection.name = payload
-            known = self._connections.setdefault(payload, connection)
+            current = self._connections.setdefault(payload, connection)
             # An older connection's name can be read after a newer one's, and must not displace it.
-            if known.number < connection.number:
+            if current.number < connection.number:
                 self._connections[payload] = connection
-                known.close()
-            elif known is not connection:
+                current.close()
+            elif current is not connection:
                 connection.close()
         else:
             connection.close()
 
-    def _lost(self, connection: _Connection) -> None:
+    def _on_connection_lost(self, connection: _Connection) -> None:
         self._unnamed.discard(connection)
         if self._connections.get(connection.name) is connection:
             del self._connections[connection.name]
@@ -226,7 +226,7 @@ class Pipe:
         self._connection: _Connection | None = None
         self._closed = False
         self._failures = 0
-        self._timer: asyncio.Handle = loop.call_soon(self._begin)
+        self._timer: asyncio.Handle = loop.call_soon(self._start_connecting)
         self._connecting: asyncio.Task[None] | None = None
 
     def send(self, payload: bytes, before: bytes = b"") -> Sent:
@@ -242,16 +242,17 @@ class Pipe:
         if self._connection is not None:
             self._connection.close()
 
-    def _begin(self) -> None:
+    def _start_connecting(self) -> None:
         self._connecting = self._loop.create_task(self._connect())
 
     async def _connect(self) -> None:
         try:
             _, connection = await self._loop.create_unix_connection(
-                lambda: _Connection(lambda _, payload: self._on_message(payload), self._lost), self._path
+                lambda: _Connection(lambda _, payload: self._on_message(payload), self._on_connection_lost),
+                self._path,
             )
         except OSError as error:
-            self._again()
+            self._schedule_reconnect()
             if self._was_connected and isinstance(error, ConnectionRefusedError | FileNotFoundError):
                 self._on_exited()
             return
@@ -264,11 +265,13 @@ class Pipe:
         connection.send(self._name)
         self._on_connected()
 
-    def _lost(self, connection: _Connection) -> None:
+    def _on_connection_lost(self, connection: _Connection) -> None:
         self._connection = None
-        self._again()
+        self._schedule_reconnect()
 
-    def _again(self) -> None:
+    def _schedule_reconnect(self) -> None:
         if not self._closed:
             self._failures += 1
-            self._timer = self._loop.call_later(RECONNECT_MS.delay(self._failures) / 1000, self._begin)
+            self._timer = self._loop.call_later(
+                RECONNECT_MS.delay(self._failures) / 1000, self._start_connecting
+            )

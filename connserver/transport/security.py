@@ -24,11 +24,11 @@ from typing import Final
 from connserver.errors import ConfigError, Fault
 from connserver.util.text_file import decode_text
 
-SECRET_CHARS: Final = 32
+MIN_SECRET_CHARS: Final = 32
 """Minimum length of a secret. `keygen` generates longer ones, with 256 random bits."""
-SECRETS: Final = 4
+MAX_SECRETS: Final = 4
 """Maximum number of secrets in a file, since each connection tries them all. A rotation needs two."""
-FILE_BYTES: Final = 65_536
+MAX_FILE_BYTES: Final = 65_536
 
 _PURPOSE: Final = b"connserver-curve"
 _STORAGE_PURPOSE: Final = b"connserver-store"
@@ -100,7 +100,7 @@ def retired_keys(file: Path) -> list[bytes]:
 def _read_text(file: Path) -> str:
     try:
         with file.open("rb") as stream:
-            content = stream.read(FILE_BYTES + 1)
+            content = stream.read(MAX_FILE_BYTES + 1)
             exposed = is_exposed(stream.fileno())
     except PermissionError as error:
         advice = "give the file to the account that runs the cluster (`chown`), or run this as that account"
@@ -109,8 +109,8 @@ def _read_text(file: Path) -> str:
         raise _fault(file, f"the cluster's secret cannot be read: {error.strerror}") from error
     if exposed:
         raise _fault(file, f"other users can read the cluster's secret: run `chmod 600 {file}`")
-    if len(content) > FILE_BYTES:
-        raise _fault(file, f"larger than {FILE_BYTES} bytes, so this is not the file that `keygen` makes")
+    if len(content) > MAX_FILE_BYTES:
+        raise _fault(file, f"larger than {MAX_FILE_BYTES} bytes, so this is not the file that `keygen` makes")
     try:
         return decode_text(content)
     except UnicodeDecodeError:
@@ -124,15 +124,17 @@ def read_secrets(file: Path) -> list[str]:
         secret = line.strip()
         if not secret or secret.startswith("#"):
             continue
-        if not _SECRET.fullmatch(secret) or len(secret) < SECRET_CHARS:
-            wrong = f"a secret has at least {SECRET_CHARS} characters, all of them ASCII and no blanks"
-            raise _fault(file, f"{wrong}; `cs-cluster keygen` makes one", number)
+        if not _SECRET.fullmatch(secret) or len(secret) < MIN_SECRET_CHARS:
+            problem = f"a secret has at least {MIN_SECRET_CHARS} characters, all of them ASCII and no blanks"
+            raise _fault(file, f"{problem}; `cs-cluster keygen` makes one", number)
         if secret not in secrets:
             secrets.append(secret)
     if not secrets:
         raise _fault(file, "there is no secret in this file; remove it, and run `cs-cluster keygen`")
-    if len(secrets) > SECRETS:
-        raise _fault(file, f"{len(secrets)} secrets; at most {SECRETS} are possible. Remove the last lines")
+    if len(secrets) > MAX_SECRETS:
+        raise _fault(
+            file, f"{len(secrets)} secrets; at most {MAX_SECRETS} are possible. Remove the last lines"
+        )
     return secrets
 
 
@@ -141,18 +143,18 @@ def is_exposed(descriptor: int) -> bool:
 
     Containers mount secrets that belong to another user or cannot be changed; there the platform decides.
     """
-    found = os.fstat(descriptor)
-    is_own = found.st_uid == os.geteuid() and not os.fstatvfs(descriptor).f_flag & os.ST_RDONLY
-    return is_own and bool(found.st_mode & 0o077)
+    status = os.fstat(descriptor)
+    is_own = status.st_uid == os.geteuid() and not os.fstatvfs(descriptor).f_flag & os.ST_RDONLY
+    return is_own and bool(status.st_mode & 0o077)
 
 
 def _stamp(file: Path) -> Stamp:
     """Return a value that changes whenever the file does; zeros if it cannot be read."""
     try:
-        found = file.stat()
+        status = file.stat()
     except OSError:
         return 0, 0, 0
-    return found.st_mtime_ns, found.st_size, found.st_ino
+    return status.st_mtime_ns, status.st_size, status.st_ino
 
 
 def _fault(file: Path, message: str, line: int = 0) -> ConfigError:

@@ -31,7 +31,7 @@ from zmq.utils import z85
 from connserver import system
 from connserver.errors import ClusterError
 from connserver.limits import SOCKET_HIGH_WATER, SUBSCRIBER_LOST_MS, SUBSCRIBER_PING_MS, WIRE_MESSAGE_BYTES
-from connserver.transport.chunks import MARK, PIECE_BYTES, Joiner, split
+from connserver.transport.chunks import CHUNK_BYTES, MARK, Reassembler, split
 from connserver.transport.links import RECONNECT_MS, Links, join
 from connserver.transport.links import split as split_endpoint
 from connserver.transport.security import Keyring
@@ -51,7 +51,7 @@ _FAILED = (
 
 _numbers = count()
 
-HANDSHAKE_MS = 2_000
+HANDSHAKE_TIMEOUT_MS = 2_000
 """Timeout of the CURVE handshake. It is below GOSSIP_RECONNECT_MS, so that failures are noticed."""
 
 
@@ -59,13 +59,13 @@ class Socket(zmq.Socket[bytes]):
     """A socket without pyzmq's wrapper around `send`, which has options not used here and takes three times
     as long.
 
-    `on_piece(frames)` is called for each piece of a long message that arrives (see
+    `on_chunk(frames)` is called for each chunk of a large message that arrives (see
     `connserver.transport.chunks`).
     """
 
     send = zmq.backend.Socket.send  # type: ignore[assignment]
-    joiner: Joiner
-    on_piece: Callable[[list[bytes]], None]
+    reassembler: Reassembler
+    on_chunk: Callable[[list[bytes]], None]
 
 
 class Context(zmq.Context[Socket]):
@@ -94,18 +94,18 @@ def context(keyring: Keyring | None = None) -> Context:
 
     Processes with connections to other machines use `driver.open_context`.
     """
-    made = Context()
-    made.keyring, made.links = keyring, Links(keyring)
+    ctx = Context()
+    ctx.keyring, ctx.links = keyring, Links(keyring)
     # With SCHED_BATCH, ZeroMQ's threads do not preempt the thread that wakes them, so a send does not wait
     # until the message is on its way. ZeroMQ aborts the process if the policy is forbidden.
     if (policy := system.batch_scheduling_policy()) is not None:
-        made.set(zmq.THREAD_SCHED_POLICY, policy)
-    return made
+        ctx.set(zmq.THREAD_SCHED_POLICY, policy)
+    return ctx
 
 
-def _make(ctx: Context, kind: int) -> Socket:
+def _create_socket(ctx: Context, kind: int) -> Socket:
     socket: Socket = ctx.socket(kind, socket_class=Socket)
-    socket.joiner, socket.on_piece = Joiner(), _ignore
+    socket.reassembler, socket.on_chunk = Reassembler(), _ignore
     socket.setsockopt(zmq.LINGER, 0)
     socket.setsockopt(zmq.IPV6, 1)
     socket.setsockopt(zmq.SNDHWM, SOCKET_HIGH_WATER)
@@ -130,10 +130,10 @@ def _admit_members(context: Context, keyring: Keyring) -> None:
     requests: zmq.Socket[bytes] = zmq.Socket(context, zmq.REP)
     requests.setsockopt(zmq.LINGER, 0)
     requests.bind("inproc://zeromq.zap.01")
-    threading.Thread(target=_answer, args=(requests, keyring), name="admission", daemon=True).start()
+    threading.Thread(target=_serve_zap, args=(requests, keyring), name="admission", daemon=True).start()
 
 
-def _answer(requests: zmq.Socket[bytes], keyring: Keyring) -> None:
+def _serve_zap(requests: zmq.Socket[bytes], keyring: Keyring) -> None:
     with contextlib.suppress(zmq.ContextTerminated):
         while True:
             version, number, _domain, _address, _identity, mechanism, *keys = requests.recv_multipart()
@@ -165,7 +165,7 @@ def bind(socket: Socket, endpoint: str) -> str:
         if not context.admits_members:
             _admit_members(context, context.keyring)
             context.admits_members = True
-        socket.setsockopt(zmq.HANDSHAKE_IVL, HANDSHAKE_MS)
+        socket.setsockopt(zmq.HANDSHAKE_IVL, HANDSHAKE_TIMEOUT_MS)
         socket.setsockopt(zmq.CURVE_SERVER, 1)
         socket.setsockopt(zmq.CURVE_SECRETKEY, context.keyring.pairs[0].private)
     if context is not None and not is_address(split_endpoint(endpoint)[0]):
@@ -175,11 +175,11 @@ def bind(socket: Socket, endpoint: str) -> str:
 
 
 def _bind_name(socket: Socket, name: str, port: str) -> str:
-    found = RESOLVER.find(name)
-    if not found:
+    addresses = RESOLVER.find(name)
+    if not addresses:
         raise ClusterError(f"the addresses of this machine's name, {name}, cannot be found: {UNKNOWN_HOST}")
     bound, missing = [], None
-    for address in found:
+    for address in addresses:
         try:
             socket.bind(join(address, port))
         except zmq.ZMQError as error:
@@ -197,7 +197,7 @@ def _bind_name(socket: Socket, name: str, port: str) -> str:
 
 def router(ctx: Context) -> Socket:
     """A socket with many peers, each known by its identity. Sending to an unknown peer fails."""
-    socket = _make(ctx, zmq.ROUTER)
+    socket = _create_socket(ctx, zmq.ROUTER)
     socket.setsockopt(zmq.ROUTER_MANDATORY, 1)
     socket.setsockopt(zmq.ROUTER_HANDOVER, 1)
     return socket
@@ -205,7 +205,7 @@ def router(ctx: Context) -> Socket:
 
 def dealer(ctx: Context, identity: bytes, endpoint: str) -> Socket:
     """A connection to a ROUTER. `identity` (1–255 bytes, not beginning with NUL) is the name of this end."""
-    socket = _make_dealer(ctx, identity)
+    socket = _create_dealer(ctx, identity)
     _connect(socket, endpoint)
     return socket
 
@@ -215,14 +215,14 @@ def watched_dealer(ctx: Context, identity: bytes, endpoint: str) -> tuple[Socket
 
     The monitor detects an exit when the first reconnect is refused, so this socket reconnects quickly.
     """
-    socket = _make_dealer(ctx, identity)
+    socket = _create_dealer(ctx, identity)
     monitor = PeerMonitor(ctx, socket)
     _connect(socket, endpoint, urgent=True)
     return socket, monitor
 
 
-def _make_dealer(ctx: Context, identity: bytes) -> Socket:
-    socket = _make(ctx, zmq.DEALER)
+def _create_dealer(ctx: Context, identity: bytes) -> Socket:
+    socket = _create_socket(ctx, zmq.DEALER)
     socket.setsockopt(zmq.IDENTITY, identity)
     socket.setsockopt(zmq.IMMEDIATE, 1)
     return socket
@@ -230,7 +230,7 @@ def _make_dealer(ctx: Context, identity: bytes) -> Socket:
 
 def publisher(ctx: Context) -> Socket:
     """Sends to all subscribers; messages for slow ones are dropped silently."""
-    socket = _make(ctx, zmq.PUB)
+    socket = _create_socket(ctx, zmq.PUB)
     socket.setsockopt(zmq.TCP_MAXRT, SUBSCRIBER_LOST_MS)  # for a host that is lost before its first heartbeat
     return socket
 
@@ -241,7 +241,7 @@ def subscriber(ctx: Context, endpoint: str, topics: list[bytes]) -> Socket:
     If one end on another machine is silent for SUBSCRIBER_LOST_MS, the other drops the connection with its
     queue, and ZeroMQ connects again.
     """
-    socket = _make(ctx, zmq.SUB)
+    socket = _create_socket(ctx, zmq.SUB)
     if endpoint.startswith("tcp://"):
         socket.setsockopt(zmq.HEARTBEAT_IVL, SUBSCRIBER_PING_MS)
         socket.setsockopt(zmq.HEARTBEAT_TIMEOUT, SUBSCRIBER_LOST_MS)
@@ -271,12 +271,12 @@ class PeerMonitor:
         self._watched = watched
         address = f"inproc://refusals-{next(_numbers)}"  # a name that was used before may still be taken
         watched.monitor(address, zmq.EVENT_DISCONNECTED | zmq.EVENT_CLOSED | _SUCCEEDED | _FAILED)
-        self.socket = _make(ctx, zmq.PAIR)
+        self.socket = _create_socket(ctx, zmq.PAIR)
         self.socket.connect(address)
         self._is_connected = self._was_connected = self._has_failed = False
 
     def read(self, frames: list[bytes]) -> Peer | None:
-        """Interpret a monitor event; None if it is irrelevant. Results repeat with each connection attempt."""
+        """Interpret a monitor event; None if it is irrelevant. Results repeat with each reconnect."""
         event = int.from_bytes(frames[0][:2], sys.byteorder)  # pyzmq's parser would import asyncio and ssl
         if event == _SUCCEEDED:
             self._is_connected = self._was_connected = True
@@ -297,9 +297,9 @@ class PeerMonitor:
 
 
 def send(socket: Socket, frames: list[bytes]) -> Sent:
-    """Send without blocking, in chunks if the message is large. Expected failures are returned, not raised."""
-    if len(frames[-1]) > PIECE_BYTES:
-        outcomes = (send(socket, [*frames[:-1], piece]) for piece in split(frames[-1]))
+    """Send without blocking, in chunks if necessary. Expected failures are returned, not raised."""
+    if len(frames[-1]) > CHUNK_BYTES:
+        outcomes = (send(socket, [*frames[:-1], chunk]) for chunk in split(frames[-1]))
         return next((outcome for outcome in outcomes if outcome is not Sent.YES), Sent.YES)
     try:
         for frame in frames[:-1]:
@@ -325,7 +325,7 @@ def receive(socket: Socket) -> list[bytes] | None:
             frames.append(socket.recv(_NOW))
         if not frames[-1].startswith(MARK):
             return frames
-        message = socket.joiner.add(tuple(frames[:-1]), frames[-1])
+        message = socket.reassembler.add(tuple(frames[:-1]), frames[-1])
         if message is not None:
             return [*frames[:-1], message]
-        socket.on_piece(frames)
+        socket.on_chunk(frames)

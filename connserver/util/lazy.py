@@ -14,10 +14,10 @@ def importer(package: str, names: Collection[str], modules: Collection[str]) -> 
     def find(name: str) -> Any:
         if name in names:
             for module in modules:
-                found = vars(import_module(f"{package}.{module}"))
-                if name in found:
-                    setattr(sys.modules[package], name, found[name])
-                    return found[name]
+                namespace = vars(import_module(f"{package}.{module}"))
+                if name in namespace:
+                    setattr(sys.modules[package], name, namespace[name])
+                    return namespace[name]
         raise AttributeError(f"module {package!r} has no attribute {name!r}")
 
     return find

@@ -23,19 +23,19 @@ from msgspec import Struct, field
 from connserver.util.addresses import is_host, packed_address
 from connserver.util.backoff import Backoff
 
-KNOWN_S: Final = 1.0
+CACHED_TIMEOUT_S: Final = 1.0
 """How long a caller waits for a lookup if it can fall back on cached addresses."""
-UNKNOWN_S: Final = 15.0
+UNCACHED_TIMEOUT_S: Final = 15.0
 """How long a caller waits if nothing is cached. The system tries the second DNS server after five seconds."""
-ACCEPT_S: Final = 1.0
+PROBE_TIMEOUT_S: Final = 1.0
 """Timeout for probing one of a host's addresses."""
-AGAIN_S: Final = Backoff(1.0, 15.0)
+RETRY_BACKOFF_S: Final = Backoff(1.0, 15.0)
 """Backoff between lookups of an unreachable host."""
-REFRESH_S: Final = 60.0
+REFRESH_INTERVAL_S: Final = 60.0
 """Interval between lookups of a reachable host, for all processes of this machine together."""
 FAILED_S: Final = 1.0
 """How long a failure is cached, so that successive callers do not each wait for it."""
-ADDRESSES: Final = 16
+MAX_ADDRESSES: Final = 16
 """Maximum number of addresses used per host."""
 
 UNKNOWN_HOST: Final = "check /etc/hosts and the DNS servers of this machine, or write the IP address"
@@ -49,34 +49,34 @@ def is_address(host: str) -> bool:
     return packed_address(host.partition("%")[0]) is not None
 
 
-class _Question(Struct):
-    began: float
+class _Lookup(Struct):
+    started_at: float
     failed_at: float = float("-inf")
     answer: Future[Addresses] = field(default_factory=Future)
 
 
 class Resolver:
-    """Resolves host names and caches the results. Processes share the cache in `folder`, unless it is None."""
+    """Resolves host names and caches the results, which processes share in `folder` if it is set."""
 
     def __init__(self, folder: Path | None = None) -> None:
         self.folder = folder
-        self._found: dict[str, Addresses] = {}
+        self._cache: dict[str, Addresses] = {}
         self._stamps: dict[str, tuple[int, int]] = {}
-        self._questions: dict[str, _Question] = {}
+        self._lookups: dict[str, _Lookup] = {}
 
     def known(self, name: str) -> Addresses:
         """Return the cached addresses, best first, or () if there are none. Does not block."""
         file = self._file(name)
         if file is not None:
             with contextlib.suppress(OSError, UnicodeDecodeError):
-                found = file.stat()
-                stamp = found.st_mtime_ns, found.st_ino
+                status = file.stat()
+                stamp = status.st_mtime_ns, status.st_ino
                 if self._stamps.get(name) != stamp:
                     self._stamps[name] = stamp
-                    kept = tuple(file.read_text().split())
-                    if kept and all(map(is_address, kept)):
-                        self._found[name] = kept[:ADDRESSES]
-        return self._found.get(name, ())
+                    cached = tuple(file.read_text().split())
+                    if cached and all(map(is_address, cached)):
+                        self._cache[name] = cached[:MAX_ADDRESSES]
+        return self._cache.get(name, ())
 
     def answered_at(self, name: str) -> float:
         """Return the Unix time of the last successful lookup on this machine, or 0 if there was none."""
@@ -87,25 +87,25 @@ class Resolver:
 
         If the host has several addresses, one that accepts connections on `port` is put first.
         """
-        last = self._questions.get(name)
+        last = self._lookups.get(name)
         if last is not None and (not last.answer.done() or time.monotonic() - last.failed_at < FAILED_S):
             return last.answer
-        question = self._questions[name] = _Question(time.monotonic())
+        lookup = self._lookups[name] = _Lookup(time.monotonic())
         # A daemon, so that it does not keep the process from exiting.
-        arguments = (question, name, port, self.known(name))
+        arguments = (lookup, name, port, self.known(name))
         threading.Thread(target=self._run, args=arguments, name="resolver", daemon=True).start()
-        return question.answer
+        return lookup.answer
 
-    def find(self, host: str, port: int = 0, unknown_s: float = UNKNOWN_S) -> Addresses:
+    def find(self, host: str, port: int = 0, unknown_s: float = UNCACHED_TIMEOUT_S) -> Addresses:
         """Resolve a host, blocking for a limited time.
 
-        Falls back on cached addresses KNOWN_S after the lookup started. Without any, returns () after
-        `unknown_s`.
+        Falls back on cached addresses CACHED_TIMEOUT_S after the lookup started. Without any, returns ()
+        after `unknown_s`.
         """
         if is_address(host):
             return (host,)
         answer, known, now = self.look_up(host, port), self.known(host), time.monotonic()
-        wait_s = self._questions[host].began + KNOWN_S - now if known else unknown_s
+        wait_s = self._lookups[host].started_at + CACHED_TIMEOUT_S - now if known else unknown_s
         with contextlib.suppress(TimeoutError):
             return answer.result(max(0.0, wait_s)) or known
         return known
@@ -117,10 +117,10 @@ class Resolver:
         """
         if host == "::" and not _has_ipv6():
             return "0.0.0.0"
-        found = self.find(host)
-        if not found:
+        addresses = self.find(host)
+        if not addresses:
             raise OSError(f"{host} has no address here; {UNKNOWN_HOST}")
-        return next((each for each in found if ":" not in each), found[0])
+        return next((address for address in addresses if ":" not in address), addresses[0])
 
     def connect(self, host: str, port: int, timeout_s: float) -> socket.socket:
         """Like `socket.create_connection`, which looks up the name without a time limit."""
@@ -132,31 +132,33 @@ class Resolver:
                 failure = error
         raise failure
 
-    def _run(self, question: _Question, name: str, port: int, known: Addresses) -> None:
-        found: Addresses = ()
+    def _run(self, lookup: _Lookup, name: str, port: int, known: Addresses) -> None:
+        addresses: Addresses = ()
         try:
             rows = socket.getaddrinfo(name, None, type=socket.SOCK_STREAM)
-            found = tuple(dict.fromkeys(str(row[4][0]) for row in rows))[:ADDRESSES]
-            if known and known[0] in found:  # keep the current address first, so that its connections survive
-                found = (known[0], *(each for each in found if each != known[0]))
-            if len(found) > 1 and port:
-                found = _accepting_first(found, port)
-            self._found[name] = found
-            self._keep(name, found)
+            addresses = tuple(dict.fromkeys(str(row[4][0]) for row in rows))[:MAX_ADDRESSES]
+            if (
+                known and known[0] in addresses
+            ):  # keep the current address first, so that its connections survive
+                addresses = (known[0], *(address for address in addresses if address != known[0]))
+            if len(addresses) > 1 and port:
+                addresses = _accepting_first(addresses, port)
+            self._cache[name] = addresses
+            self._write_cache(name, addresses)
         except (OSError, UnicodeError):
-            if not found:
-                question.failed_at = time.monotonic()
+            if not addresses:
+                lookup.failed_at = time.monotonic()
         finally:
-            question.answer.set_result(found)
+            lookup.answer.set_result(addresses)
 
     def _file(self, name: str) -> Path | None:
         return self.folder / name.lower() if self.folder is not None and is_host(name) else None
 
-    def _keep(self, name: str, found: Addresses) -> None:
+    def _write_cache(self, name: str, addresses: Addresses) -> None:
         file = self._file(name)
         if file is not None:
             new = file.with_name(f".{os.getpid()}-{file.name}"[:255])
-            new.write_text("\n".join(found))
+            new.write_text("\n".join(addresses))
             new.replace(file)
 
 
@@ -171,7 +173,7 @@ def _accepting_first(addresses: Addresses, port: int) -> Addresses:
     best = ""
     for address in addresses:
         try:
-            socket.create_connection((address, port), ACCEPT_S).close()
+            socket.create_connection((address, port), PROBE_TIMEOUT_S).close()
         except ConnectionRefusedError:
             best = best or address
         except OSError:
@@ -179,10 +181,10 @@ def _accepting_first(addresses: Addresses, port: int) -> Addresses:
         else:
             best = address
             break
-    return (best, *(each for each in addresses if each != best)) if best else addresses
+    return (best, *(address for address in addresses if address != best)) if best else addresses
 
 
-class Schedule:
+class LookupSchedule:
     """Decides when to resolve a peer's host name again. It does no I/O; times are in Unix seconds.
 
     A reachable host is refreshed periodically, since a container's addresses change when it moves. A new
@@ -190,26 +192,26 @@ class Schedule:
     """
 
     def __init__(self) -> None:
-        self._asked_at = 0.0
-        self._doubts = 0
+        self._looked_up_at = 0.0
+        self._attempts = 0
 
     def connecting(self, now: float) -> bool:
         """Record a connection attempt, and return whether to look up the name now."""
-        passed = abs(now - self._asked_at)
-        if passed >= REFRESH_S:
-            self._doubts = 0
-        elif passed < AGAIN_S.delay(self._doubts):
+        elapsed = abs(now - self._looked_up_at)
+        if elapsed >= REFRESH_INTERVAL_S:
+            self._attempts = 0
+        elif elapsed < RETRY_BACKOFF_S.delay(self._attempts):
             return False
-        self._doubts, self._asked_at = self._doubts + 1, now
+        self._attempts, self._looked_up_at = self._attempts + 1, now
         return True
 
     def tick(self, now: float, answered_at: float, *, is_known: bool) -> bool:
-        """Return whether a periodic lookup is due. `answered_at` is the last successful one on this machine."""
+        """Return whether a periodic lookup is due. `answered_at` is this machine's last successful one."""
         if not is_known:
             return self.connecting(now)
-        if min(abs(now - self._asked_at), abs(now - answered_at)) < REFRESH_S:
+        if min(abs(now - self._looked_up_at), abs(now - answered_at)) < REFRESH_INTERVAL_S:
             return False
-        self._asked_at = now
+        self._looked_up_at = now
         return True
 
 

@@ -12,7 +12,7 @@ from json import detect_encoding
 from pathlib import Path
 from typing import Final
 
-_ASSIGNED: Final = re.compile(r"(?:export\s+)?\w*(?:dsn|url|uri)\s*[=:]\s*(.*)", re.IGNORECASE | re.DOTALL)
+_ASSIGNMENT: Final = re.compile(r"(?:export\s+)?\w*(?:dsn|url|uri)\s*[=:]\s*(.*)", re.IGNORECASE | re.DOTALL)
 """A line of an .env, TOML or YAML file. No option of PostgreSQL has a name that ends like these."""
 _DRIVER: Final = re.compile(r"(postgres(?:ql)?)\+\w+://")
 
@@ -31,7 +31,7 @@ def encode_like(text: str, original: bytes) -> bytes:
 def versions(files: Iterable[Path]) -> list[tuple[int, int, int]]:
     """A value that changes with the contents of these files, which can be links; empty if one is missing."""
     try:
-        return [(found.st_ino, found.st_mtime_ns, found.st_size) for found in map(Path.stat, files)]
+        return [(status.st_ino, status.st_mtime_ns, status.st_size) for status in map(Path.stat, files)]
     except OSError:
         return []
 
@@ -63,7 +63,7 @@ def dsn_of(content: bytes) -> str:
     """
     lines = [line.strip() for line in decode_text(content).split("\n")]
     dsn = " ".join(line for line in lines if line and not line.startswith("#"))
-    if assigned := _ASSIGNED.fullmatch(dsn):
+    if assigned := _ASSIGNMENT.fullmatch(dsn):
         dsn = assigned[1]
     dsn = unquoted(dsn)
     return _DRIVER.sub(r"\1://", dsn, count=1) if _DRIVER.match(dsn) else dsn

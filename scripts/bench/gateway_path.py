@@ -95,7 +95,7 @@ class Port:
     made: ClassVar[list[Port]] = []
 
     def __init__(
-        self, loop: Any, socket: Any, on_message: Callable[[list[bytes]], None], on_piece: object = None
+        self, loop: Any, socket: Any, on_message: Callable[[list[bytes]], None], on_chunk: object = None
     ) -> None:
         self.on_message = on_message
         self.sent: list[bytes] = []

@@ -5,7 +5,14 @@ from __future__ import annotations
 from typing import Annotated, Any, TypeAlias
 
 from connserver.cluster.activity_page import WorkerCrash
-from connserver.cluster.messages.routes import GatewayReport, ProcessRecord, Rows, Shown, StorageState, Text
+from connserver.cluster.messages.routes import (
+    GatewayReport,
+    ProcessRecord,
+    Rows,
+    StatusRow,
+    StorageState,
+    Text,
+)
 from connserver.protocol.records import Meta, Number, Row, field
 
 TEXT_CHARS = 1 << 20
@@ -32,7 +39,7 @@ class Sighting(Row):
 
 
 class RecordVersion(Row):
-    """The version of a node's record that the sender holds. Versions are ordered by (incarnation, version)."""
+    """The version of a node's record that the sender holds, ordered by (incarnation, version)."""
 
     node: str
     incarnation: int
@@ -125,14 +132,14 @@ class WorkerRecord(Row):
     archived: Number
     storage: Text
     storage_error: Text
-    plugins: Rows[Shown]
-    quarantined: Rows[Shown] = field(default_factory=list)
+    plugins: Rows[StatusRow]
+    quarantined: Rows[StatusRow] = field(default_factory=list)
     parked_calls: Number = 0
     held_timers: Number = 0
-    failing: Rows[Shown] = field(default_factory=list)
-    damaged: Rows[Shown] = field(default_factory=list)
+    failing: Rows[StatusRow] = field(default_factory=list)
+    damaged: Rows[StatusRow] = field(default_factory=list)
     full_mb: Number = 0
-    slow: Rows[Shown] = field(default_factory=list)
+    slow: Rows[StatusRow] = field(default_factory=list)
     filling_mb: Number = 0
     groups: Rows[Number] = field(default_factory=list)
 
@@ -219,9 +226,13 @@ class GetIntroduction(Row, tag=63):
 
 
 class Introduction(Row, tag=64):
-    """A gossip process's placement with the cluster's id, and a hash of each section of its cluster.toml.
+    """A gossip process's placement and cluster id, and a hash of each section of its cluster.toml.
 
-    `since`, `digest`, `even` and `divided`: see `gossip.placement.placement`.
+    * `placement`: the nodes that replicate each group.
+    * `since`: for each group, the replica configuration that those nodes form.
+    * `digest`: a hash of the cluster's first placement, which is equal on all its nodes.
+    * `even`: groups are kept balanced across the nodes.
+    * `divided`: the number of groups that were created by splits; they come last.
     """
 
     cluster: str

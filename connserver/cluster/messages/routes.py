@@ -10,7 +10,7 @@ from connserver.protocol.records import Meta, Number, Row, field
 T = TypeVar("T")
 Rows: TypeAlias = Annotated[list[T], Meta(max_length=RECORD_ROWS)]
 Text: TypeAlias = Annotated[str, Meta(max_length=RECORD_TEXT_CHARS)]
-Shown: TypeAlias = dict[str, str | int | float | bool | None]
+StatusRow: TypeAlias = dict[str, str | int | float | bool | None]
 """One row of `status` or of an alert, such as a plugin."""
 StorageState: TypeAlias = Annotated[dict[str, Any], Meta(max_length=64)]
 """The state of PostgreSQL, as reported by the supervisor."""

@@ -210,9 +210,11 @@ class Outputs(Row, tag=14):
 
 
 class OutboxBatch(Row, tag=15):
-    """Exactly-once calls from one group to another. `numbers` have no gaps per pair of source and target.
+    """Outbox messages: calls from group `source` to another group, each executed exactly once.
 
-    `round`: the one that the source is in; see `partition.objects.rounds`. `groups`: how many it knows.
+    * `numbers`: consecutive for each pair of source and target.
+    * `round`: the source's archive round, which the target enters first (see `partition.objects.rounds`).
+    * `groups`: the number of groups that the source knows.
     """
 
     grant: int
@@ -226,7 +228,9 @@ class OutboxBatch(Row, tag=15):
 
 
 class OutboxAck(Row, tag=16):
-    """The target group, which is in this `round`, has committed all parcels of this source up to `upto`."""
+    """Group `target` has committed the source's outbox messages up to `upto`, and is in archive round
+    `round`.
+    """
 
     grant: int
     number: int

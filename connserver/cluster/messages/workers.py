@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from typing import Annotated
 
-from connserver.cluster.messages.routes import Rows, Shown
+from connserver.cluster.messages.routes import Rows, StatusRow
 from connserver.protocol.records import Meta, Number, Row, field
 
 NO_STATE = -1
@@ -80,14 +80,14 @@ class WorkerReport(Row, tag=32):
     storage: str
     storage_error: str
     is_loading: bool = False
-    plugins: Rows[Shown] = field(default_factory=list)
-    quarantined: Rows[Shown] = field(default_factory=list)
+    plugins: Rows[StatusRow] = field(default_factory=list)
+    quarantined: Rows[StatusRow] = field(default_factory=list)
     parked_calls: Number = 0
     held_timers: Number = 0
-    failing: Rows[Shown] = field(default_factory=list)
-    damaged: Rows[Shown] = field(default_factory=list)
+    failing: Rows[StatusRow] = field(default_factory=list)
+    damaged: Rows[StatusRow] = field(default_factory=list)
     full_mb: Number = 0
-    slow: Rows[Shown] = field(default_factory=list)
+    slow: Rows[StatusRow] = field(default_factory=list)
     filling_mb: Number = 0
     groups: Rows[Number] = field(default_factory=list)
 

@@ -71,12 +71,12 @@ def read_head(encoding: int, data: bytes, *, is_whole: bool = True) -> Message:
     data = data.removeprefix(BYTE_ORDER_MARK)
     if is_whole and encoding != Encoding.MSGPACK:
         data += b"\n"  # so the last value is known to be complete
-    found: dict[str, list[Value]] = {"msg": [], "id": []}
+    occurrences: dict[str, list[Value]] = {"msg": [], "id": []}
     for name, value in _HEADS[encoding](data):
-        found[name].append(value)
+        occurrences[name].append(value)
     return {
         name: values[0]
-        for name, values in found.items()
+        for name, values in occurrences.items()
         if len(values) == 1 and _CAN_BE_SENT[name](values[0])
     }
 

@@ -40,7 +40,7 @@ _replace_escapes = re.compile(rb"(?:%[0-9A-Fa-f]{2})+").sub
 _MARKS: Final[dict[str, Callable[[], Value]]] = {"[]": list, "{}": dict}
 _NULL_MARK: Final = "~"
 _head_lines = re.compile(rb"^(msg|id):([^\r\n]*)\r?\n", re.MULTILINE).finditer
-HEAD_LINES: Final = 64
+MAX_HEAD_LINES: Final = 64
 """Maximum number of `msg` and `id` lines examined in an invalid message."""
 _to_escape = re.compile("[%\0\r\n]").search
 _ESCAPES: Final = {ord("%"): "%25", 0: "%00", ord("\r"): "%0D", ord("\n"): "%0A"}
@@ -57,7 +57,7 @@ def decode(data: bytes, limits: Limits, require_msg: bool = True) -> Message:
         text = text.replace("\r\n", "\n").removesuffix("\r")
     message: Message = {}
     levels = min(limits.nesting_levels, MAX_LEVELS)
-    found: dict[str, _Container] = {}
+    containers: dict[str, _Container] = {}
     for line in text.strip("\n").split("\n"):
         name, colon, value = line.partition(":")
         if not colon:
@@ -69,20 +69,20 @@ def decode(data: bytes, limits: Limits, require_msg: bool = True) -> Message:
                 raise ClientError("bad_message", f"the name {shown(name)} occurs twice")
             message[name] = value
         else:
-            _put_nested(message, name, value, levels, found)
+            _put_nested(message, name, value, levels, containers)
     check_message(message, limits, require_msg)
     return message
 
 
 def head(data: bytes) -> list[tuple[str, Value]]:
     """Return every occurrence of the fields `msg` and `id` in an invalid message."""
-    found: list[tuple[str, Value]] = []
-    for line in islice(_head_lines(data), HEAD_LINES):
+    fields: list[tuple[str, Value]] = []
+    for line in islice(_head_lines(data), MAX_HEAD_LINES):
         try:
-            found.append((line[1].decode(), _unescape(line[2].decode())))
+            fields.append((line[1].decode(), _unescape(line[2].decode())))
         except (UnicodeDecodeError, ClientError):
             pass
-    return found
+    return fields
 
 
 def encode(message: Message) -> bytes:
@@ -128,28 +128,30 @@ def _write(path: str, value: Value, lines: list[str]) -> None:
 def _unescape(text: str) -> str:
     try:
         return _replace_escapes(
-            lambda found: bytes.fromhex(found[0].replace(b"%", b"").decode()), text.encode()
+            lambda match: bytes.fromhex(match[0].replace(b"%", b"").decode()), text.encode()
         ).decode()
     except UnicodeDecodeError:
         raise ClientError("bad_message", f"the escapes in {shown(text)} are invalid UTF-8") from None
 
 
-def _put_nested(message: Message, path: str, text: str, levels: int, found: dict[str, _Container]) -> None:
+def _put_nested(
+    message: Message, path: str, text: str, levels: int, containers: dict[str, _Container]
+) -> None:
     """Add a value whose name is a path, or has a mark or escapes.
 
-    `found` caches the containers of earlier lines by path, so that each item of a long list needs no
+    `containers` caches the containers of earlier lines by path, so that each item of a long list needs no
     traversal.
     """
     name, value = _unmark(path, text)
     last = name.rpartition(".")[2]
     outer = name.removesuffix(last)
-    at = found.get(outer)
-    if at is None:
-        at = found[outer] = _container(message, name, path, levels)
-    key = _key(at, last, path)
-    if not _is_new(at, key):
+    container = containers.get(outer)
+    if container is None:
+        container = containers[outer] = _container(message, name, path, levels)
+    key = _key(container, last, path)
+    if not _is_new(container, key):
         raise ClientError("bad_message", f"the name {shown(path)} occurs twice")
-    _put(at, key, value)
+    _put(container, key, value)
 
 
 def _container(message: Message, name: str, path: str, levels: int) -> _Container:
@@ -157,20 +159,20 @@ def _container(message: Message, name: str, path: str, levels: int) -> _Containe
     steps = name.split(".")
     if len(steps) > levels:
         raise ClientError("too_large", "the message has too many nested maps and lists")
-    at: _Container = message
+    container: _Container = message
     for step, following in pairwise(steps):
-        key = _key(at, step, path)
-        if _is_new(at, key):
+        key = _key(container, step, path)
+        if _is_new(container, key):
             inner: _Container = [] if _index(following) else {}
-            _put(at, key, inner)
-            at = inner
+            _put(container, key, inner)
+            container = inner
             continue
-        inside: Value = at[key]  # type: ignore[index]  # _key gives what the container takes
+        inside: Value = container[key]  # type: ignore[index]  # _key gives what the container takes
         # an empty container comes from a mark, so its name already has a value
         if not inside or not isinstance(inside, dict | list):
             raise ClientError("bad_message", f"{shown(path)} is inside a name that already has a value")
-        at = inside
-    return at
+        container = inside
+    return container
 
 
 def _unmark(path: str, text: str) -> tuple[str, Value]:
@@ -186,21 +188,21 @@ def _unmark(path: str, text: str) -> tuple[str, Value]:
     return (path[:-1], None) if null or make is None else (path[:-2], make())
 
 
-def _key(at: _Container, step: str, path: str) -> str | int:
+def _key(container: _Container, step: str, path: str) -> str | int:
     """The name or index that one step of a path means in this container."""
-    if isinstance(at, list):
-        if not _index(step) or int(step) > len(at):
-            raise ClientError("bad_message", f"{shown(path)}: the next index must be {len(at)}")
+    if isinstance(container, list):
+        if not _index(step) or int(step) > len(container):
+            raise ClientError("bad_message", f"{shown(path)}: the next index must be {len(container)}")
         return int(step)
     return _unescape(step) if "%" in step else step
 
 
-def _is_new(at: _Container, key: str | int) -> bool:
-    return key == len(at) if isinstance(at, list) else key not in at
+def _is_new(container: _Container, key: str | int) -> bool:
+    return key == len(container) if isinstance(container, list) else key not in container
 
 
-def _put(at: _Container, key: str | int, value: Value) -> None:
-    if isinstance(at, list):
-        at.append(value)
+def _put(container: _Container, key: str | int, value: Value) -> None:
+    if isinstance(container, list):
+        container.append(value)
     else:
-        at[str(key)] = value
+        container[str(key)] = value

@@ -25,14 +25,14 @@ from connserver.protocol.model import Message, Value, check_message, unique_map
 _separator = re.compile(rb'"[ \t\r\n]*:').findall
 
 _TEXT = rb'"[^"\\]*+(?:\\.[^"\\]*+)*+(?:"|\\?\Z)'
-_parts = re.compile(
+_tokens = re.compile(
     rb'[^][{}"]*+(?:([][{}])|(%b)(?:[ \t\r\n]*+:[ \t\r\n]*+(%b|[^][{},": \t\r\n]++(?!\Z))?+)?+|\Z)'
     % (_TEXT, _TEXT),
     re.DOTALL,
 ).finditer
 """Tokenizes a message into brackets and strings. A name with a scalar value matches together with that value.
 """
-HEAD_PARTS = 1_024
+MAX_HEAD_TOKENS = 1_024
 """Maximum number of tokens searched for `msg` and `id` in an invalid message, which could be hostile."""
 
 
@@ -47,33 +47,33 @@ def decode(data: bytes, limits: Limits, require_msg: bool = True) -> Message:
         ) from None
     members = check_message(message, limits, require_msg)
     if members != data.count(b":") and members != len(_separator(data)):
-        _look_closely(data)
+        _parse_strictly(data)
     return message  # type: ignore[no-any-return]  # checked above
 
 
 def is_whole(data: bytes) -> bool:
     """Whether all brackets are closed."""
     levels = 0
-    for part in _parts(data):
-        if part[1] is not None:
-            levels += 1 if part[1] in b"[{" else -1
+    for token in _tokens(data):
+        if token[1] is not None:
+            levels += 1 if token[1] in b"[{" else -1
     return levels <= 0
 
 
 def head(data: bytes) -> list[tuple[str, Value]]:
     """Return every occurrence of the fields `msg` and `id` in an invalid message."""
-    found: list[tuple[str, Value]] = []
+    fields: list[tuple[str, Value]] = []
     levels = 0
-    for part in islice(_parts(data), HEAD_PARTS):
-        bracket, name, value = part.groups()
+    for token in islice(_tokens(data), MAX_HEAD_TOKENS):
+        bracket, name, value = token.groups()
         if bracket is not None:
             levels += 1 if bracket in b"[{" else -1
         elif levels == 1 and value is not None and name in (b'"msg"', b'"id"'):
             try:
-                found.append((name[1:-1].decode(), json.loads(value.decode(), strict=False)))
+                fields.append((name[1:-1].decode(), json.loads(value.decode(), strict=False)))
             except ValueError:
                 pass
-    return found
+    return fields
 
 
 def encode(message: Message) -> bytes:
@@ -88,8 +88,8 @@ def _base64(value: object) -> str:
     return to_text(value)
 
 
-def _look_closely(data: bytes) -> None:
-    """Parse again, rejecting duplicate names and large integers. The nesting depth has already been checked."""
+def _parse_strictly(data: bytes) -> None:
+    """Parse again, rejecting duplicate names and large integers. The nesting depth is already checked."""
     try:
         json.loads(data, object_pairs_hook=unique_map, parse_int=_exact_integer, parse_constant=_no_constant)
     except ValueError as error:

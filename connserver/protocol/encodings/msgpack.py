@@ -18,10 +18,10 @@ from connserver.limits import Limits
 from connserver.protocol.model import Message, Siblings, Value, check_message, unique_map
 from connserver.protocol.packing import reusable_packer
 
-UNCHECKED_ITEMS: Final = 1 << 18
+MAX_UNCHECKED_ITEMS: Final = 1 << 18
 """List items (8 bytes each) that the headers of a message may announce without this check."""
 
-HEAD_FIELDS: Final = 1_024
+MAX_HEAD_FIELDS: Final = 1_024
 """Maximum number of fields searched for `msg` and `id` in an invalid message."""
 
 _NAMES: Final = {b"\xa3msg": "msg", b"\xd9\x03msg": "msg", b"\xa2id": "id", b"\xd9\x02id": "id"}
@@ -36,7 +36,7 @@ def decode(data: bytes, limits: Limits, require_msg: bool = True) -> Message:
     """Decode a message; ClientError says what is wrong."""
     size = len(data)
     try:
-        if sum(map(data.count, _HEADERS)) * size > UNCHECKED_ITEMS:
+        if sum(map(data.count, _HEADERS)) * size > MAX_UNCHECKED_ITEMS:
             _walk(data)
         message = msgpack.unpackb(
             data,
@@ -51,19 +51,19 @@ def decode(data: bytes, limits: Limits, require_msg: bool = True) -> Message:
     except msgpack.StackError:
         raise ClientError("too_large", "the message has too many nested maps and lists") from None
     except (ValueError, TypeError, msgpack.UnpackException) as error:
-        what = str(error) or _WORDS.get(type(error).__name__, type(error).__name__)
-        raise ClientError("bad_message", f"invalid msgpack message: {what}") from None
+        reason = str(error) or _ERROR_REASONS.get(type(error).__name__, type(error).__name__)
+        raise ClientError("bad_message", f"invalid msgpack message: {reason}") from None
     check_message(message, limits, require_msg)
     return message  # type: ignore[no-any-return]  # checked above
 
 
 def head(data: bytes) -> list[tuple[str, Value]]:
     """Return every occurrence of the fields `msg` and `id` in an invalid message."""
-    found: list[tuple[str, Value]] = []
+    fields: list[tuple[str, Value]] = []
     reader = msgpack.Unpacker(max_buffer_size=len(data) or 1)
     reader.feed(data)
     try:
-        for _ in range(min(reader.read_map_header(), HEAD_FIELDS)):
+        for _ in range(min(reader.read_map_header(), MAX_HEAD_FIELDS)):
             # skipping builds nothing, whatever the value is
             start = reader.tell()
             reader.skip()
@@ -71,10 +71,10 @@ def head(data: bytes) -> list[tuple[str, Value]]:
             reader.skip()
             name = _NAMES.get(data[start:middle])
             if name is not None and data[middle] not in _CONTAINERS:
-                found.append((name, msgpack.unpackb(data[middle : reader.tell()])))
+                fields.append((name, msgpack.unpackb(data[middle : reader.tell()])))
     except (ValueError, TypeError, msgpack.UnpackException):
         pass
-    return found
+    return fields
 
 
 def _plain(value: object) -> list[Value]:
@@ -94,7 +94,7 @@ def _walk(data: bytes) -> None:
     walker.skip()
 
 
-_WORDS: Final = {
+_ERROR_REASONS: Final = {
     "FormatError": "invalid byte",
     "OutOfData": "it is incomplete",
 }

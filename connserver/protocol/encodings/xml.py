@@ -39,7 +39,7 @@ _control = re.compile(r"[\0-\x08\x0b\x0c\x0e-\x1f]").sub
 _loose_ampersand = re.compile(
     r"&(?!(?:amp|lt|gt|quot|apos|#(?:9|10|13|3[2-9]|[4-9][0-9]|[0-9]{3,})|#x(?:[9AaDd]|[2-9A-Fa-f][0-9A-Fa-f]+));)"
 ).sub
-HEAD_FIELDS: Final = 1_024
+MAX_HEAD_FIELDS: Final = 1_024
 """Maximum number of fields searched for `msg` and `id` in an invalid message, and of errors repaired in it.
 """
 
@@ -79,10 +79,10 @@ def head(data: bytes) -> list[tuple[str, Value]]:
     Characters that XML does not allow, and `&` without an entity, are the usual mistakes; they are replaced
     first.
     """
-    text = _control(" ", data.decode(errors="replace"), HEAD_FIELDS)
-    reader = _Reader(MAX_LEVELS, HEAD_FIELDS)
+    text = _control(" ", data.decode(errors="replace"), MAX_HEAD_FIELDS)
+    reader = _Reader(MAX_LEVELS, MAX_HEAD_FIELDS)
     try:
-        _read(_loose_ampersand(" ", text, HEAD_FIELDS).encode(), reader)
+        _read(_loose_ampersand(" ", text, MAX_HEAD_FIELDS).encode(), reader)
     except ClientError:
         pass
     members = reader.open[0].members if reader.open else reader.message
@@ -240,22 +240,22 @@ _TEXT_ESCAPES: Final = {ord("&"): "&amp;", ord("<"): "&lt;", ord(">"): "&gt;", o
 _ATTRIBUTE_ESCAPES: Final = _TEXT_ESCAPES | {ord('"'): "&quot;", ord("\t"): "&#9;", ord("\n"): "&#10;"}
 
 
-def _write_members(tag: str, members: dict[str, Value], out: list[str], never: frozenset[str]) -> None:
+def _write_members(tag: str, members: dict[str, Value], out: list[str], reserved: frozenset[str]) -> None:
     """Write the fields of an open `<tag`, and close it."""
     children: list[tuple[str, Value]] = []
     for name, value in members.items():
         if (
             value is None
             or isinstance(value, (dict, list))
-            or name in never
-            or (never is _CHILDREN and _key(name))
+            or name in reserved
+            or (reserved is _CHILDREN and _key(name))
         ):
             children.append((name, value))
             continue
         text = value if type(value) is str else to_text(value)
         if _to_escape_in_attribute(text):
             text = text.translate(_ATTRIBUTE_ESCAPES)
-        if name == "msg" and never is _ROOT_CHILDREN:
+        if name == "msg" and reserved is _ROOT_CHILDREN:
             name = "method"
         out.append(f' {name}="{text}"')
     if not children:

@@ -19,7 +19,7 @@ from connserver.cluster.codec import decode
 from connserver.cluster.feature_levels import KNOWN
 from connserver.cluster.messages import Committed, Role
 from connserver.protocol.ids import GroupId
-from connserver.transport.chunks import MARK, Joiner
+from connserver.transport.chunks import MARK, Reassembler
 from gossip.consensus.protocol import Publish, ReplicaEffect, SendTo, Status, Write
 from gossip.consensus.records import DurableNode
 from gossip.consensus.replica_state import ReplicaTiming
@@ -81,7 +81,7 @@ class WholeWorld(World):
         self.wires = Wires(self)
         self.settings = Settings(self.random, groups, plugins)
         self.archive = Archive(self)
-        self._joiner = Joiner()
+        self._reassembler = Reassembler()
         self.judge = WholeCheckers(self)
         self.checkers = self.judge
         self.gateways = [node.gateway for node in self.whole_nodes if node.gateway is not None]
@@ -231,7 +231,7 @@ class WholeWorld(World):
         if source.name.startswith("worker") and not target.name.startswith("gossip"):
             message: bytes | None = frames[-1]
             if frames[-1].startswith(MARK):
-                message = self._joiner.add((source.name.encode(), target.name.encode()), frames[-1])
+                message = self._reassembler.add((source.name.encode(), target.name.encode()), frames[-1])
             if message is not None:
                 self.judge.sent(source, target, decode(message))
 

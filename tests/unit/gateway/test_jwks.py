@@ -16,7 +16,7 @@ from joserfc.jwk import ECKey
 from connserver.auth import jwks
 from connserver.auth import keys as keys_module
 from connserver.auth.identity import Undecided
-from connserver.auth.keys import fitting
+from connserver.auth.keys import matching_keys
 from connserver.config import AuthConfig
 from connserver.errors import ClientError
 from gateway.authentication import Authenticator, authenticator
@@ -62,7 +62,7 @@ def test_a_new_key_is_fetched_when_a_token_names_it(provider: IdentityProvider) 
     assert gateway.login(provider.token(sub="new")) == "new" and provider.requests == 2
     assert gateway.login(old) == "old"
     provider.rotate()
-    gateway.later(jwks.REFRESH_S + 1)
+    gateway.later(jwks.REFRESH_INTERVAL_S + 1)
     assert gateway.login(provider.token(sub="third")) == "third"
     assert '`kid` is "key-1"' in gateway.login(old)
 
@@ -79,7 +79,7 @@ def test_keys_without_names_are_all_tried_and_renewed(
     provider.rotate()
     new = provider.token(sub="new", header=header)
     for gateway in gateways:
-        gateway.now += jwks.ABSENT_S
+        gateway.now += jwks.NEGATIVE_CACHE_S
         assert [gateway.login(token) for token in (new, old)] == ["new", "old"]
     assert provider.requests == 2
     provider.rotate()
@@ -89,7 +89,7 @@ def test_keys_without_names_are_all_tried_and_renewed(
         assert "its signature is wrong" in gateways[0].login(forged)
     assert provider.requests == 2
     for gateway in gateways:
-        gateway.now += jwks.ABSENT_S
+        gateway.now += jwks.NEGATIVE_CACHE_S
         assert "its signature is wrong" in gateway.login(forged)
     assert provider.requests == 3
 
@@ -100,15 +100,15 @@ def test_a_provider_can_reuse_the_name_of_a_key(provider: IdentityProvider) -> N
     provider.keys["key-1"] = ec.generate_private_key(ec.SECP256R1())
     token = provider.token(header=header)
     assert "its signature is wrong" in gateway.login(token)
-    gateway.now += jwks.ABSENT_S
+    gateway.now += jwks.NEGATIVE_CACHE_S
     assert gateway.login(token) == "ann"
 
 
 def test_a_token_is_tried_with_a_limited_number_of_keys() -> None:
     keys = [ECKey.generate_key("P-256", {"kid": str(number)}) for number in range(keys_module.MAX_KEYS)]
     nameless = ECKey.generate_key("P-256", auto_kid=False)
-    assert len(fitting(keys, "ES256", None)) == keys_module.MAX_TRIED
-    assert fitting([nameless, *keys], "ES256", "77") == [keys[77], nameless]
+    assert len(matching_keys(keys, "ES256", None)) == keys_module.MAX_KEYS_PER_TOKEN
+    assert matching_keys([nameless, *keys], "ES256", "77") == [keys[77], nameless]
 
 
 def test_unknown_keys_do_not_make_gateways_hammer_the_provider(
@@ -126,7 +126,7 @@ def test_unknown_keys_do_not_make_gateways_hammer_the_provider(
     assert [gateway.login(good) for gateway in gateways] == ["ann"] * 3
     provider.rotate()
     for gateway in gateways:
-        gateway.later(jwks.PERIOD_S + 1)
+        gateway.later(jwks.FETCH_WINDOW_S + 1)
     assert [gateway.login(provider.token()) for gateway in gateways] == ["ann"] * 3
 
 
@@ -136,7 +136,7 @@ def test_keys_stay_while_the_provider_is_down_also_after_a_restart(
     gateway, token = Gateway(provider, tmp_path), provider.token()
     assert gateway.login(token) == "ann"
     provider.answer = (503, {}, b"down")
-    gateway.later(jwks.REFRESH_S + 1)
+    gateway.later(jwks.REFRESH_INTERVAL_S + 1)
     restarted = Gateway(provider, tmp_path)
     restarted.now = gateway.now
     assert gateway.login(token) == restarted.login(token) == "ann"
@@ -197,9 +197,9 @@ def test_a_provider_that_hangs_holds_nothing_up(
     provider.hangs.set()
     with pytest.raises(Undecided):
         gateway.who.identify({"token": token}, gateway.now)
-    gateway.now += jwks.PATIENCE_S
+    gateway.now += jwks.KEY_WAIT_TIMEOUT_S
     assert gateway.login(token).startswith("unavailable")
-    monkeypatch.setattr(jwks, "ANSWER_S", 0.05)
+    monkeypatch.setattr(jwks, "RESPONSE_TIMEOUT_S", 0.05)
     with pytest.raises(jwks.NoAnswer, match=r"has not answered within 0\.05 s"):
         jwks.fetch(provider.address)
 
@@ -207,7 +207,7 @@ def test_a_provider_that_hangs_holds_nothing_up(
 def test_a_silent_dns_server_does_not_hold_up_the_question(monkeypatch: pytest.MonkeyPatch) -> None:
     names = FakeNames(monkeypatch)
     names.held["provider.test"] = Event()
-    monkeypatch.setattr(jwks, "CONNECT_S", 0.01)
+    monkeypatch.setattr(jwks, "CONNECT_TIMEOUT_S", 0.01)
     with pytest.raises(jwks.NoAnswer, match="has not answered"):
         jwks.fetch("https://provider.test/keys")
     names.held["provider.test"].set()
@@ -232,7 +232,7 @@ def test_the_certificate_of_the_provider_is_verified(tmp_path: Path, monkeypatch
         monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "cert"))
         assert "key-1" in jwks.fetch(provider.address)
         provider.hangs.set()
-        monkeypatch.setattr(jwks, "ANSWER_S", 0.05)
+        monkeypatch.setattr(jwks, "RESPONSE_TIMEOUT_S", 0.05)
         with pytest.raises(jwks.NoAnswer, match=r"has not answered within 0\.05 s"):
             jwks.fetch(provider.address)
 

@@ -97,7 +97,7 @@ def test_a_node_whose_address_is_used_closes_everything(taken: ProcessOptions, l
     context = sockets.context()
     folder = NodeFolder(taken.locations.node_dir("n1"))
     made: list[sockets.Socket] = []
-    make, close = sockets._make, LogShell.close
+    make, close = sockets._create_socket, LogShell.close
 
     def remember(ctx: sockets.Context, kind: int) -> sockets.Socket:
         made.append(make(ctx, kind))
@@ -110,7 +110,7 @@ def test_a_node_whose_address_is_used_closes_everything(taken: ProcessOptions, l
 
     try:
         with (
-            patch.object(sockets, "_make", remember),
+            patch.object(sockets, "_create_socket", remember),
             patch.object(LogShell, "close", close_logs),
             pytest.raises((zmq.ZMQError, OSError), match=last_words),
         ):

@@ -11,7 +11,7 @@ import pytest
 
 from connserver.cluster.codec import decode, encode
 from connserver.cluster.messages import GetRoutes, RouteEntry, Routes
-from connserver.cluster.route_feed import QUERY_DELAYS_S, RouteFeed, RouteReader, TableQueries
+from connserver.cluster.route_feed import QUERY_DELAYS_S, RouteFeed, RouteReader, TablePolling
 from connserver.cluster.routes import RouteTable
 from connserver.transport import sockets
 
@@ -55,7 +55,7 @@ def known(*groups: int) -> RouteTable:
 
 
 def test_tables_are_queried_until_they_are_complete_and_subscribed() -> None:
-    asking = TableQueries(["n1", "n2"])
+    asking = TablePolling(["n1", "n2"])
     asking.subscribed("n1")
     assert not asking.are_complete(known(0, 1)), "what n2 says next may be lost"
     asking.subscribed("n2")
@@ -64,7 +64,7 @@ def test_tables_are_queried_until_they_are_complete_and_subscribed() -> None:
 
 
 def test_queries_become_less_frequent() -> None:
-    asking = TableQueries(["n1"])
+    asking = TablePolling(["n1"])
     pauses = [asking.next_delay_s() for _ in range(12)]
     assert pauses[0] == QUERY_DELAYS_S[0] and pauses[1] == 2 * pauses[0]
     assert pauses == sorted(pauses) and pauses[-1] == QUERY_DELAYS_S[1]

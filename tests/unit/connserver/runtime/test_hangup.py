@@ -115,5 +115,5 @@ def test_only_a_signal_soon_after_the_terminal_was_closed_is_about_it(
     for seconds in pauses:
         loop.run(seconds)
     loop.hang_up()
-    loop.run(hangup.DETACHED_S)
+    loop.run(hangup.DETACH_DELAY_S)
     assert said == [expected]

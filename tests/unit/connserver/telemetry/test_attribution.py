@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 from connserver import telemetry
-from connserver.telemetry.attribution import UNFINISHED_CHARS
+from connserver.telemetry.attribution import MAX_PARTIAL_LINE_CHARS
 
 GAME = {"plugin": "game", "version": "1.0"}
 
@@ -96,7 +96,7 @@ def test_long_lines_are_cut_and_threads_do_not_mix(stage: Stage) -> None:
     thread.join()
     print()
     assert stage.lines() == [printed("there"), printed("here")]
-    print("x" * (UNFINISHED_CHARS + 1), end="")
+    print("x" * (MAX_PARTIAL_LINE_CHARS + 1), end="")
     assert len(stage.lines()) == 1
 
 

@@ -176,7 +176,9 @@ def test_slow_clients_are_disconnected_and_others_served(
     service: Service, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(web_server, "REQUEST_S", 1.0)
-    slow = [socket.create_connection(("127.0.0.1", service.port)) for _ in range(web_server.CONNECTIONS - 1)]
+    slow = [
+        socket.create_connection(("127.0.0.1", service.port)) for _ in range(web_server.MAX_CONNECTIONS - 1)
+    ]
     for client in slow:
         client.sendall(b"GET /metrics HTTP/1.0\r\n")
     assert service.ask("/healthz") == (200, "ok\n")

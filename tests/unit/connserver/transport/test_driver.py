@@ -13,7 +13,7 @@ import zmq
 from connserver.transport.driver import (
     BATCHING_BURSTS,
     BURST_GAP_S,
-    DRAIN_MESSAGES,
+    MAX_DRAIN_MESSAGES,
     WINDOW_DELAYS,
     Flush,
     Port,
@@ -93,7 +93,7 @@ def test_one_event_is_enough_to_read_all_messages(loop: Loop, inbox: Inbox) -> N
     got: list[list[bytes]] = []
     port(loop, inbox, got.append)
     loop.turn()
-    sent = [[b"%d" % number] for number in range(2 * DRAIN_MESSAGES + 1)]
+    sent = [[b"%d" % number] for number in range(2 * MAX_DRAIN_MESSAGES + 1)]
     inbox.waiting.extend(sent)
     loop.readable()
     loop.turn()

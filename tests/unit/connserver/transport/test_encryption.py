@@ -59,7 +59,7 @@ def test_members_connect_and_others_learn_that_their_secret_is_wrong(
 def test_knowing_the_public_key_of_the_cluster_is_not_enough(
     process: Callable[..., Context], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(sockets, "HANDSHAKE_MS", 100)
+    monkeypatch.setattr(sockets, "HANDSHAKE_TIMEOUT_MS", 100)
     router = sockets.router(process(NEW))
     endpoint = sockets.bind(router, PORTS)
     stranger = process(OTHER)

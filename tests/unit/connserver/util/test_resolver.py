@@ -13,7 +13,7 @@ from threading import Event
 import pytest
 
 from connserver.util import resolver
-from connserver.util.resolver import AGAIN_S, REFRESH_S, Resolver, Schedule
+from connserver.util.resolver import REFRESH_INTERVAL_S, RETRY_BACKOFF_S, LookupSchedule, Resolver
 from tests.unit.connserver.fake_names import FakeNames
 
 NAME = "n1.test"
@@ -39,7 +39,7 @@ def test_the_last_good_addresses_count_until_there_are_new_ones(names: FakeNames
 def test_a_silent_server_delays_only_those_who_need_its_answer(
     names: FakeNames, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(resolver, "KNOWN_S", 0.01)
+    monkeypatch.setattr(resolver, "CACHED_TIMEOUT_S", 0.01)
     names.addresses = {NAME: ["10.0.0.1"], "n2.test": ["10.0.0.2"]}
     asking = Resolver()
     assert asking.find(NAME) == ("10.0.0.1",)
@@ -108,20 +108,24 @@ def test_of_several_addresses_the_one_that_accepts_connections_is_used(
 
 
 def test_a_host_that_is_away_is_looked_up_ever_more_rarely() -> None:
-    schedule = Schedule()
+    schedule = LookupSchedule()
     times = [now for now in range(1_000, 1_600) if schedule.connecting(now)]
     gaps = [later - earlier for earlier, later in pairwise(times)]
-    assert gaps == [1, 2, 4, 8, *[AGAIN_S.longest] * (len(gaps) - 4)]
-    assert schedule.connecting(times[-1] + REFRESH_S) and schedule.connecting(times[-1] + REFRESH_S + 1)
+    assert gaps == [1, 2, 4, 8, *[RETRY_BACKOFF_S.longest] * (len(gaps) - 4)]
+    assert schedule.connecting(times[-1] + REFRESH_INTERVAL_S) and schedule.connecting(
+        times[-1] + REFRESH_INTERVAL_S + 1
+    )
 
 
 def test_the_processes_of_a_machine_refresh_a_name_together() -> None:
-    one, other = Schedule(), Schedule()
+    one, other = LookupSchedule(), LookupSchedule()
     assert one.connecting(1_000) and other.connecting(1_000)
-    assert not one.tick(1_000 + REFRESH_S - 1, 1_000, is_known=True)
-    assert one.tick(1_000 + REFRESH_S, 1_000, is_known=True)
-    assert not other.tick(1_001 + REFRESH_S, 1_000 + REFRESH_S, is_known=True)  # it has the answer
-    assert other.tick(1_002 + REFRESH_S, 1_000 + REFRESH_S, is_known=False)
+    assert not one.tick(1_000 + REFRESH_INTERVAL_S - 1, 1_000, is_known=True)
+    assert one.tick(1_000 + REFRESH_INTERVAL_S, 1_000, is_known=True)
+    assert not other.tick(
+        1_001 + REFRESH_INTERVAL_S, 1_000 + REFRESH_INTERVAL_S, is_known=True
+    )  # it has the answer
+    assert other.tick(1_002 + REFRESH_INTERVAL_S, 1_000 + REFRESH_INTERVAL_S, is_known=False)
 
 
 def test_all_addresses_are_those_that_the_machine_can_have(monkeypatch: pytest.MonkeyPatch) -> None:
