@@ -18,7 +18,7 @@ from tests.support.terminal import take_terminal
 
 PROGRAM = """
 import asyncio, os, signal, sys
-from connserver import hangup
+from connserver.runtime import hangup
 
 hangup.hold()
 os.kill(os.getpid(), signal.SIGHUP)  # before anything can handle it
