@@ -19,7 +19,7 @@ from connserver.parts.visible_text import visible_text
 from connserver.parts.word_filter import WordFilter
 from connserver.protocol.names import composed
 
-KEPT_S: Final = 7 * 86_400.0
+PUBLIC_RETENTION_S: Final = 7 * 86_400.0
 """How long an empty public channel keeps its lines."""
 MAX_LINES: Final = 200
 DEFAULT_LINE_CHARS: Final = 500
@@ -133,7 +133,7 @@ class Chat(Moderation):
         super().__init__(plugin, name, role=role, newcomers_wait_s=newcomers_wait_s)
         self._mentions.track(self.PublicChannel, self.PrivateChannel)
 
-    @part.room("", kept_s=KEPT_S, undo="skip")
+    @part.room("", kept_s=PUBLIC_RETENTION_S, undo="skip")
     class PublicChannel(Channel):
         def on_join(self, ctx: Context, member: Member) -> None:
             self.PART._channel(ctx, self.named)

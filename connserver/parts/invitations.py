@@ -16,19 +16,26 @@ from typing import Any, Final
 from connserver import ClientError, Context, Object, Plugin, Ref, Refused, Reply, Result, sensitive
 from connserver.parts import part
 from connserver.parts.part import Part
-from connserver.parts.passwords import HASHING_QUEUE, PASSWORD_CHARS, Locked, proofs, refuse_wrong
+from connserver.parts.passwords import (
+    HASHING_QUEUE,
+    PASSWORD_LENGTHS,
+    PasswordProtected,
+    derived_scheme,
+    hash_password,
+    raise_if_wrong,
+)
 from connserver.plugin.values import outgoing, outgoing_fields
 from connserver.protocol.model import pack
 
-LETTERS: Final = "ABCDEFGHJKLMNPQRSTUVWXYZ23456789"
+ALPHABET: Final = "ABCDEFGHJKLMNPQRSTUVWXYZ23456789"
 """Without 0, O, 1 and I, which are easily confused."""
-CODE_LETTERS: Final = 6
-TYPED_CHARS: Final = 64
+CODE_LENGTH: Final = 6
+MAX_INPUT_CHARS: Final = 64
 """How much of a typed code is read, including spaces and dashes."""
-ROOM_LETTERS: Final = 20
+ROOM_NAME_LENGTH: Final = 20
 RESERVED_FIELDS: Final = frozenset({"self", "user", "then", "invitation"})
 """The parameters of `Room.join`, and the argument that carries the code to its `then`."""
-FIELDS_BYTES: Final = 8_192
+MAX_FIELDS_BYTES: Final = 8_192
 """The size of the fields for the room, which are copied at each of several calls on their way."""
 CHECK_INTERVAL_S: Final = 600.0
 """How often a code checks whether its room still exists."""
@@ -61,7 +68,7 @@ class Invitations(Part):
     """
 
     @part.kind("code", undo="skip")
-    class _Code(Locked):
+    class _Code(PasswordProtected):
         room: str = ""
 
     def __init__(self, plugin: Plugin, name: str, room: str) -> None:
@@ -73,7 +80,7 @@ class Invitations(Part):
     @part.method("open", rate_hz=0.5)
     def _open(self, /, ctx: Context, me: Object, password: str = "", **fields: Any) -> Reply:
         self._check_fields(fields)
-        invitation = _random_letters(ctx, CODE_LETTERS)
+        invitation = _random_letters(ctx, CODE_LENGTH)
         if password:
             return self._hash_then(ctx, self._open_hashed, invitation, password, fields)
         return self._request_code(ctx, invitation, b"", fields)
@@ -82,8 +89,8 @@ class Invitations(Part):
         """Refuse fields that cannot be passed on to the room. Later, they would fail a `then` and park it."""
         if reserved := RESERVED_FIELDS & fields.keys():
             raise ClientError("bad_argument", f"{self.name}.open: unknown argument `{min(reserved)}`")
-        if len(pack(fields)) > FIELDS_BYTES:
-            raise ClientError("too_large", f"{self.name}.open: the fields exceed {FIELDS_BYTES} bytes")
+        if len(pack(fields)) > MAX_FIELDS_BYTES:
+            raise ClientError("too_large", f"{self.name}.open: the fields exceed {MAX_FIELDS_BYTES} bytes")
         try:
             outgoing(outgoing_fields(fields, "an argument"))  # calls nest them one level deeper than the join
         except ValueError as error:
@@ -104,7 +111,7 @@ class Invitations(Part):
     def _reserve(self, ctx: Context, me: _Code, proof: bytes) -> dict[str, str]:
         if me.room:
             raise Refused("taken", "another room has got this code at this moment: try again")
-        me.room, me.proof = f"{self._room_kind}:{_random_letters(ctx, ROOM_LETTERS).lower()}", proof
+        me.room, me.proof = f"{self._room_kind}:{_random_letters(ctx, ROOM_NAME_LENGTH).lower()}", proof
         ctx.timer("look").set(self._check_room, after_s=CHECK_INTERVAL_S)
         return {"invitation": me.named, "room": me.room}
 
@@ -114,10 +121,14 @@ class Invitations(Part):
     ) -> Reply | Result:
         if not result.ok:
             return result
-        return ctx.room(result["room"]).join(me, then=self._opened, invitation=result["invitation"], **fields)
+        return ctx.room(result["room"]).join(
+            me, then=self._on_joined, invitation=result["invitation"], **fields
+        )
 
     @part.internal("opened")
-    def _opened(self, ctx: Context, me: Object, result: Result, invitation: str) -> Result | dict[str, str]:
+    def _on_joined(
+        self, ctx: Context, me: Object, result: Result, invitation: str
+    ) -> Result | dict[str, str]:
         if result.ok:
             return {"room": result["room"], "invitation": invitation}
         ctx.call(self._code(ctx, invitation), self._delete_code)
@@ -127,8 +138,8 @@ class Invitations(Part):
 
     @part.method("enter", rate_hz=0.5)
     def _enter(self, ctx: Context, me: Object, invitation: str, password: str = "") -> Reply:
-        invitation = "".join(letter for letter in invitation[:TYPED_CHARS].upper() if letter.isalnum())
-        if len(invitation) != CODE_LETTERS or not invitation.isascii():
+        invitation = "".join(letter for letter in invitation[:MAX_INPUT_CHARS].upper() if letter.isalnum())
+        if len(invitation) != CODE_LENGTH or not invitation.isascii():
             raise _no_room(invitation)
         if password:
             return self._hash_then(ctx, self._enter_hashed, invitation, password, {})
@@ -142,7 +153,7 @@ class Invitations(Part):
     def _request_room(self, ctx: Context, invitation: str, proof: bytes) -> Reply:
         code = self._code(ctx, invitation)
         return ctx.call(
-            code, self._verify, proof=sensitive(proof), then=self._verified, invitation=invitation
+            code, self._verify, proof=sensitive(proof), then=self._on_verified, invitation=invitation
         )
 
     @part.internal("knock")
@@ -154,19 +165,19 @@ class Invitations(Part):
         return {"room": me.room} if refusal is None else refusal
 
     @part.internal("knocked")
-    def _verified(self, ctx: Context, me: Object, result: Result, invitation: str) -> Reply | Result:
+    def _on_verified(self, ctx: Context, me: Object, result: Result, invitation: str) -> Reply | Result:
         if result.error == "not_found":
             raise _no_room(invitation)
         if not result.ok:
             return result
         answer: Any = result.value
-        refuse_wrong(answer, "room", "the password is wrong")
+        raise_if_wrong(answer, "room", "the password is wrong")
         room = answer["room"]
         target = self._room_object(ctx, room)
-        return ctx.call(target, self._probe, then=self._entered, invitation=invitation, room=room)
+        return ctx.call(target, self._probe, then=self._on_room_probed, invitation=invitation, room=room)
 
     @part.internal("entered")
-    def _entered(
+    def _on_room_probed(
         self, ctx: Context, me: Object, result: Result, invitation: str, room: str
     ) -> Result | dict[str, str]:
         if result.error == "not_found":
@@ -178,14 +189,14 @@ class Invitations(Part):
     def _hash_then(
         self, ctx: Context, then: Any, invitation: str, password: str, fields: dict[str, Any]
     ) -> Reply:
-        if len(password) > PASSWORD_CHARS.stop:
-            raise Refused("bad_password", f"a password has at most {PASSWORD_CHARS.stop} characters")
+        if len(password) > PASSWORD_LENGTHS.stop:
+            raise Refused("bad_password", f"a password has at most {PASSWORD_LENGTHS.stop} characters")
         return ctx.background(self._hash, then=then, invitation=invitation, password=password, fields=fields)
 
     @part.background("hash", queue=HASHING_QUEUE)
     def _hash(self, invitation: str, password: str, fields: dict[str, Any]) -> bytes:
         """Hash a room's password. `fields` only passes through to the `then`."""
-        return proofs(f"{self.plugin.name} {self.name} {invitation}", [password])[0]
+        return hash_password(password, derived_scheme(f"{self.plugin.name} {self.name} {invitation}"))
 
     # --- deleting a code ---
 
@@ -195,10 +206,10 @@ class Invitations(Part):
 
     @part.internal("look")
     def _check_room(self, ctx: Context, me: _Code) -> None:
-        ctx.call(self._room_object(ctx, me.room), self._probe, then=self._room_checked)
+        ctx.call(self._room_object(ctx, me.room), self._probe, then=self._on_room_checked)
 
     @part.internal("looked")
-    def _room_checked(self, ctx: Context, me: _Code, result: Result) -> None:
+    def _on_room_checked(self, ctx: Context, me: _Code, result: Result) -> None:
         if result.error == "not_found":
             ctx.objects.delete(me)
         else:
@@ -219,7 +230,7 @@ class Invitations(Part):
 def _random_letters(ctx: Context, count: int) -> str:
     """Return letters that cannot be predicted from earlier ones, but repeat when a test replays a step."""
     digest = blake2b(ctx.random.randbytes(16), key=_PROCESS_SECRET, digest_size=count).digest()
-    return "".join(LETTERS[byte % len(LETTERS)] for byte in digest)
+    return "".join(ALPHABET[byte % len(ALPHABET)] for byte in digest)
 
 
 def _no_room(invitation: str) -> Refused:

@@ -29,11 +29,11 @@ from connserver.parts.board_rows import (
 )
 from connserver.parts.part import Part
 
-DOORS: Final = 16
+FILTERS: Final = 16
 MAX_PLACES: Final = 3000
-NAMES_CHARS: Final = 64 * MAX_PLACES
+MAX_NAMES_CHARS: Final = 64 * MAX_PLACES
 """The total length of all names and pictures. With these limits, the board fits into an object (1 MiB)."""
-STALE_CHECKSUMS: Final = 100
+MAX_STALE_CHECKSUMS: Final = 100
 """A door discards its checksums when it has this many more than the board has places."""
 
 
@@ -71,7 +71,7 @@ class Leaderboard(Part):
         pictures: list[str] = []  # noqa: RUF012
 
     @part.kind("door", undo="skip")
-    class _Door(Object):
+    class _Filter(Object):
         last: int | None = None  # the score of the last place, if the board is full
         places: int = 0  # the size of the board when `last` was learned
         checksums: list[int] | None = None
@@ -99,14 +99,14 @@ class Leaderboard(Part):
         """
         check_player(player)
         shown, picture = name_and_picture(profile)
-        door, score = self._door(ctx, _checksum(player)), clamp_score(score)
-        ctx.call(door, self._filter_score, player=player, score=score, shown=shown, picture=picture)
+        score_filter, score = self._filter(ctx, _checksum(player)), clamp_score(score)
+        ctx.call(score_filter, self._filter_score, player=player, score=score, shown=shown, picture=picture)
 
     def remove(self, ctx: Context, player: str) -> None:
         """Remove a player from the board, for example for cheating."""
         if ctx.level >= Level.PRIVACY:
             # Through the door, so that it cannot overtake a score that was submitted just before.
-            ctx.call(self._door(ctx, _checksum(player)), self._filter_removal, player=player)
+            ctx.call(self._filter(ctx, _checksum(player)), self._filter_removal, player=player)
         else:
             ctx.call(self._board(ctx), self._remove_rows, player=player)
 
@@ -135,58 +135,58 @@ class Leaderboard(Part):
         return {"board": ctx.call(self._board(ctx), self._read, player=me.named, after=0, count=0)}
 
     @part.hook("profile-changed", "on_profile")
-    def _profile_changed(self, ctx: Context, me: Object, profile: dict[str, Any]) -> None:
+    def _on_profile_changed(self, ctx: Context, me: Object, profile: dict[str, Any]) -> None:
         shown, picture = name_and_picture(profile)
         if shown and ctx.level >= Level.PRIVACY:
-            door = self._door(ctx, _checksum(me.named))
-            ctx.call(door, self._filter_profile, player=me.named, shown=shown, picture=picture)
+            score_filter = self._filter(ctx, _checksum(me.named))
+            ctx.call(score_filter, self._filter_profile, player=me.named, shown=shown, picture=picture)
 
     # --- on a door ---
 
     @part.internal("submit", create=True)
     def _filter_score(
-        self, ctx: Context, me: _Door, player: str, score: int, shown: str = "", picture: str = ""
+        self, ctx: Context, me: _Filter, player: str, score: int, shown: str = "", picture: str = ""
     ) -> None:
         last = me.last if me.places == self._places else None
         if last is not None and self._sort_key(score) >= self._sort_key(last):
             return
         row: dict[str, Any] = {"player": player, "score": score, "shown": shown, "picture": picture}
-        ctx.call(self._board(ctx), self._enter, then=self._learn_last_place, **row)
+        ctx.call(self._board(ctx), self._insert_score, then=self._store_cutoff, **row)
         if me.checksums is not None and _checksum(player) not in me.checksums:
             me.checksums.append(_checksum(player))
-            if len(me.checksums) > self._places + STALE_CHECKSUMS and not me.is_fetching:
+            if len(me.checksums) > self._places + MAX_STALE_CHECKSUMS and not me.is_fetching:
                 me.checksums = None
 
     @part.internal("learn")
-    def _learn_last_place(self, ctx: Context, me: _Door, result: Result) -> None:
+    def _store_cutoff(self, ctx: Context, me: _Filter, result: Result) -> None:
         # During a reload, the board may run with another size than the door. Earlier releases do not tell it.
         answer: Any = result.value or {}
         me.last, me.places = answer.get("result"), answer.get("places", self._places)
 
     @part.internal("forget", create=True)
-    def _forget_last_place(self, ctx: Context, me: _Door) -> None:
+    def _clear_cutoff(self, ctx: Context, me: _Filter) -> None:
         me.last = None
 
     @part.internal("filter-removal", create=True)
-    def _filter_removal(self, ctx: Context, me: _Door, player: str) -> None:
+    def _filter_removal(self, ctx: Context, me: _Filter, player: str) -> None:
         if self._may_be_on_board(ctx, me, player):
             ctx.call(self._board(ctx), self._remove_rows, player=player)
 
     @part.internal("filter-profile", create=True)
-    def _filter_profile(self, ctx: Context, me: _Door, player: str, shown: str, picture: str) -> None:
+    def _filter_profile(self, ctx: Context, me: _Filter, player: str, shown: str, picture: str) -> None:
         if self._may_be_on_board(ctx, me, player):
             ctx.call(self._board(ctx), self._set_profile, player=player, shown=shown, picture=picture)
 
-    def _may_be_on_board(self, ctx: Context, door: _Door, player: str) -> bool:
+    def _may_be_on_board(self, ctx: Context, score_filter: _Filter, player: str) -> bool:
         """Look a player up in the door's checksums, and start to fetch them if it has none."""
-        if door.checksums is None:
-            door.checksums, door.is_fetching = [], True
-            number = _checksum(player) % DOORS
-            ctx.call(self._board(ctx), self._list_checksums, then=self._learn_checksums, door=number)
-        return door.is_fetching or _checksum(player) in door.checksums
+        if score_filter.checksums is None:
+            score_filter.checksums, score_filter.is_fetching = [], True
+            number = _checksum(player) % FILTERS
+            ctx.call(self._board(ctx), self._list_checksums, then=self._store_checksums, door=number)
+        return score_filter.is_fetching or _checksum(player) in score_filter.checksums
 
     @part.internal("learn-checksums")
-    def _learn_checksums(self, ctx: Context, me: _Door, result: Result) -> None:
+    def _store_checksums(self, ctx: Context, me: _Filter, result: Result) -> None:
         # The answer lacks the players whose scores the door has forwarded since it asked.
         me.checksums = sorted({*(me.checksums or ()), *result["result"]}) if result.ok else None
         me.is_fetching = False
@@ -194,7 +194,7 @@ class Leaderboard(Part):
     # --- on the board ---
 
     @part.internal("enter", create=True)
-    def _enter(
+    def _insert_score(
         self, ctx: Context, me: _Board, player: str, score: int, shown: str = "", picture: str = ""
     ) -> dict[str, int | None]:
         """Enter a score. The `result` is the score of the last place, if the board is full."""
@@ -219,8 +219,8 @@ class Leaderboard(Part):
             rows = slice(None) if player is None else me.players.index(player)
             for column in self._columns(me):
                 del column[rows]
-            for number in range(DOORS):
-                ctx.call(self._door(ctx, number), self._forget_last_place)
+            for number in range(FILTERS):
+                ctx.call(self._filter(ctx, number), self._clear_cutoff)
         self._delete_if_empty(ctx, me)
 
     @part.internal("set-profile", create=True)
@@ -233,7 +233,7 @@ class Leaderboard(Part):
 
     @part.internal("list-checksums", create=True)
     def _list_checksums(self, ctx: Context, me: _Board, door: int) -> list[int]:
-        checksums = [checksum for checksum in map(_checksum, me.players) if checksum % DOORS == door]
+        checksums = [checksum for checksum in map(_checksum, me.players) if checksum % FILTERS == door]
         self._delete_if_empty(ctx, me)
         return checksums
 
@@ -258,7 +258,7 @@ class Leaderboard(Part):
         columns = self._columns(board)
         for column in columns:
             del column[self._places :]
-        while sum(map(len, (*board.players, *board.shown, *board.pictures))) > NAMES_CHARS:
+        while sum(map(len, (*board.players, *board.shown, *board.pictures))) > MAX_NAMES_CHARS:
             for column in columns:
                 del column[-1]
 
@@ -280,8 +280,8 @@ class Leaderboard(Part):
     def _board(self, ctx: Context) -> Ref[_Board]:
         return ctx.objects.named(self._Board, self.name)
 
-    def _door(self, ctx: Context, number: int) -> Ref[_Door]:
-        return ctx.objects.named(self._Door, f"{self.name}-{number % DOORS}")
+    def _filter(self, ctx: Context, number: int) -> Ref[_Filter]:
+        return ctx.objects.named(self._Filter, f"{self.name}-{number % FILTERS}")
 
 
 def _checksum(player: str) -> int:

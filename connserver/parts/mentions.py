@@ -28,10 +28,10 @@ from connserver.util.backoff import Backoff
 
 MAX_HOLDERS: Final = 1000
 """Entries in one player's index. Beyond that, erasing the player sweeps the kinds of the dropped entries."""
-REGISTRATION_S: Final = 1.0
+REGISTRATION_GRACE_S: Final = 1.0
 """Time for the registrations of a sweep's last holders to arrive."""
-RETRY_S: Final = Backoff(10.0, 86_400.0)
-PSEUDONYM_KEPT_S: Final = 365 * 86_400.0
+BACKFILL_BACKOFF: Final = Backoff(10.0, 86_400.0)
+PSEUDONYM_RETENTION_S: Final = 365 * 86_400.0
 """How long anything about a player outlasts the erasure, at most."""
 
 LoginName = Annotated[str, Bounds(max_length=USER_NAME_CHARS)]
@@ -211,7 +211,7 @@ class Mentions(Part):
             if index is not None and (index.lasting or index.incomplete):
                 remnant = self._ensure_index(ctx, pseudonym_of(user))
                 remnant.add_lasting(index)
-                ctx.timer("expiry", on=remnant).set(self._delete_index, after_s=PSEUDONYM_KEPT_S)
+                ctx.timer("expiry", on=remnant).set(self._delete_index, after_s=PSEUDONYM_RETENTION_S)
         if index is not None:
             ctx.objects.delete(index)
 
@@ -247,7 +247,7 @@ class Mentions(Part):
         me.pseudonymize_player(ctx, player)
         pseudonym = pseudonym_of(player)
         ctx.timer(f"expiry-{pseudonym.strip()}").set(
-            self._forget_pseudonym, after_s=PSEUDONYM_KEPT_S, pseudonym=pseudonym
+            self._forget_pseudonym, after_s=PSEUDONYM_RETENTION_S, pseudonym=pseudonym
         )
 
     @part.internal("forget-pseudonym")
@@ -318,7 +318,7 @@ class Mentions(Part):
     @part.internal("require-backfill", create=True)
     def _require_backfill(self, ctx: Context, me: Eraser, since: float) -> bool:
         """Refuse an export that has read a player's index at the time `since`, before it was complete."""
-        if not me.has_backfilled or me.backfill_sweeps or since < me.backfilled_at + REGISTRATION_S:
+        if not me.has_backfilled or me.backfill_sweeps or since < me.backfilled_at + REGISTRATION_GRACE_S:
             reason = "data from before the server's upgrade is being indexed: try again in a few seconds"
             raise ClientError("overloaded", reason, retry_after_ms=2000)
         return True
@@ -346,4 +346,4 @@ class Mentions(Part):
     def _schedule_retry(self, ctx: Context, me: Eraser) -> None:
         if not me.is_retry_due:
             me.retries, me.is_retry_due = me.retries + 1, True
-            ctx.timer("backfill").set(self._backfill, after_s=RETRY_S.delay(me.retries))
+            ctx.timer("backfill").set(self._backfill, after_s=BACKFILL_BACKOFF.delay(me.retries))

@@ -19,12 +19,12 @@ from connserver import Object, Refused, sensitive
 from connserver.auth.player_keys import is_player_name
 from connserver.protocol.names import folded, invisible_in, is_displayable
 
-NAME_CHARS: Final = range(3, 65)
-TYPED_NAME_CHARS: Final = 256
+NAME_LENGTHS: Final = range(3, 65)
+MAX_TYPED_NAME_CHARS: Final = 256
 """The length of a name before it is folded, which can shorten it."""
-PASSWORD_CHARS: Final = range(8, 257)
-FREE_TRIES: Final = 5
-LONGEST_WAIT_S: Final = 900.0
+PASSWORD_LENGTHS: Final = range(8, 257)
+FREE_ATTEMPTS: Final = 5
+MAX_WAIT_S: Final = 900.0
 HASHING_QUEUE: Final = "passwords"
 """The background queue for hashing. It has one thread, so guessers can occupy only one CPU core."""
 
@@ -35,7 +35,7 @@ _DERIVED_SALT_PARAMETERS: Final = "m=19456,t=2,p=1"
 """The parameters of hashes that were stored without a scheme. They can never change."""
 
 
-class Locked(Object):
+class PasswordProtected(Object):
     """The base class of kinds with a shared password, such as that of a room. `proof` is its hash."""
 
     proof: bytes = sensitive(b"")
@@ -43,7 +43,7 @@ class Locked(Object):
     wait_until: float = 0.0
 
     def refusal(self, proof: bytes, now: float) -> dict[str, Any] | None:
-        """Return None if this is the right password, or else a result for `refuse_wrong`."""
+        """Return None if this is the right password, or else a result for `raise_if_wrong`."""
         if now < self.wait_until:
             return {"wait_s": self.wait_until - now}
         if compare_digest(proof, self.proof):
@@ -56,12 +56,12 @@ class Locked(Object):
 
 def backoff_s(failures: int) -> float:
     """Return the wait after this many wrong passwords: none at first, then doubling from one second."""
-    if failures < FREE_TRIES:
+    if failures < FREE_ATTEMPTS:
         return 0.0
-    return min(2.0 ** min(failures - FREE_TRIES, 20), LONGEST_WAIT_S)
+    return min(2.0 ** min(failures - FREE_ATTEMPTS, 20), MAX_WAIT_S)
 
 
-def refuse_wrong(result: dict[str, Any], expected: str, reason: str) -> None:
+def raise_if_wrong(result: dict[str, Any], expected: str, reason: str) -> None:
     """Raise `Refused` unless the result of a password check has the field `expected`."""
     if "wait_s" in result:
         wait_s = max(1, round(result["wait_s"]))
@@ -74,9 +74,9 @@ def refuse_wrong(result: dict[str, Any], expected: str, reason: str) -> None:
 
 def checked_name(typed: str) -> str:
     """Return the folded name. Raises `Refused` if a player cannot register it."""
-    name = folded(typed) if len(typed) <= TYPED_NAME_CHARS else ""
-    if len(name) not in NAME_CHARS or not is_displayable(name) or invisible_in(name):
-        shortest, longest = NAME_CHARS.start, NAME_CHARS.stop - 1
+    name = folded(typed) if len(typed) <= MAX_TYPED_NAME_CHARS else ""
+    if len(name) not in NAME_LENGTHS or not is_displayable(name) or invisible_in(name):
+        shortest, longest = NAME_LENGTHS.start, NAME_LENGTHS.stop - 1
         raise Refused("bad_name", f"a name has {shortest} to {longest} visible characters")
     if is_player_name(name):
         raise Refused("bad_name", "this name has the form of a login name: choose another one")
@@ -85,8 +85,8 @@ def checked_name(typed: str) -> str:
 
 def check_password(password: str, name: str = "") -> None:
     """Raise `Refused` if the account with this folded name cannot have this password."""
-    if len(password) not in PASSWORD_CHARS:
-        shortest, longest = PASSWORD_CHARS.start, PASSWORD_CHARS.stop - 1
+    if len(password) not in PASSWORD_LENGTHS:
+        shortest, longest = PASSWORD_LENGTHS.start, PASSWORD_LENGTHS.stop - 1
         raise Refused("bad_password", f"a password has {shortest} to {longest} characters")
     comparable = normalize("NFKC", password).strip().casefold()
     if name and comparable in (name, name.partition("@")[0]):
@@ -134,8 +134,3 @@ def hash_password(password: str, scheme: str) -> bytes:
         memory_cost=costs["m"],
     )
     return argon2.derive(normalize("NFKC", password).encode())
-
-
-def proofs(owner: str, passwords: list[str]) -> list[bytes]:
-    """Hash passwords with a salt derived from `owner`, which should be random, as an invitation code is."""
-    return [hash_password(password, derived_scheme(owner)) for password in passwords]

@@ -21,7 +21,7 @@ from connserver.parts.visible_text import visible_text
 from connserver.parts.word_filter import WordFilter
 from connserver.protocol.names import invisible_in, is_displayable
 
-NAME_CHARS: Final = range(2, 25)
+NAME_LENGTHS: Final = range(2, 25)
 MAX_INPUT_CHARS: Final = 256
 """Longer names are not even examined."""
 GUEST_PREFIX: Final = "player-"
@@ -156,7 +156,7 @@ class Profiles(Part):
 
         Override this method to add rules of your own, and call the base implementation too.
         """
-        if len(name) not in NAME_CHARS or not is_displayable(name) or invisible_in(name):
+        if len(name) not in NAME_LENGTHS or not is_displayable(name) or invisible_in(name):
             raise _bad_name()
         if visible_text(name) != normalize("NFC", name):
             raise _bad_name()
@@ -164,7 +164,7 @@ class Profiles(Part):
 
 
 def _bad_name() -> Refused:
-    return Refused("bad_name", f"a name must have {NAME_CHARS[0]} to {NAME_CHARS[-1]} visible characters")
+    return Refused("bad_name", f"a name must have {NAME_LENGTHS[0]} to {NAME_LENGTHS[-1]} visible characters")
 
 
 def _default_name(login: str) -> str:

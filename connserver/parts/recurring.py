@@ -45,7 +45,7 @@ class Recurring(Part):
         checked: float = 0.0  # when `form` was last compared with the schedule
 
     @part.kind("known", undo="skip")
-    class _Known(Object):
+    class _StartMarker(Object):
         """Marks a partition that has started the clock, so that its other logins do not call it."""
 
         form: str
@@ -55,17 +55,17 @@ class Recurring(Part):
         self, plugin: Plugin, name: str, schedule: Schedule, run: Callable[[Context], object]
     ) -> None:
         self._schedule = schedule
-        self._form = f"{schedule.when} {schedule.zone}"
+        self._schedule_key = f"{schedule.when} {schedule.zone}"
         self._run = run
         super().__init__(plugin, name)
 
     @part.hook("logged-in", "on_join")
-    def _logged_in(self, ctx: Context, me: Object) -> None:
-        markers = ctx.objects.where(self._Known)
-        if not markers or markers[0].form != self._form or markers[0].level < ctx.level:
+    def _start_on_login(self, ctx: Context, me: Object) -> None:
+        markers = ctx.objects.where(self._StartMarker)
+        if not markers or markers[0].form != self._schedule_key or markers[0].level < ctx.level:
             for marker in markers:
                 ctx.objects.delete(marker)
-            ctx.objects.create(self._Known, form=self._form, level=int(ctx.level))
+            ctx.objects.create(self._StartMarker, form=self._schedule_key, level=int(ctx.level))
             ctx.call(ctx.objects.named(self._Clock, self.name), self._start)
 
     @part.internal("start", create=True)
@@ -74,22 +74,22 @@ class Recurring(Part):
         self._set_timers(ctx, me)
 
     @part.internal("ring")
-    def _ring(self, ctx: Context, me: _Clock, is_rearmed: bool = False) -> None:
+    def _fire(self, ctx: Context, me: _Clock, is_rearmed: bool = False) -> None:
         """Rearm the clock, and then run the job in a second call, which earlier releases can also execute."""
         if is_rearmed:
             self._run(ctx)
             return
         self._adopt_schedule(ctx, me)
         if me.due <= ctx.now:
-            me.last_run, me.form, me.due = me.due, self._form, self._schedule.next(ctx.now)
-            ctx.call(me, self._ring, is_rearmed=True)
+            me.last_run, me.form, me.due = me.due, self._schedule_key, self._schedule.next(ctx.now)
+            ctx.call(me, self._fire, is_rearmed=True)
         self._set_timers(ctx, me)
 
     def _adopt_schedule(self, ctx: Context, clock: _Clock) -> None:
         """Move the pending run if the clock is new or the schedule has changed."""
         schedule, since = self._schedule, clock.checked or ctx.now
         clock.checked = ctx.now
-        if clock.form == self._form:
+        if clock.form == self._schedule_key:
             return
         old = Schedule(*clock.form.rsplit(" ", 1)) if clock.form else None
         if old is not None and period_s(old) == period_s(schedule):
@@ -100,9 +100,9 @@ class Recurring(Part):
             due = schedule.next(since)
             if local_date(schedule, due) == local_date(schedule, clock.last_run):
                 due = schedule.next(due)
-        clock.form, clock.due = self._form, due
+        clock.form, clock.due = self._schedule_key, due
 
     def _set_timers(self, ctx: Context, clock: _Clock) -> None:
-        ctx.timer("due").set(self._ring, at=clock.due)
+        ctx.timer("due").set(self._fire, at=clock.due)
         if clock.due - ctx.now > DAY_S + CHECK_INTERVAL_S:
             ctx.timer("check").set(self._start, after_s=CHECK_INTERVAL_S)

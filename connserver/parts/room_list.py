@@ -16,13 +16,13 @@ from connserver.parts.part import Part
 from connserver.protocol.model import pack
 
 MAX_ROOMS: Final = 10_000
-MAX_SIZE: Final = 700_000
+MAX_LIST_BYTES: Final = 700_000
 """The total size of all entries in bytes, with which the list fits into an object (1 MiB)."""
-MAX_ENTRY_SIZE: Final = 16_000
+MAX_ENTRY_BYTES: Final = 16_000
 """A larger entry is not listed, because it would push out too many others."""
 MAX_PAGE_ROOMS: Final = 100
 PROBE_INTERVAL_S: Final = 60.0
-PROBED_ROOMS: Final = 100
+PROBE_BATCH_SIZE: Final = 100
 """While clients read the list, it checks this many rooms per interval for whether they still exist."""
 
 
@@ -93,7 +93,7 @@ class RoomList(Part):
     @part.internal("put", create=True)
     def _put(self, ctx: Context, me: _Rooms, room: str, about: dict[str, Any] | None) -> None:
         self._reindex(me)
-        if about is not None and (size := self._size(room, about)) > MAX_ENTRY_SIZE:
+        if about is not None and (size := self._size(room, about)) > MAX_ENTRY_BYTES:
             ctx.log.warning("a room has too much data to be listed", list=self.name, room=room, bytes=size)
             about = None
         if about is None:
@@ -127,19 +127,19 @@ class RoomList(Part):
     def _probe_next_rooms(self, ctx: Context, rooms: _Rooms) -> None:
         classes = {declared.name: declared.cls for declared in self.plugin.rooms}
         remaining = (room for room, number in rooms.numbers.items() if number > rooms.probed)
-        batch = list(islice(remaining, PROBED_ROOMS))
-        rooms.probed = rooms.numbers[batch[-1]] if len(batch) == PROBED_ROOMS else 0
+        batch = list(islice(remaining, PROBE_BATCH_SIZE))
+        rooms.probed = rooms.numbers[batch[-1]] if len(batch) == PROBE_BATCH_SIZE else 0
         rooms.probed_at = ctx.now
         for room in batch:
             if cls := classes.get(room.partition(":")[0]):
-                ctx.call(ctx.objects.named(cls, room), self._probe, then=self._room_probed, room=room)
+                ctx.call(ctx.objects.named(cls, room), self._probe, then=self._on_room_probed, room=room)
 
     @part.internal("probe")
     def _probe(self, ctx: Context, me: Object) -> None:
         """Do nothing. The caller gets `not_found` if the room has ended."""
 
     @part.internal("probed")
-    def _room_probed(self, ctx: Context, me: _Rooms, result: Result, room: str) -> None:
+    def _on_room_probed(self, ctx: Context, me: _Rooms, result: Result, room: str) -> None:
         if result.error == "not_found":
             self._drop(me, room)
 
@@ -152,7 +152,7 @@ class RoomList(Part):
             self._trim(rooms)
 
     def _trim(self, rooms: _Rooms) -> None:
-        while rooms.numbers and (len(rooms.numbers) > MAX_ROOMS or rooms.chars > MAX_SIZE):
+        while rooms.numbers and (len(rooms.numbers) > MAX_ROOMS or rooms.chars > MAX_LIST_BYTES):
             self._drop(rooms, next(iter(rooms.numbers)))
 
     def _drop(self, rooms: _Rooms, room: str) -> None:

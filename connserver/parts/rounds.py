@@ -14,7 +14,7 @@ from connserver import Bounds, Context, Member, Refused, RoomObject, method, sha
 from connserver.limits import KEY_CHARS
 from connserver.plugin.room_declarations import has_hook
 
-AWAY_S: Final = 15.0
+AWAY_TIMEOUT_S: Final = 15.0
 """A member who is disconnected for this long is no longer waited for, and cannot stay the host."""
 MAX_REMOVED: Final = 1000
 """The number of kicked members that a room remembers."""
@@ -60,8 +60,8 @@ class Rounds(RoomObject):
     """The ready flag of each member who is present, by member key. Shared with all members."""
     removed: list[str] = []  # noqa: RUF012  # copied for each object
 
-    def __init_subclass__(cls, **more: Any) -> None:
-        super().__init_subclass__(**more)
+    def __init_subclass__(cls, **options: Any) -> None:
+        super().__init_subclass__(**options)
         for hook in HOOKS:
             code = getattr(vars(cls).get(hook), "__code__", None)
             if code is not None and hook not in code.co_names:
@@ -141,7 +141,7 @@ class Rounds(RoomObject):
 
     def on_lost(self, ctx: Context, member: Member) -> None:
         """Give the member 15 seconds to reconnect before dropping them from the ready check and as host."""
-        ctx.timer(_away_timer(member)).set(self._forget_lost, after_s=AWAY_S, user=member.user)
+        ctx.timer(_away_timer(member)).set(self._forget_lost, after_s=AWAY_TIMEOUT_S, user=member.user)
 
     def on_back(self, ctx: Context, member: Member) -> None:
         """Return a member who was dropped to the ready check, and start the round if everyone is ready."""
@@ -183,9 +183,9 @@ class Rounds(RoomObject):
 
 def _refusing_removed(on_watch: Callable[..., None]) -> Callable[..., None]:
     @wraps(on_watch)
-    def checked(room: Rounds, ctx: Context, member: Member, /, *more: Any, **fields: Any) -> None:
+    def checked(room: Rounds, ctx: Context, member: Member, /, *arguments: Any, **fields: Any) -> None:
         room._refuse_removed(member)
-        return on_watch(room, ctx, member, *more, **fields)
+        return on_watch(room, ctx, member, *arguments, **fields)
 
     return checked
 

@@ -12,7 +12,7 @@ from msgspec import Struct
 
 DAY_S: Final = 86_400.0
 DAYS: Final = ("monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday")
-_FORM: Final = re.compile(r"(?:(\w+) )?([01]\d|2[0-3]):([0-5]\d)")
+_PATTERN: Final = re.compile(r"(?:(\w+) )?([01]\d|2[0-3]):([0-5]\d)")
 
 
 class Schedule(Struct, frozen=True):
@@ -38,9 +38,9 @@ class Schedule(Struct, frozen=True):
     zone: str = "UTC"
 
     def __post_init__(self) -> None:
-        form = _FORM.fullmatch(self.when)
-        day = form[1] if form else None
-        if form is None or not (day is None or day in DAYS or (day.isdecimal() and 1 <= int(day) <= 28)):
+        match = _PATTERN.fullmatch(self.when)
+        day = match[1] if match else None
+        if match is None or not (day is None or day in DAYS or (day.isdecimal() and 1 <= int(day) <= 28)):
             raise ValueError(f"schedule {self.when!r}: write '08:00', 'monday 08:00' or '1 08:00'")
         try:
             ZoneInfo(self.zone)
@@ -84,9 +84,9 @@ def occurrence_in_period(schedule: Schedule, within: date) -> float:
 
 def _parse(schedule: Schedule) -> tuple[str | None, time]:
     """Return the day of the week or month, if the schedule has one, and the time of day."""
-    form = _FORM.fullmatch(schedule.when)
-    assert form is not None
-    return form[1], time(int(form[2]), int(form[3]))
+    match = _PATTERN.fullmatch(schedule.when)
+    assert match is not None
+    return match[1], time(int(match[2]), int(match[3]))
 
 
 @lru_cache(maxsize=64)

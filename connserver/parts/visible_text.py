@@ -68,7 +68,7 @@ def is_invisible(char: str) -> bool:
 
 def _drop_hidden(text: str) -> str:
     is_right_to_left = any(bidirectional(char) in ("R", "AL") for char in _INVISIBLE.sub("", text))
-    kept = {index for match in _MEANINGFUL.finditer(text) for index in range(*match.span())}
+    meaningful = {index for match in _MEANINGFUL.finditer(text) for index in range(*match.span())}
 
     def replace(match: re.Match[str]) -> str:
         char, index = match[0], match.start()
@@ -77,13 +77,13 @@ def _drop_hidden(text: str) -> str:
             before, after = text[index - 1 : index], text[index + 1 : index + 2]
             is_inside_word = all(side.isalnum() or is_invisible(side) for side in (before, after))
             return char if is_right_to_left and not is_inside_word else ""
-        return char if index in kept else ""
+        return char if index in meaningful else ""
 
     return _INVISIBLE.sub(replace, text)
 
 
 def _limit_marks(text: str) -> str:
-    kept: list[str] = []
+    output: list[str] = []
     marks: list[str] = []
     limit = _MAX_ACCENTS
     for char in text:
@@ -95,5 +95,5 @@ def _limit_marks(text: str) -> str:
             marks = []
             is_accented = normalize("NFD", char)[0] <= _LAST_CYRILLIC or not char.isalpha()
             limit = _MAX_ACCENTS if is_accented else _MAX_MARKS
-        kept.append(char)
-    return "".join(kept)
+        output.append(char)
+    return "".join(output)

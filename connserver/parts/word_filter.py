@@ -134,12 +134,12 @@ class WordFilter:
 
     def mask(self, text: str) -> str:
         """Return the text with each blocked word replaced by `****`."""
-        pieces, position = [], 0
+        chunks, position = [], 0
         for start, end in sorted(self._find(text)):
             if start >= position:
-                pieces += [text[position:start], MASK]
+                chunks += [text[position:start], MASK]
             position = max(position, end)
-        return "".join([*pieces, text[position:]])
+        return "".join([*chunks, text[position:]])
 
     def _find(self, text: str) -> Iterator[tuple[int, int]]:
         """Yield the spans of blocked words, which can overlap."""

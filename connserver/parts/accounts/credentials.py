@@ -17,7 +17,7 @@ from connserver.parts.part import Part
 from connserver.parts.passwords import derived_scheme, hash_password, new_scheme
 from connserver.protocol.names import RESET_PASSWORD, TAKE_ACCOUNT_NAME
 
-RESET_VALID_S: Final = 7 * throttle.DAY_S
+RESET_LIFETIME_S: Final = 7 * throttle.DAY_S
 SIGN_OUT_RETRY_S: Final = 10.0
 
 
@@ -121,7 +121,7 @@ class Credentials(Part):
             return {"wait_s": wait_s}
         throttle.count_failure(me.network_failures, network, ctx.now)
         last_wait = max(failures["until"] for failures in me.network_failures.values())
-        ctx.timer("forget").set(self._forget_decoy, at=last_wait + throttle.MEMORY_S)
+        ctx.timer("forget").set(self._forget_decoy, at=last_wait + throttle.RETENTION_S)
         return {}
 
     @part.internal("forget-decoy")
@@ -141,7 +141,7 @@ class Credentials(Part):
         self._replace_password(ctx, me, self.hash(me.named, password, scheme), scheme)
         can_sign_out = ctx.level >= Level.PRIVACY
         if can_sign_out:
-            me.expires_at = ctx.now + RESET_VALID_S
+            me.expires_at = ctx.now + RESET_LIFETIME_S
             self._request_sign_out(ctx, me, keep_identities)
         else:
             ctx.kick(ctx.objects.user(me.player))

@@ -10,7 +10,7 @@ from connserver.parts.accounts.records import Records
 from connserver.parts.accounts.throttle import DAY_S
 from connserver.parts.part import Part
 
-HTTP_SLACK: Final = 0.01
+HTTP_RECORDING_FRACTION: Final = 0.01
 """HTTP activity is recorded once per this share of `guest_days`, so that reads do not become writes."""
 
 
@@ -46,7 +46,7 @@ class GuestExpiry(Part):
             return
         record = self._records.ensure(ctx, me)
         if ctx.now >= record.http_active_until:
-            record.http_active_until = ctx.now + HTTP_SLACK * self._guest_days * DAY_S
+            record.http_active_until = ctx.now + HTTP_RECORDING_FRACTION * self._guest_days * DAY_S
             self._schedule_expiry(ctx, record.http_active_until)
 
     @part.hook("paid", "on_payment")

@@ -13,7 +13,7 @@ from connserver.parts.identity_providers import IdentityProvider, identity_names
 from connserver.parts.part import Part
 
 MAX_IDENTITIES: Final = 16
-TOKEN_CHARS: Final = 16_384
+MAX_TOKEN_CHARS: Final = 16_384
 
 
 def provider_of(identity: str) -> str:
@@ -35,8 +35,8 @@ class Identities(Part):
     def _connect(self, ctx: Context, me: Object, token: str) -> Reply:
         """Sign in with a provider's ID token, or link a new identity. Reconnect as the returned `user`."""
         calling_device(ctx)
-        if len(token) > TOKEN_CHARS:
-            raise Refused("bad_token", f"a token has at most {TOKEN_CHARS} characters")
+        if len(token) > MAX_TOKEN_CHARS:
+            raise Refused("bad_token", f"a token has at most {MAX_TOKEN_CHARS} characters")
         return ctx.background(self._identify, then=self._start_claim, token=token)
 
     @part.background("identify", queue="identities", threads=4)
@@ -111,13 +111,13 @@ class Identities(Part):
         """Unlink the identity with this `id` from `show`, and sign out all other devices."""
         device, record = calling_device(ctx), self._records.find(ctx, me.named)
         linked = record.identities if record is not None else []
-        kept = [other for other in linked if identity_id(other) != identity]
-        if record is None or len(kept) == len(linked):
+        remaining = [other for other in linked if identity_id(other) != identity]
+        if record is None or len(remaining) == len(linked):
             raise Refused(
                 "not_linked", f"this account has no such identity; {self.name}.show lists their IDs"
             )
-        if not kept and not record.name:
+        if not remaining and not record.name:
             raise Refused(
                 "last_credential", "this identity is the only way to sign in: register a password first"
             )
-        self._records.sign_out(ctx, me, except_device=device, keep=kept)
+        self._records.sign_out(ctx, me, except_device=device, keep=remaining)

@@ -20,18 +20,18 @@ from connserver.parts.accounts.throttle import device_tag, network_tag
 from connserver.parts.part import Part
 from connserver.parts.passwords import (
     HASHING_QUEUE,
-    NAME_CHARS,
-    PASSWORD_CHARS,
-    TYPED_NAME_CHARS,
+    MAX_TYPED_NAME_CHARS,
+    NAME_LENGTHS,
+    PASSWORD_LENGTHS,
     check_password,
     checked_name,
     is_current,
     new_scheme,
-    refuse_wrong,
+    raise_if_wrong,
 )
 from connserver.protocol.names import folded
 
-WRONG: Final = "the name or the password is wrong"
+WRONG_CREDENTIALS: Final = "the name or the password is wrong"
 
 IdentityIds = Annotated[list[Annotated[str, Bounds(max_length=64)]], Bounds(max_length=MAX_IDENTITIES)]
 
@@ -98,8 +98,8 @@ class PasswordSignIn(Part):
         self, ctx: Context, name: str, passwords: list[str], then: Callable[..., Any], **arguments: Any
     ) -> Reply:
         """Hash passwords for an account. `then` receives the hashes, and passes them to `submit_hashes`."""
-        if len(passwords[0]) not in PASSWORD_CHARS:
-            raise Refused("wrong", WRONG)
+        if len(passwords[0]) not in PASSWORD_LENGTHS:
+            raise Refused("wrong", WRONG_CREDENTIALS)
         if ctx.level < Level.PRIVACY:
             schemes = [""] * len(passwords)
             return ctx.background(
@@ -171,8 +171,8 @@ class PasswordSignIn(Part):
     def _enter(self, ctx: Context, me: Object, name: str, password: str) -> Reply:
         """Sign this device in to an account. Reconnect as the returned `user`."""
         calling_device(ctx)
-        if len(name) > TYPED_NAME_CHARS or len(name := folded(name)) not in NAME_CHARS:
-            raise Refused("wrong", WRONG)
+        if len(name) > MAX_TYPED_NAME_CHARS or len(name := folded(name)) not in NAME_LENGTHS:
+            raise Refused("wrong", WRONG_CREDENTIALS)
         return self.hash_passwords(ctx, name, [password], self._submit_sign_in)
 
     @part.internal("knock")
@@ -302,8 +302,8 @@ class PasswordSignIn(Part):
             *(keep or ()),
             *(key for key, link in record.links.items() if has_device(link["devices"], device)),
         }
-        kept = [identity for identity in record.identities if identity_id(identity) in trusted]
-        unlinked = self._records.sign_out(ctx, me, except_device=device, keep=kept)
+        remaining = [identity for identity in record.identities if identity_id(identity) in trusted]
+        unlinked = self._records.sign_out(ctx, me, except_device=device, keep=remaining)
         return {"unlinked": [provider_of(identity) for identity in unlinked]}
 
 
@@ -314,7 +314,7 @@ def verified_player(result: Result) -> tuple[str, int | None]:
         raise ClientError(
             "unavailable", "the password was updated during this request: try again", retry_after_ms=1000
         )
-    refuse_wrong(answer, "player", WRONG)
+    raise_if_wrong(answer, "player", WRONG_CREDENTIALS)
     return answer["player"], answer.get("generation")
 
 

@@ -117,13 +117,13 @@ class Records(Part):
 
     def unlink(self, ctx: Context, record: AccountRecord, keep: Collection[str]) -> list[str]:
         """Release pending claims and the identities that are not in `keep`, and return the latter."""
-        kept = [identity for identity in record.identities if identity in keep]
+        remaining = [identity for identity in record.identities if identity in keep]
         unlinked = [identity for identity in record.identities if identity not in keep]
-        for identity in sorted({*unlinked, *record.linking} - {*kept}):
+        for identity in sorted({*unlinked, *record.linking} - {*remaining}):
             ctx.call(self.identity(ctx, identity), self.release, player=record.player)
-        kept_ids = {identity_id(identity) for identity in kept}
-        record.identities, record.linking = kept, []
-        record.links = {key: link for key, link in record.links.items() if key in kept_ids}
+        remaining_ids = {identity_id(identity) for identity in remaining}
+        record.identities, record.linking = remaining, []
+        record.links = {key: link for key, link in record.links.items() if key in remaining_ids}
         return unlinked
 
     @part.internal("take-identity", create=True)

@@ -13,7 +13,7 @@ from typing import Final, TypedDict
 from connserver.parts.passwords import backoff_s
 
 DAY_S: Final = 86_400.0
-MEMORY_S: Final = DAY_S
+RETENTION_S: Final = DAY_S
 """A source's failures are forgotten this long after its wait has ended."""
 ATTACK_FAILURES: Final = 100
 """With this many failures in a table, sources have no free tries and their waits grow faster."""
@@ -47,12 +47,12 @@ def device_tag(device: str) -> str:
 
 def wait_s(table: Table, source: str, now: float) -> float:
     """Forget old failures, and return how long the source must wait before its next attempt."""
-    for expired in [key for key, failures in table.items() if failures["until"] + MEMORY_S <= now]:
+    for expired in [key for key, failures in table.items() if failures["until"] + RETENTION_S <= now]:
         del table[expired]
     if source in table:
         return max(0.0, table[source]["until"] - now)
     if len(table) >= MAX_SOURCES:
-        return min(failures["until"] for failures in table.values()) + MEMORY_S - now
+        return min(failures["until"] for failures in table.values()) + RETENTION_S - now
     return 0.0
 
 

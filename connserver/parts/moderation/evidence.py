@@ -16,14 +16,14 @@ from connserver.parts import part
 from connserver.parts.moderation.penalties import Penalties
 from connserver.parts.part import Part
 
-LAST_LINES: Final = 5
+QUOTED_LINES: Final = 5
 """The lines that are kept however old they are, and that each report quotes."""
-EVIDENCE_BYTES: Final = 8192
+MAX_EVIDENCE_BYTES: Final = 8192
 PROTECTED_S: Final = 180.0
 """How long a line cannot be displaced."""
-KEPT_S: Final = 900.0
-"""Older lines are dropped when the player next speaks, except for the `LAST_LINES`."""
-REPORTS_PER_DAY: Final = 30
+RETENTION_S: Final = 900.0
+"""Older lines are dropped when the player next speaks, except for the `QUOTED_LINES`."""
+MAX_REPORTS_PER_DAY: Final = 30
 DAY_S: Final = 86_400.0
 _LINE_OVERHEAD_BYTES: Final = 16
 
@@ -44,10 +44,10 @@ class Activity(Object):
     def record_line(self, text: str, now: float) -> None:
         """Keep a line as evidence, or raise `Refused` if there is no room for it yet."""
         lines = [*self.said, SaidLine(text=text, at=now)]
-        while len(lines) > LAST_LINES and lines[0]["at"] < now - KEPT_S:
+        while len(lines) > QUOTED_LINES and lines[0]["at"] < now - RETENTION_S:
             del lines[0]
         size = size_of(line["text"] for line in lines)
-        while size > EVIDENCE_BYTES and len(lines) > 1:
+        while size > MAX_EVIDENCE_BYTES and len(lines) > 1:
             oldest = lines.pop(0)
             if (wait_s := oldest["at"] + PROTECTED_S - now) > 0:
                 reason = f"you are writing too much; wait {ceil(wait_s)} s"
@@ -58,8 +58,8 @@ class Activity(Object):
     def record_report(self, now: float) -> None:
         """Count a report by this player, or raise `Refused` if the daily limit is reached."""
         times = [at for at in self.reported_at if at > now - DAY_S]
-        if len(times) >= REPORTS_PER_DAY:
-            reason = f"you can send {REPORTS_PER_DAY} reports a day; try again later"
+        if len(times) >= MAX_REPORTS_PER_DAY:
+            reason = f"you can send {MAX_REPORTS_PER_DAY} reports a day; try again later"
             raise Refused("too_many", reason, retry_after_ms=ceil(1000 * (times[0] + DAY_S - now)))
         self.reported_at = [*times, now]
 
@@ -95,7 +95,7 @@ class Evidence(Part):
         """Keep a line of the player `me` as evidence, or raise `Refused` if the player writes too much."""
         if ctx.level < Level.PRIVACY:  # workers of the previous release look for evidence in the conduct
             conduct = self._penalties.ensure_conduct(ctx, me)
-            conduct.said = [*conduct.said, text][-LAST_LINES:]
+            conduct.said = [*conduct.said, text][-QUOTED_LINES:]
             return
         activity, old_conduct = self.ensure_activity(ctx, me), self._penalties.conduct(ctx, me.named)
         if old_conduct is not None and old_conduct.said:

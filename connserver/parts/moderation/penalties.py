@@ -18,7 +18,7 @@ from connserver import Bounds, ClientError, Context, Object, Plugin, Ref, Refuse
 from connserver.cluster.feature_levels import Level
 from connserver.parts import part
 from connserver.parts.mentions import (
-    PSEUDONYM_KEPT_S,
+    PSEUDONYM_RETENTION_S,
     Holder,
     LoginName,
     Mentions,
@@ -137,26 +137,26 @@ class Penalties(Part):
     def _mute_by_moderator(
         self, ctx: Context, me: Object, name: LoginName, minutes: Minutes = None, because: str = ""
     ) -> Reply:
-        return self._judge_by_moderator(ctx, me, name, "mute", minutes, because)
+        return self._penalize_by_moderator(ctx, me, name, "mute", minutes, because)
 
     @part.method("ban", roles=lambda self: [self._role])
     def _ban_by_moderator(
         self, ctx: Context, me: Object, name: LoginName, minutes: Minutes = None, because: str = ""
     ) -> Reply:
-        return self._judge_by_moderator(ctx, me, name, "ban", minutes, because)
+        return self._penalize_by_moderator(ctx, me, name, "ban", minutes, because)
 
-    def _judge_by_moderator(
+    def _penalize_by_moderator(
         self, ctx: Context, me: Object, name: str, penalty: PenaltyName, minutes: float | None, because: str
     ) -> Reply:
         user, for_s = ctx.objects.user(name), None if minutes is None else 60 * minutes
         order: dict[str, Any] = {"penalty": penalty, "for_s": for_s, "because": because, "by": me.named}
         if ctx.level < Level.PRIVACY:
-            return ctx.call(user, self.judge, spare=self._role, **order)
+            return ctx.call(user, self.set_penalty, spare=self._role, **order)
         order["spare"] = self._role
-        return ctx.call(user, self.judge, then=self._try_tombstone, name=name, order=order, **order)
+        return ctx.call(user, self.set_penalty, then=self._try_tombstone, name=name, order=order, **order)
 
     @part.internal(JUDGE)
-    def judge(
+    def set_penalty(
         self,
         ctx: Context,
         me: Object,
@@ -225,11 +225,15 @@ class Penalties(Part):
         has_case = not temporary and self._mentions.has_lasting_holders(ctx, user)
         if (penalties or has_case) and ctx.level >= Level.PRIVACY:
             remnant = ctx.objects.create(self.Conduct, player=pseudonym_of(user), **penalties)
-            self._keep_remnant(ctx, remnant, inf if has_case else max(map(_end_of, penalties.values())))
+            self._schedule_remnant_expiry(
+                ctx, remnant, inf if has_case else max(map(_end_of, penalties.values()))
+            )
             ctx.call(self._tombstone(ctx, remnant.player), self._set_tombstone, remnant=remnant.ref)
 
-    def _keep_remnant(self, ctx: Context, remnant: Conduct, until: float) -> None:
-        ctx.timer("expiry", on=remnant).set(self._delete_remnant, at=min(until, ctx.now + PSEUDONYM_KEPT_S))
+    def _schedule_remnant_expiry(self, ctx: Context, remnant: Conduct, until: float) -> None:
+        ctx.timer("expiry", on=remnant).set(
+            self._delete_remnant, at=min(until, ctx.now + PSEUDONYM_RETENTION_S)
+        )
 
     @part.internal("delete-remnant")
     def _delete_remnant(self, ctx: Context, me: Conduct) -> None:
@@ -265,17 +269,21 @@ class Penalties(Part):
         if result.error == "not_found":
             raise ClientError("not_found", f"there is no user {name}; check the login name")
         return (
-            ctx.call(result["result"], self._judge_remnant, name=name, order=order) if result.ok else result
+            ctx.call(result["result"], self._set_remnant_penalty, name=name, order=order)
+            if result.ok
+            else result
         )
 
     @part.internal(JUDGE_REMNANT)
-    def _judge_remnant(self, ctx: Context, me: Conduct, name: str, order: dict[str, Any]) -> dict[str, Any]:
-        """Set a penalty of an erased player. `order`: the arguments of `judge`."""
+    def _set_remnant_penalty(
+        self, ctx: Context, me: Conduct, name: str, order: dict[str, Any]
+    ) -> dict[str, Any]:
+        """Set a penalty of an erased player. `order`: the arguments of `set_penalty`."""
         if not is_pseudonym(me.player):  # the player has logged in while this call was in flight
             raise Refused("returned", f"{name} has just logged in again; repeat the request")
         verdict = self._impose(ctx, me, name, **{**order, "because": ""})  # a reason could name the player
         if verdict["until"] != ctx.now:
-            self._keep_remnant(ctx, me, inf)
+            self._schedule_remnant_expiry(ctx, me, inf)
         return verdict
 
     # --- export ---

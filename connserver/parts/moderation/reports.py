@@ -17,7 +17,7 @@ from connserver import Context, Object, Plugin, Ref, Refused, Reply, Result
 from connserver.cluster.feature_levels import Level
 from connserver.parts import part
 from connserver.parts.mentions import Holder, LoginName, Mentions, is_pseudonym, pseudonym_of
-from connserver.parts.moderation.evidence import DAY_S, LAST_LINES, Evidence, size_of
+from connserver.parts.moderation.evidence import DAY_S, QUOTED_LINES, Evidence, size_of
 from connserver.parts.moderation.penalties import clean_reason
 from connserver.parts.part import Part
 from connserver.protocol.names import DISMISS, LIST_REPORTS
@@ -25,14 +25,14 @@ from connserver.protocol.names import DISMISS, LIST_REPORTS
 MAX_CASES: Final = 10_000
 OCCASIONAL_REPORTS: Final = 3
 """Half of the queue is reserved for each player's first reports of a day, so a few players cannot fill it."""
-STALE_S: Final = 30 * DAY_S
+STALE_AFTER_S: Final = 30 * DAY_S
 """A case without a report for this long gives way when the queue is full."""
 MAX_REPORTS: Final = 20
 """Reports that a case keeps; its `count` includes later ones."""
-CASE_EVIDENCE_BYTES: Final = 32_768
+MAX_CASE_EVIDENCE_BYTES: Final = 32_768
 PAGE_SIZE: Final = 100
 NO_PAGE: Final = -1
-REPLY_BYTES: Final = 262_144
+MAX_REPLY_BYTES: Final = 262_144
 ERASED_REASON: Final = "(erased with the reported player's account)"
 
 
@@ -49,7 +49,7 @@ class Reports(Part):
     """Collects reports with their evidence, and lists them for moderators."""
 
     @part.kind("desk", undo="skip")
-    class Desk(Object):
+    class Queue(Object):
         last: int = 0  # the highest case number so far
         pages: dict[str, int] = {}  # noqa: RUF012  # the number of cases on each page that has any
         counted: int = 0  # differs from `last` after a release without `pages` has filed reports
@@ -74,7 +74,7 @@ class Reports(Part):
             self.said = self.evidence()
             known, size = set(self.said), size_of(self.said)
             for text in dict.fromkeys(lines):
-                if text not in known and size < CASE_EVIDENCE_BYTES:
+                if text not in known and size < MAX_CASE_EVIDENCE_BYTES:
                     self.said.append(text)
                     size += size_of([text])
 
@@ -122,35 +122,41 @@ class Reports(Part):
 
     # --- filing ---
 
-    def _desk(self, ctx: Context) -> Ref[Desk]:
-        return ctx.objects.named(self.Desk, self.name)
+    def _queue(self, ctx: Context) -> Ref[Queue]:
+        return ctx.objects.named(self.Queue, self.name)
 
     @part.method("report", rate_hz=0.2)
     def _report(self, ctx: Context, me: Object, name: LoginName, because: str = "") -> Reply:
         reported, because = ctx.objects.user(name), clean_reason(because)
         if ctx.level < Level.PRIVACY:
-            return ctx.call(reported, self._accuse, by=me.named, because=because)
+            return ctx.call(reported, self._file_directly, by=me.named, because=because)
         self._evidence.ensure_activity(ctx, me).record_report(ctx.now)
         return ctx.call(
-            reported, self._evidence.recent_lines, then=self._submit, player=name, because=because
+            reported, self._evidence.recent_lines, then=self._submit_report, player=name, because=because
         )
 
     @part.internal("submit-report")
-    def _submit(self, ctx: Context, me: Object, result: Result, player: str, because: str) -> Reply | Result:
+    def _submit_report(
+        self, ctx: Context, me: Object, result: Result, player: str, because: str
+    ) -> Reply | Result:
         if not result.ok:
             return result
         report = Report(by=me.named, because=because, at=ctx.now, said=result["result"])
         is_frequent = len(self._evidence.ensure_activity(ctx, me).reported_at) > OCCASIONAL_REPORTS
-        return ctx.call(self._desk(ctx), self._file, player=player, report=report, is_frequent=is_frequent)
+        return ctx.call(
+            self._queue(ctx), self._file_report, player=player, report=report, is_frequent=is_frequent
+        )
 
     @part.internal("accuse")
-    def _accuse(self, ctx: Context, me: Object, by: str, because: str) -> None:
+    def _file_directly(self, ctx: Context, me: Object, by: str, because: str) -> None:
         """How a report reaches the desk below `Level.PRIVACY`. The reporter does not learn of a refusal."""
         report = Report(by=by, because=because, at=ctx.now, said=self._evidence.recent_lines(ctx, me))
-        ctx.call(self._desk(ctx), self._file, player=me.named, report=report)
+        ctx.call(self._queue(ctx), self._file_report, player=me.named, report=report)
 
     @part.internal("file", create=True)
-    def _file(self, ctx: Context, me: Desk, player: str, report: Report, is_frequent: bool = False) -> None:
+    def _file_report(
+        self, ctx: Context, me: Queue, player: str, report: Report, is_frequent: bool = False
+    ) -> None:
         self._count_pages(ctx, me)
         case = next(iter(ctx.objects.where(self.Case, player=player)), None)
         if case is None:
@@ -158,7 +164,7 @@ class Reports(Part):
             case = ctx.objects.create(self.Case, near=me, player=player)
             self._mentions.register(ctx, case, player)
         case.add_evidence(report["said"])
-        report["said"] = report["said"][-LAST_LINES:]
+        report["said"] = report["said"][-QUOTED_LINES:]
         for earlier in case.reports:
             if earlier["by"] == report["by"]:
                 earlier["because"] = report["because"] or earlier["because"]
@@ -170,51 +176,51 @@ class Reports(Part):
             self._mentions.register(ctx, case, report["by"])
         self._move_to_top(ctx, case)
 
-    def _open_desk(self, ctx: Context) -> Desk:
+    def _load_queue(self, ctx: Context) -> Queue:
         """The desk, for a handler of one of its cases."""
-        desk = ctx.objects.get(self._desk(ctx), self.Desk)
-        assert desk is not None
-        self._count_pages(ctx, desk)
-        return desk
+        queue = ctx.objects.get(self._queue(ctx), self.Queue)
+        assert queue is not None
+        self._count_pages(ctx, queue)
+        return queue
 
     def _move_to_top(self, ctx: Context, case: Case) -> None:
-        desk = self._open_desk(ctx)
-        desk.counted = desk.last = case.number = desk.last + 1
+        queue = self._load_queue(ctx)
+        queue.counted = queue.last = case.number = queue.last + 1
         self._move_case(ctx, case, case.number // PAGE_SIZE)
 
     def _move_case(self, ctx: Context, case: Case, page: int) -> None:
-        desk, previous_page = self._open_desk(ctx), case.page
+        queue, previous_page = self._load_queue(ctx), case.page
         case.page = page
-        self._count_page(ctx, desk, previous_page)
-        self._count_page(ctx, desk, page)
+        self._count_page(ctx, queue, previous_page)
+        self._count_page(ctx, queue, page)
 
-    def _make_room(self, ctx: Context, desk: Desk, capacity: int) -> None:
-        if sum(desk.pages.values()) < capacity:
+    def _make_room(self, ctx: Context, queue: Queue, capacity: int) -> None:
+        if sum(queue.pages.values()) < capacity:
             return
-        oldest_page = min(map(int, desk.pages))
+        oldest_page = min(map(int, queue.pages))
         for case in ctx.objects.where(self.Case, page=oldest_page):
-            if all(report["at"] < ctx.now - STALE_S for report in case.reports):
+            if all(report["at"] < ctx.now - STALE_AFTER_S for report in case.reports):
                 self._mentions.withdraw(ctx, case)
                 ctx.objects.delete(case)
-        before = desk.pages[str(oldest_page)]
-        if self._count_page(ctx, desk, oldest_page) >= before:
+        before = queue.pages[str(oldest_page)]
+        if self._count_page(ctx, queue, oldest_page) >= before:
             ctx.log.warning(
                 "a report was refused because the queue is full; review `cs-cluster user reports`"
             )
             raise Refused("full", "the moderators have too many open reports; try again later")
 
-    def _count_pages(self, ctx: Context, desk: Desk) -> None:
-        if desk.counted != desk.last:
+    def _count_pages(self, ctx: Context, queue: Queue) -> None:
+        if queue.counted != queue.last:
             pages = (case.page for case in ctx.objects.where(self.Case))
-            desk.pages = dict(Counter(str(page) for page in pages if page != NO_PAGE))
-            desk.counted = desk.last
+            queue.pages = dict(Counter(str(page) for page in pages if page != NO_PAGE))
+            queue.counted = queue.last
 
-    def _count_page(self, ctx: Context, desk: Desk, page: int) -> int:
+    def _count_page(self, ctx: Context, queue: Queue, page: int) -> int:
         count = 0 if page == NO_PAGE else len(ctx.objects.where(self.Case, page=page))
         if count:
-            desk.pages[str(page)] = count
+            queue.pages[str(page)] = count
         else:
-            desk.pages.pop(str(page), None)
+            queue.pages.pop(str(page), None)
         return count
 
     # --- reviewing ---
@@ -223,14 +229,14 @@ class Reports(Part):
     def _dismiss_by_moderator(self, ctx: Context, me: Object, name: LoginName) -> Reply:
         if name == me.named:
             raise Refused("own_case", "another moderator or an operator must review the reports about you")
-        return ctx.call(self._desk(ctx), self._dismiss, player=name)
+        return ctx.call(self._queue(ctx), self._dismiss, player=name)
 
     def close_case(self, ctx: Context, player: str) -> None:
         """Remove a player's case from the queue, if there is one."""
-        ctx.call(self._desk(ctx), self._dismiss, player=player)
+        ctx.call(self._queue(ctx), self._dismiss, player=player)
 
     @part.internal(DISMISS, create=True)
-    def _dismiss(self, ctx: Context, me: Desk, player: str) -> bool:
+    def _dismiss(self, ctx: Context, me: Queue, player: str) -> bool:
         """Returns whether the player had a case."""
         names = (player, pseudonym_of(player))
         cases = [case for name in names for case in ctx.objects.where(self.Case, player=name)]
@@ -241,21 +247,21 @@ class Reports(Part):
     def _delete_case(self, ctx: Context, case: Case) -> None:
         self._mentions.withdraw(ctx, case)
         ctx.objects.delete(case)
-        if (desk := ctx.objects.get(self._desk(ctx), self.Desk)) is not None:
-            self._count_page(ctx, desk, case.page)
+        if (queue := ctx.objects.get(self._queue(ctx), self.Queue)) is not None:
+            self._count_page(ctx, queue, case.page)
 
     @part.method("reports", roles=lambda self: [self._role])
     def _list_for_moderator(self, ctx: Context, me: Object, after: int = 0, count: int = 50) -> Reply:
-        return ctx.call(self._desk(ctx), self._list_cases, after=after, count=count)
+        return ctx.call(self._queue(ctx), self._list_cases, after=after, count=count)
 
     @part.internal(LIST_REPORTS, create=True)
-    def _list_cases(self, ctx: Context, me: Desk, after: int = 0, count: int = 50) -> dict[str, Any]:
+    def _list_cases(self, ctx: Context, me: Queue, after: int = 0, count: int = 50) -> dict[str, Any]:
         """`after`: the `next` of the previous reply."""
         self._count_pages(ctx, me)
         rows: list[dict[str, Any]] = []
         size = 0
         for case in self._cases_below(ctx, me, after or me.last + 1):
-            if len(rows) >= min(max(1, count), PAGE_SIZE) or size > REPLY_BYTES:
+            if len(rows) >= min(max(1, count), PAGE_SIZE) or size > MAX_REPLY_BYTES:
                 return {"reports": rows, "next": rows[-1]["number"]}
             row = {"number": case.number, "name": case.player, "count": case.count, "reports": case.reports}
             rows.append({**row, "said": case.evidence()})
@@ -265,9 +271,9 @@ class Reports(Part):
             )
         return {"reports": rows, "next": 0}
 
-    def _cases_below(self, ctx: Context, desk: Desk, number: int) -> Iterator[Case]:
+    def _cases_below(self, ctx: Context, queue: Queue, number: int) -> Iterator[Case]:
         """Yield the cases with lower numbers, newest first."""
-        for page in sorted(map(int, desk.pages), reverse=True):
+        for page in sorted(map(int, queue.pages), reverse=True):
             if page * PAGE_SIZE < number:
                 cases = [case for case in ctx.objects.where(self.Case, page=page) if case.number < number]
                 yield from sorted(cases, key=lambda case: case.number, reverse=True)
@@ -289,12 +295,12 @@ class Reports(Part):
             "recent_lines": self._evidence.recent_lines(ctx, me),
             "reported_at": activity.reported_at if activity else [],
             # Always one call, so that not even the export's structure reveals a case about the player.
-            "reports": ctx.call(self._desk(ctx), self._list_own_reports, player=me.named, cases=cases),
+            "reports": ctx.call(self._queue(ctx), self._list_own_reports, player=me.named, cases=cases),
         }
 
     @part.internal("own-reports", create=True)
     def _list_own_reports(
-        self, ctx: Context, me: Desk, player: str, cases: list[str]
+        self, ctx: Context, me: Queue, player: str, cases: list[str]
     ) -> list[dict[str, Any]]:
         """Omit the reported player's name, which is that player's data."""
         return [

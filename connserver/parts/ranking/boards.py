@@ -22,7 +22,7 @@ from connserver.parts.ranking.seasons import Seasons
 
 GRACE_S: Final = 60.0
 """How long after the end of a season the scores that are still in flight count."""
-BATCH: Final = 100
+BATCH_SIZE: Final = 100
 """The number of prizes paid, or pages deleted, in one transaction."""
 SCAN_PAGES: Final = 10
 """The number of pages that one transaction scans for a name."""
@@ -30,7 +30,7 @@ PAUSE_AFTER_PAGES: Final = 100
 """A scan continues from a timer after this many pages, because a chain of calls would block the worker."""
 UNKNOWN_EPOCH: Final = -1
 """Marks a key of which only the name is known."""
-REVIEW_POLL_S: Final = 3600.0
+REVIEW_POLL_INTERVAL_S: Final = 3600.0
 """How often a board under review checks whether a reload has shortened the review."""
 
 
@@ -218,16 +218,16 @@ class Boards(Part):
         """Wait for the review, pay the prizes in batches, keep the board for a season, and delete it."""
         timer, order, expires = ctx.timer("end"), self._order(ctx, me), self._expiry_time(me)
         if me.paid < 0 and ctx.now < (due := self._prize_time(me)):
-            timer.set(self._end_season, at=min(due, ctx.now + REVIEW_POLL_S))
+            timer.set(self._end_season, at=min(due, ctx.now + REVIEW_POLL_INTERVAL_S))
             return
         if me.prizes < 0:
             # An earlier release stored no `prizes`. If it has paid and the board expires, nothing is owed.
             is_settled = me.paid >= 0 and ctx.now >= expires
             me.paid, me.prizes = max(0, me.paid), 0 if is_settled else min(self._winners, len(order))
         if me.paid < me.prizes:
-            for row in order.rows(me.paid, min(BATCH, me.prizes - me.paid)):
+            for row in order.rows(me.paid, min(BATCH_SIZE, me.prizes - me.paid)):
                 self._award(ctx, me.season, row["name"], row["place"], row["score"])
-            me.paid += BATCH
+            me.paid += BATCH_SIZE
             timer.set(self._end_season, after_s=0)
         elif ctx.now < expires:
             timer.set(self._end_season, at=expires)
@@ -256,9 +256,9 @@ class Boards(Part):
     @part.internal("sweep")
     def _sweep(self, ctx: Context, me: Board) -> None:
         """Delete unused pages in batches, and finally the board itself if its season is over."""
-        for page in me.unused[:BATCH]:
+        for page in me.unused[:BATCH_SIZE]:
             ctx.objects.delete(page)
-        me.unused = me.unused[BATCH:]
+        me.unused = me.unused[BATCH_SIZE:]
         if me.unused:
             ctx.timer("sweep").set(self._sweep, after_s=0)
         elif me.paid >= 0:

@@ -15,9 +15,9 @@ from typing import Any, Final
 from connserver import Context, Object, Ref
 from connserver.parts.board_rows import client_row
 
-PAGE_ROWS: Final = 1000
+MAX_PAGE_ROWS: Final = 1000
 LARGE_ROW_BYTES: Final = 400
-PAGE_BYTES: Final = 500_000
+MAX_PAGE_BYTES: Final = 500_000
 """A page is also split when a large row brings its text above this size, so that it fits into an object."""
 COLUMNS: Final = ("players", "scores", "times", "shown", "pictures")
 
@@ -72,9 +72,14 @@ class PagedOrder:
         for number, size in enumerate(self._root.counts):
             if skipped + size > after and len(rows) < count:
                 page, start = self._page(number), max(0, after - skipped)
-                for at in range(start, min(size, start + count - len(rows))):
-                    values = page.players[at], page.scores[at], page.shown[at], page.pictures[at]
-                    rows.append(client_row(skipped + at, *values))
+                for offset in range(start, min(size, start + count - len(rows))):
+                    values = (
+                        page.players[offset],
+                        page.scores[offset],
+                        page.shown[offset],
+                        page.pictures[offset],
+                    )
+                    rows.append(client_row(skipped + offset, *values))
             skipped += size
         return rows
 
@@ -93,7 +98,7 @@ class PagedOrder:
         root.counts[number] += 1
         if offset == 0:
             root.firsts[number] = key
-        if root.counts[number] > PAGE_ROWS:
+        if root.counts[number] > MAX_PAGE_ROWS:
             self._split(number)
         elif _text_bytes(player, shown, picture) > LARGE_ROW_BYTES:
             self._split_if_large(number)
@@ -141,7 +146,7 @@ class PagedOrder:
 
     def _split_if_large(self, number: int) -> None:
         page = self._page(number)
-        if _text_bytes(*page.players, *page.shown, *page.pictures) > PAGE_BYTES:
+        if _text_bytes(*page.players, *page.shown, *page.pictures) > MAX_PAGE_BYTES:
             self._split(number)
 
     def _split(self, number: int) -> None:
@@ -169,7 +174,9 @@ class PagedOrder:
         """Return the page number and offset at which a row with this key belongs."""
         number = max(0, bisect_right(self._root.firsts, key) - 1)
         page = self._page(number)
-        return number, bisect_left(range(len(page.players)), key, key=lambda at: self._key_at(page, at))
+        return number, bisect_left(
+            range(len(page.players)), key, key=lambda offset: self._key_at(page, offset)
+        )
 
     def _key_at(self, page: Page, offset: int) -> Key:
         return sort_key(page.scores[offset], page.times[offset], page.players[offset], lowest=self._lowest)

@@ -24,8 +24,8 @@ from connserver.parts.ranking.order import Key, sort_key
 from connserver.parts.ranking.seasons import Seasons
 from connserver.parts.schedules import Schedule, period_s
 
-FIRST_RETRY_S: Final = 60.0
-LONGEST_RETRY_S: Final = 3600.0
+MIN_RETRY_DELAY_S: Final = 60.0
+MAX_RETRY_DELAY_S: Final = 3600.0
 """The delay before a failed prize is sent again doubles from the first to the longest."""
 
 
@@ -173,7 +173,7 @@ class Ranking(Part):
         (see `review_s`), the players below move up and receive them.
         """
         self._boards.check_season(ctx, previous=previous)
-        ctx.call(self._standing(ctx, player), self._leave, previous=previous)
+        ctx.call(self._standing(ctx, player), self._remove_player, previous=previous)
 
     def clear(self, ctx: Context) -> None:
         """Remove all players from the current season."""
@@ -190,10 +190,12 @@ class Ranking(Part):
     @part.method("around")
     def _around(self, ctx: Context, me: Object, count: int = 3) -> Reply:
         standing, season = self._standing(ctx, ctx.user_name), self._boards.season(ctx)
-        return ctx.call(standing, self._locate, season=season, then=self._located, count=clamp_count(count))
+        return ctx.call(
+            standing, self._locate, season=season, then=self._on_located, count=clamp_count(count)
+        )
 
     @part.internal("located")
-    def _located(
+    def _on_located(
         self, ctx: Context, me: Object, result: Result, season: float, count: int
     ) -> Reply | dict[str, Any]:
         if result.value is None:
@@ -206,14 +208,14 @@ class Ranking(Part):
     def _erase(self, ctx: Context, user: str, temporary: bool) -> None:
         if not temporary:
             # Earlier releases ignore `erase`, and remove the player from one season.
-            ctx.call(self._standing(ctx, user), self._leave, erase=True)
+            ctx.call(self._standing(ctx, user), self._remove_player, erase=True)
 
     @part.hook("export", "on_export")
     def _export(self, ctx: Context, me: Object) -> dict[str, Any]:
         return {"standing": ctx.call(self._standing(ctx, me.named), self._describe)}
 
     @part.hook("profile-changed", "on_profile")
-    def _profile_changed(self, ctx: Context, me: Object, profile: dict[str, Any]) -> None:
+    def _on_profile_changed(self, ctx: Context, me: Object, profile: dict[str, Any]) -> None:
         shown, picture = name_and_picture(profile)
         if shown and ctx.level >= Level.PRIVACY:
             ctx.call(self._standing(ctx, me.named), self._update_profile, shown=shown, picture=picture)
@@ -233,7 +235,7 @@ class Ranking(Part):
         ctx.call(
             self._boards.board(ctx, season),
             self._boards.move,
-            then=self._moved,
+            then=self._on_moved,
             season=season,
             epoch=me.epoch,
             former=former,
@@ -252,7 +254,7 @@ class Ranking(Part):
         return min(old, new) if self._lowest else max(old, new)
 
     @part.internal("moved")
-    def _moved(
+    def _on_moved(
         self,
         ctx: Context,
         me: _Standing,
@@ -290,7 +292,7 @@ class Ranking(Part):
 
     @part.internal("update-profile", create=True)
     def _update_profile(self, ctx: Context, me: _Standing, shown: str, picture: str) -> None:
-        for season in self._kept_seasons(ctx):
+        for season in self._stored_seasons(ctx):
             if self._entry(me, season) is not None or me.season > season:
                 row = self._row_address(ctx, me, season)
                 ctx.call(
@@ -303,9 +305,11 @@ class Ranking(Part):
         self._delete_if_unused(ctx, me)
 
     @part.internal("leave", create=True)
-    def _leave(self, ctx: Context, me: _Standing, previous: bool = False, erase: bool = False) -> None:
+    def _remove_player(
+        self, ctx: Context, me: _Standing, previous: bool = False, erase: bool = False
+    ) -> None:
         """Remove the player from one season or, with `erase`, delete everything about them."""
-        for season in self._kept_seasons(ctx) if erase else [self._boards.season(ctx, previous=previous)]:
+        for season in self._stored_seasons(ctx) if erase else [self._boards.season(ctx, previous=previous)]:
             row = self._row_address(ctx, me, season)
             if erase and not me.season:
                 # Most deleted users are guests who never scored, so the scan must be short. It is for those
@@ -340,16 +344,18 @@ class Ranking(Part):
             ctx.call(standing, self._owe_prize, prize_id=f"{season:.0f}", place=place, score=score)
         elif self._prize is not None:
             winner = ctx.objects.user(player)
-            ctx.call(winner, self._prize, then=self._paid_by_board, player=player, place=place, score=score)
+            ctx.call(
+                winner, self._prize, then=self._on_paid_by_board, player=player, place=place, score=score
+            )
 
     @part.internal("given")
-    def _paid_by_board(
+    def _on_paid_by_board(
         self, ctx: Context, me: Object, result: Result, player: str, place: int, score: int
     ) -> None:
         """Receive the outcome of a prize that a board paid itself, as it does during a rolling upgrade."""
         if self._must_retry(ctx, result, player, place):
             timer = ctx.timer(f"prize-{place}")
-            timer.set(self._award_again, after_s=LONGEST_RETRY_S, player=player, place=place, score=score)
+            timer.set(self._award_again, after_s=MAX_RETRY_DELAY_S, player=player, place=place, score=score)
 
     @part.internal("award-again")
     def _award_again(self, ctx: Context, me: Object, player: str, place: int, score: int) -> None:
@@ -409,7 +415,7 @@ class Ranking(Part):
             self._delete_if_unused(ctx, me)
 
     def _retry_later(self, ctx: Context, prize_id: str, failures: int, at_least_s: float = 0.0) -> None:
-        delay_s = max(at_least_s, min(FIRST_RETRY_S * 2 ** min(failures, 10), LONGEST_RETRY_S))
+        delay_s = max(at_least_s, min(MIN_RETRY_DELAY_S * 2 ** min(failures, 10), MAX_RETRY_DELAY_S))
         timer = ctx.timer(f"prize-{prize_id}")
         timer.set(self._try_prize, after_s=delay_s, prize_id=prize_id, failures=failures + 1)
 
@@ -424,7 +430,7 @@ class Ranking(Part):
 
     # --- standings ---
 
-    def _kept_seasons(self, ctx: Context) -> list[float]:
+    def _stored_seasons(self, ctx: Context) -> list[float]:
         return sorted({self._boards.season(ctx), self._boards.season(ctx, previous=True)})
 
     @staticmethod

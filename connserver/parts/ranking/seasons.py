@@ -14,7 +14,7 @@ from zoneinfo import ZoneInfo
 from connserver.parts.schedules import Schedule, local_date, period_s
 from connserver.plugin.fixed_options import ChangeableOption
 
-RELOAD_S: Final = 60.0
+MAX_RELOAD_S: Final = 60.0
 """The time that a reload may take from its check to the last group. A season can end meanwhile."""
 
 
@@ -82,7 +82,7 @@ class Seasons(ChangeableOption):
 
     def _remedy(self, old: Seasons, now: float) -> str:
         for former in filter(None, (old._schedule, old._former)):
-            switch_on = local_date(former, old.end(now + RELOAD_S)).isoformat()
+            switch_on = local_date(former, old.end(now + MAX_RELOAD_S)).isoformat()
             if Seasons(self._ranking, self._schedule, former, switch_on)._agrees_with(old, now):
                 return (
                     "to change the schedule when the current season ends, also pass "
@@ -94,8 +94,10 @@ class Seasons(ChangeableOption):
         )
 
     def _agrees_with(self, other: Seasons, now: float) -> bool:
-        return all(self._kept(at) == other._kept(at) for at in (now, now + RELOAD_S))
+        return all(
+            self._stored_boundaries(at) == other._stored_boundaries(at) for at in (now, now + MAX_RELOAD_S)
+        )
 
-    def _kept(self, now: float) -> tuple[float, float, float]:
+    def _stored_boundaries(self, now: float) -> tuple[float, float, float]:
         """Return the boundaries of the two seasons that are stored at `now`."""
         return self.previous_start(now), self.start(now), self.end(now)

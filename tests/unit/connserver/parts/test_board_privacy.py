@@ -20,7 +20,7 @@ def handlers_since(world: TestWorld, step: int) -> list[str]:
 def test_deleted_players_leave_no_name_and_the_others_keep_their_order(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(order, "PAGE_ROWS", 4)
+    monkeypatch.setattr(order, "MAX_PAGE_ROWS", 4)
     world, chance = TestWorld([game()], partitions=3, now=WEDNESDAY), random.Random(1)
     names = [f"player-{number:02}" for number in range(20)]
     for _ in range(2):
@@ -55,7 +55,7 @@ def test_a_temporary_guest_stays_on_the_boards() -> None:
 
 
 def test_players_who_never_scored_cost_the_boards_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(leaderboard, "DOORS", 1)
+    monkeypatch.setattr(leaderboard, "FILTERS", 1)
     world = TestWorld([game()], now=WEDNESDAY)
     call(world, "ann", "game.score", points=1)
     world.advance(7 * DAY_S)
@@ -70,8 +70,8 @@ def test_players_who_never_scored_cost_the_boards_nothing(monkeypatch: pytest.Mo
 
 
 def test_a_door_that_discards_its_checksums_misses_nobody(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(leaderboard, "DOORS", 1)
-    monkeypatch.setattr(leaderboard, "STALE_CHECKSUMS", 1)
+    monkeypatch.setattr(leaderboard, "FILTERS", 1)
+    monkeypatch.setattr(leaderboard, "MAX_STALE_CHECKSUMS", 1)
     world = TestWorld([game(places=2)], partitions=3, now=WEDNESDAY)
     for number in range(12):
         call(world, f"p{number}", "game.score", points=number)
@@ -110,7 +110,7 @@ def test_scores_stop_at_the_largest_integer(sign: int) -> None:
 
 
 def test_long_profiles_do_not_overfill_a_page(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(order, "PAGE_BYTES", 5000)
+    monkeypatch.setattr(order, "MAX_PAGE_BYTES", 5000)
     world = TestWorld([game()], now=WEDNESDAY)
     for number in range(10):
         call(world, f"p{number}", "game.score", points=-number, profile={"name": "😀" * 256})

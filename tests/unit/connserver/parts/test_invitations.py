@@ -9,7 +9,7 @@ import pytest
 
 from connserver import Context, Member, Plugin, Refused, RoomObject, shared
 from connserver.parts import Invitations
-from connserver.parts.invitations import LETTERS
+from connserver.parts.invitations import ALPHABET
 from partition.testing import TestWorld
 
 
@@ -34,7 +34,7 @@ def test_a_code_leads_to_the_room_of_the_host() -> None:
     ann, bob = world.login("ann"), world.login("bob")
     opened: Any = ann.call("friends.open", mode="rush")
     code, room = opened["invitation"], opened["room"]
-    assert len(code) == 6 and set(code) <= set(LETTERS) and not {"0", "O", "1", "I"} & set(LETTERS)
+    assert len(code) == 6 and set(code) <= set(ALPHABET) and not {"0", "O", "1", "I"} & set(ALPHABET)
     assert ann.join(room) == room and ann.shared(room) == {"mode": "rush"}
     assert bob.join("match") != room, "no search finds it"
     assert bob.call("friends.enter", invitation=f" {code[:3].lower()}-{code[3:]}")["room"] == room

@@ -77,7 +77,7 @@ def test_the_best_of_many_have_the_places(places: int) -> None:
 
 
 def test_long_names_take_the_room_of_others(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("connserver.parts.leaderboard.NAMES_CHARS", 600)
+    monkeypatch.setattr("connserver.parts.leaderboard.MAX_NAMES_CHARS", 600)
     ann = TestWorld([game()]).login("ann")
     for number in range(4):
         assert ann.call("game.submit", player=f"{number}" * 255, score=number)["status"] == 0

@@ -145,7 +145,7 @@ def test_an_erasure_is_completed_after_a_failure(monkeypatch: pytest.MonkeyPatch
     fail_once(monkeypatch, Channel, "forget_player")
     ann.call("game.erase")
     assert len(world.incidents) == 1 and traces(world)
-    world.advance(mentions.RETRY_S.first + 1)
+    world.advance(mentions.BACKFILL_BACKOFF.first + 1)
     assert_erased(world, bob)
 
 
@@ -153,7 +153,7 @@ def test_a_failed_registration_is_repeated(monkeypatch: pytest.MonkeyPatch) -> N
     world, ann, bob = town()
     fail_once(monkeypatch, Mentions, "index_of")
     assert bob.call("blocks.add", name=ANN)["status"] == 0 and len(world.incidents) == 1
-    world.advance(mentions.RETRY_S.first + 1)
+    world.advance(mentions.BACKFILL_BACKOFF.first + 1)
     ann.call("game.erase")
     assert_erased(world, bob)
 
@@ -238,7 +238,7 @@ def test_a_failed_rename_is_repeated_and_an_unchanged_name_calls_nothing(
     world, ann, bob = town()
     fail_once(monkeypatch, Channel, "rename")
     ask(world, ann, "profile.set", name="Anonymous")
-    world.advance(mentions.RETRY_S.first + 1)
+    world.advance(mentions.BACKFILL_BACKOFF.first + 1)
     assert [lines(bob, room)[0][0] for room in ROOMS] == ["Anonymous"] * 3 and len(world.incidents) == 1
     start = len(world.steps)
     ask(world, ann, "profile.set", name="Anonymous")

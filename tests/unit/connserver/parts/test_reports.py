@@ -59,8 +59,8 @@ def test_a_full_queue_refuses_new_cases_and_keeps_the_old_ones(world, moderator,
 def test_repeats_take_no_room_and_a_player_has_a_daily_limit(world, moderator) -> None:
     report(world, "rude", "victim", "first")
     report(world, "victim", "rude")
-    codes = [report(world, "rude", "victim").get("code") for _ in range(evidence.REPORTS_PER_DAY)]
-    assert codes == [None] * (evidence.REPORTS_PER_DAY - 1) + ["too_many"]
+    codes = [report(world, "rude", "victim").get("code") for _ in range(evidence.MAX_REPORTS_PER_DAY)]
+    assert codes == [None] * (evidence.MAX_REPORTS_PER_DAY - 1) + ["too_many"]
     assert [(name, case["count"]) for name, case in cases(moderator).items()] == [("rude", 1), ("victim", 1)]
     assert cases(moderator)["victim"]["reports"][0]["because"] == "first"
     world.advance(DAY_S)
@@ -104,7 +104,7 @@ def test_accomplices_displace_neither_reports_nor_evidence(world, moderator, rud
 
 
 def test_a_page_of_large_cases_is_cut_short(world, moderator, rude, monkeypatch) -> None:
-    monkeypatch.setattr(reports, "REPLY_BYTES", 50)
+    monkeypatch.setattr(reports, "MAX_REPLY_BYTES", 50)
     for name in ("first", "rude", "last"):
         report(world, "victim", name, "x" * 100)
     assert len(moderator.call("chat.reports")["reports"]) == 1

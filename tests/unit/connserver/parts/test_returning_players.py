@@ -11,7 +11,7 @@ import pytest
 from connserver.cli import moderation
 from connserver.errors import ClientError, ClusterError
 from connserver.parts import mentions
-from connserver.parts.mentions import PSEUDONYM_KEPT_S, pseudonym_of
+from connserver.parts.mentions import PSEUDONYM_RETENTION_S, pseudonym_of
 from partition.testing import Client, TestWorld
 from tests.support.operator import operator
 from tests.support.social_game import ask, cases, kinds_containing, social_game
@@ -150,7 +150,7 @@ def test_nothing_is_kept_for_more_than_a_year(world: TestWorld) -> None:
     erase(world)
     pseudonym = pseudonym_of(TROLL).strip()
     assert {"chat-conduct", "chat-case", "blocks-blocked", "blocks-mentions"} <= traces(world, pseudonym)
-    world.advance(PSEUDONYM_KEPT_S + 1)
+    world.advance(PSEUDONYM_RETENTION_S + 1)
     assert traces(world, pseudonym) == set() and not world.all("chat-tombstone")
     with pytest.raises(ClusterError, match="no user has logged in"):
         moderation.judge(operator(world), TROLL, "mute", for_s=0)
@@ -162,7 +162,7 @@ def test_what_has_returned_does_not_expire(world: TestWorld) -> None:
     ask(world, victim, "chat.report", name=TROLL)
     erase(world)
     troll = world.login(TROLL)
-    world.advance(PSEUDONYM_KEPT_S + 1)
+    world.advance(PSEUDONYM_RETENTION_S + 1)
     assert troll.call("friends.add", name="victim")["code"] == "muted"
     assert victim.call("blocks.list")["blocked"] == [TROLL] and list(cases(mod)) == [TROLL]
 

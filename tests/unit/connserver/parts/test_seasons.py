@@ -116,7 +116,7 @@ def test_a_shortened_review_ends_within_an_hour() -> None:
 
 
 def test_a_removal_between_two_batches_of_prizes_skips_nobody(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(ranking_boards, "BATCH", 1)
+    monkeypatch.setattr(ranking_boards, "BATCH_SIZE", 1)
     world = played(game(winners=3))
     admin = world.login("admin")
     world.advance(HOUR_S + 60)
