@@ -75,7 +75,7 @@ class Blocks(Part):
             return player in self.names
 
         def pseudonymize_player(self, ctx: Context, player: str) -> None:
-            """Connected clients are not told, so they hide the player's next line however soon it comes."""
+            """Replace the name without notifying clients, so that they keep hiding the player's lines."""
             self.names.remove(player)
             self.erased = list(dict.fromkeys([*self.erased, pseudonym_of(player)]))[-MAX_BLOCKS:]
 

@@ -189,7 +189,7 @@ class Chat(Moderation):
 
     @part.hook("renamed", "on_profile")
     def _rename_everywhere(self, ctx: Context, me: Object, profile: dict[str, Any]) -> None:
-        """Also reaches channels that the player has left, where the room's `on_profile` does not run."""
+        """Update the player's lines, also in channels that the player has left and `on_profile` misses."""
         index, (name, picture) = self._mentions.index_of(ctx, me.named), _appearance(me.named, profile)
         if index is None:
             if self._evidence.recent_lines(ctx, me):
@@ -237,5 +237,5 @@ class Chat(Moderation):
 
 
 def _appearance(player: str, profile: Mapping[str, Any]) -> tuple[str, str]:
-    """The name and the picture that a player's lines show."""
+    """Return the name and the picture that a player's lines show."""
     return str(profile.get("name") or player), str(profile.get("picture") or "")

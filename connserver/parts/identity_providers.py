@@ -45,7 +45,7 @@ class IdentityProvider:
     _lock: Lock = field(default_factory=Lock, repr=False, compare=False)
 
     def __post_init__(self) -> None:
-        from connserver.config.schema import JWKS  # slow to import, as those below
+        from connserver.config.schema import JWKS  # deferred, like the other slow imports below
 
         for values in (_strings(self.issuer), _strings(self.audience)):
             if not values or not all(isinstance(value, str) and value for value in values):
@@ -97,7 +97,7 @@ def _strings(value: str | Sequence[str]) -> tuple[str, ...]:
 
 
 def _accepted(allowed: str | Sequence[str], claimed: list[str]) -> str:
-    """Return the allowed value that a token claims, or else the first, for the verifier to complain about."""
+    """Return the allowed value that a token claims, or else the first, which the verifier then rejects."""
     values = _strings(allowed)
     return next((value for value in values if value in claimed), values[0])
 
@@ -114,7 +114,7 @@ def identity_names(token: str, providers: Sequence[IdentityProvider]) -> list[st
     candidates = [provider for provider in providers if issuer in _strings(provider.issuer)]
     if not candidates:
         known = ", ".join(name for provider in providers for name in _strings(provider.issuer)) or "none"
-        raise Refused("bad_token", f"the token is of issuer {issuer[:200]!r}; accepted are those of {known}")
+        raise Refused("bad_token", f"the token's issuer is {issuer[:200]!r}; accepted issuers: {known}")
     audiences = unverified_claim(token, "aud")
     provider = next(
         (provider for provider in candidates if _accepted(provider.audience, audiences) in audiences),

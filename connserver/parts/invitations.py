@@ -28,7 +28,7 @@ from connserver.plugin.values import outgoing, outgoing_fields
 from connserver.protocol.model import pack
 
 ALPHABET: Final = "ABCDEFGHJKLMNPQRSTUVWXYZ23456789"
-"""Without 0, O, 1 and I, which are easily confused."""
+"""The characters of a code. It omits 0, O, 1 and I, which are easily confused."""
 CODE_LENGTH: Final = 6
 MAX_INPUT_CHARS: Final = 64
 """How much of a typed code is read, including spaces and dashes."""
@@ -36,7 +36,7 @@ ROOM_NAME_LENGTH: Final = 20
 RESERVED_FIELDS: Final = frozenset({"self", "user", "then", "invitation"})
 """The parameters of `Room.join`, and the argument that carries the code to its `then`."""
 MAX_FIELDS_BYTES: Final = 8_192
-"""The size of the fields for the room, which are copied at each of several calls on their way."""
+"""Limits the fields for the room, because each of several calls copies them."""
 CHECK_INTERVAL_S: Final = 600.0
 """How often a code checks whether its room still exists."""
 _PROCESS_SECRET: Final = secrets.token_bytes(32)
@@ -86,7 +86,7 @@ class Invitations(Part):
         return self._request_code(ctx, invitation, b"", fields)
 
     def _check_fields(self, fields: dict[str, Any]) -> None:
-        """Refuse fields that cannot be passed on to the room. Later, they would fail a `then` and park it."""
+        """Refuse fields that cannot be passed to the room, which would otherwise fail and park a `then`."""
         if reserved := RESERVED_FIELDS & fields.keys():
             raise ClientError("bad_argument", f"{self.name}.open: unknown argument `{min(reserved)}`")
         if len(pack(fields)) > MAX_FIELDS_BYTES:
@@ -110,7 +110,7 @@ class Invitations(Part):
     @part.internal("take", create=True)
     def _reserve(self, ctx: Context, me: _Code, proof: bytes) -> dict[str, str]:
         if me.room:
-            raise Refused("taken", "another room has got this code at this moment: try again")
+            raise Refused("taken", "the generated code is already in use: try again")
         me.room, me.proof = f"{self._room_kind}:{_random_letters(ctx, ROOM_NAME_LENGTH).lower()}", proof
         ctx.timer("look").set(self._check_room, after_s=CHECK_INTERVAL_S)
         return {"invitation": me.named, "room": me.room}
@@ -195,7 +195,7 @@ class Invitations(Part):
 
     @part.background("hash", queue=HASHING_QUEUE)
     def _hash(self, invitation: str, password: str, fields: dict[str, Any]) -> bytes:
-        """Hash a room's password. `fields` only passes through to the `then`."""
+        """Hash a room's password, salted with its random code. `fields` only passes through to the `then`."""
         return hash_password(password, derived_scheme(f"{self.plugin.name} {self.name} {invitation}"))
 
     # --- deleting a code ---

@@ -1,12 +1,15 @@
 """`Leaderboard`: the best players of all partitions, with their exact places.
 
-One object, the board, holds all places. A score first goes to one of 16 *doors*, which are spread over the
-partition groups and shield the board: a door forwards a score only if it beats the last place, as the door
-last saw it. The last place only improves unless a player is removed, and then all doors forget it.
+One object, the board, holds all places. A score first goes to one of 16 *filters* (stored as `NAME-door`),
+which are spread over the partition groups and shield the board: a filter forwards a score only if it beats
+its *cutoff*, the score of the last place as the filter last saw it. The last place only improves unless a
+player is removed, and then all filters clear their cutoff.
 
-Doors also filter removals and profile changes, by the checksums of the names that may be on the board.
-Invariant: unless a door's `checksums` is None or being fetched, it includes all of the door's players who are
-on the board.
+Filters also drop removals and profile changes of players who are not on the board, which they recognize by
+the checksums of names.
+
+Invariant: unless a filter's `checksums` is None or being fetched, it includes all of the filter's players who
+are on the board.
 """
 
 from __future__ import annotations
@@ -34,7 +37,7 @@ MAX_PLACES: Final = 3000
 MAX_NAMES_CHARS: Final = 64 * MAX_PLACES
 """The total length of all names and pictures. With these limits, the board fits into an object (1 MiB)."""
 MAX_STALE_CHECKSUMS: Final = 100
-"""A door discards its checksums when it has this many more than the board has places."""
+"""A filter discards its checksums when it has this many more than the board has places."""
 
 
 class Leaderboard(Part):
@@ -63,7 +66,7 @@ class Leaderboard(Part):
 
     @part.kind("board", undo="skip", fixed=lambda self: {"lowest": self._lowest})
     class _Board(Object):
-        """Parallel lists, which cost a tenth of one list of dicts. Ties go to the earlier score."""
+        """The rows as parallel lists, which cost a tenth of a list of dicts. Ties go to the earlier score."""
 
         players: list[str] = []  # noqa: RUF012  # copied for each object
         scores: list[int] = []  # noqa: RUF012
@@ -105,7 +108,7 @@ class Leaderboard(Part):
     def remove(self, ctx: Context, player: str) -> None:
         """Remove a player from the board, for example for cheating."""
         if ctx.level >= Level.PRIVACY:
-            # Through the door, so that it cannot overtake a score that was submitted just before.
+            # Going through the filter keeps the removal from overtaking a score that was just submitted.
             ctx.call(self._filter(ctx, _checksum(player)), self._filter_removal, player=player)
         else:
             ctx.call(self._board(ctx), self._remove_rows, player=player)
@@ -141,7 +144,7 @@ class Leaderboard(Part):
             score_filter = self._filter(ctx, _checksum(me.named))
             ctx.call(score_filter, self._filter_profile, player=me.named, shown=shown, picture=picture)
 
-    # --- on a door ---
+    # --- on a filter ---
 
     @part.internal("submit", create=True)
     def _filter_score(
@@ -159,7 +162,7 @@ class Leaderboard(Part):
 
     @part.internal("learn")
     def _store_cutoff(self, ctx: Context, me: _Filter, result: Result) -> None:
-        # During a reload, the board may run with another size than the door. Earlier releases do not tell it.
+        # During a reload, the board's size can differ from the filter's. Earlier releases omit `places`.
         answer: Any = result.value or {}
         me.last, me.places = answer.get("result"), answer.get("places", self._places)
 
@@ -178,7 +181,7 @@ class Leaderboard(Part):
             ctx.call(self._board(ctx), self._set_profile, player=player, shown=shown, picture=picture)
 
     def _may_be_on_board(self, ctx: Context, score_filter: _Filter, player: str) -> bool:
-        """Look a player up in the door's checksums, and start to fetch them if it has none."""
+        """Look a player up in the filter's checksums, and start fetching them if it has none."""
         if score_filter.checksums is None:
             score_filter.checksums, score_filter.is_fetching = [], True
             number = _checksum(player) % FILTERS
@@ -187,7 +190,7 @@ class Leaderboard(Part):
 
     @part.internal("learn-checksums")
     def _store_checksums(self, ctx: Context, me: _Filter, result: Result) -> None:
-        # The answer lacks the players whose scores the door has forwarded since it asked.
+        # Merge, because the answer lacks the players whose scores the filter has forwarded since it asked.
         me.checksums = sorted({*(me.checksums or ()), *result["result"]}) if result.ok else None
         me.is_fetching = False
 
@@ -197,7 +200,7 @@ class Leaderboard(Part):
     def _insert_score(
         self, ctx: Context, me: _Board, player: str, score: int, shown: str = "", picture: str = ""
     ) -> dict[str, int | None]:
-        """Enter a score. The `result` is the score of the last place, if the board is full."""
+        """Insert a score. Returns the new cutoff as `result`, which is None unless the board is full."""
         players, scores = me.players, me.scores
         old_index = players.index(player) if player in players else None
         if old_index is None or self._sort_key(score) < self._sort_key(scores[old_index]):
@@ -233,6 +236,7 @@ class Leaderboard(Part):
 
     @part.internal("list-checksums", create=True)
     def _list_checksums(self, ctx: Context, me: _Board, door: int) -> list[int]:
+        """Return the checksums of the board's players who belong to the filter with the number `door`."""
         checksums = [checksum for checksum in map(_checksum, me.players) if checksum % FILTERS == door]
         self._delete_if_empty(ctx, me)
         return checksums
@@ -249,7 +253,7 @@ class Leaderboard(Part):
 
     @staticmethod
     def _delete_if_empty(ctx: Context, board: _Board) -> None:
-        """An empty board is not stored, so that it does not prevent a change of `lowest`."""
+        """Delete an empty board, so that it does not prevent a change of `lowest`."""
         if not board.players:
             ctx.objects.delete(board)
 

@@ -27,23 +27,23 @@ from connserver.protocol.ids import format_oid, named_id
 from connserver.util.backoff import Backoff
 
 MAX_HOLDERS: Final = 1000
-"""Entries in one player's index. Beyond that, erasing the player sweeps the kinds of the dropped entries."""
+"""The size of one player's index. If entries were dropped, an erasure sweeps all objects of their kinds."""
 REGISTRATION_GRACE_S: Final = 1.0
-"""Time for the registrations of a sweep's last holders to arrive."""
+"""The time allowed for the last registrations of a sweep to arrive."""
 BACKFILL_BACKOFF: Final = Backoff(10.0, 86_400.0)
 PSEUDONYM_RETENTION_S: Final = 365 * 86_400.0
-"""How long anything about a player outlasts the erasure, at most."""
+"""The longest time for which anything about a player outlasts the erasure."""
 
 LoginName = Annotated[str, Bounds(max_length=USER_NAME_CHARS)]
 
 
 def pseudonym_of(player: str) -> str:
-    """A hash of the login name. The leading space keeps it from being anybody's name."""
+    """Return a hash of the login name. Its leading space keeps it from colliding with a real name."""
     return f" {format_oid(named_id('user', player))}"
 
 
 def is_pseudonym(player: str) -> bool:
-    """Whether this comes from `pseudonym_of`."""
+    """Whether this name is a result of `pseudonym_of`."""
     return player.startswith(" ")
 
 
@@ -88,7 +88,7 @@ class Mentions(Part):
         holders: dict[str, str] = {}  # noqa: RUF012  # object ID: class name, oldest first
         lasting: list[str] = []  # noqa: RUF012  # the IDs of the holders that outlast an erasure
         incomplete: list[str] = []  # noqa: RUF012  # class names of dropped entries
-        copied: list[str] = []  # noqa: RUF012  # what the part last copied to all of these holders
+        copied: list[str] = []  # noqa: RUF012  # the profile last copied to all of these holders
 
         def remove(self, holder: str) -> None:
             self.holders.pop(holder, None)
@@ -105,7 +105,7 @@ class Mentions(Part):
         """Makes the calls of erasures and receives their results, which a deleted user cannot."""
 
         has_backfilled: bool = False
-        backfill_sweeps: int = 0  # those that are still running
+        backfill_sweeps: int = 0  # the number of sweeps that are still running
         backfilled_at: float = 0.0
         retries: int = 0
         is_retry_due: bool = False
@@ -131,7 +131,7 @@ class Mentions(Part):
         return any(index and (index.lasting or index.incomplete) for index in indexes)
 
     def holders_of(self, ctx: Context, player: str, *kinds: type[Holder]) -> list[str]:
-        """The IDs of the objects of these kinds that may mention a player of this partition."""
+        """Return the IDs of the objects of these kinds that may mention a player of this partition."""
         index, names = self.index_of(ctx, player), {kind.__name__ for kind in kinds}
         return [holder for holder, kind in index.holders.items() if kind in names] if index else []
 
@@ -141,8 +141,10 @@ class Mentions(Part):
     # --- registration ---
 
     def register(self, ctx: Context, holder: Holder, player: str) -> Reply | None:
-        """Record that a holder in this partition mentions a player. The reply is `not_found` if there is no
-        such player."""
+        """Record that a holder in this partition mentions a player.
+
+        The reply is `not_found` if there is no such player.
+        """
         if ctx.level < Level.PRIVACY:
             return None
         return ctx.call(
@@ -198,7 +200,7 @@ class Mentions(Part):
 
     @part.internal("ignore-result")
     def _ignore(self, ctx: Context, me: Object, result: Result) -> None:
-        """Without a `then`, a call to a deleted object would be an incident."""
+        """Discard a result. Without a `then`, a call to a deleted object would raise an incident."""
 
     # --- erasure ---
 

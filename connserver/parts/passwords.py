@@ -21,7 +21,7 @@ from connserver.protocol.names import folded, invisible_in, is_displayable
 
 NAME_LENGTHS: Final = range(3, 65)
 MAX_TYPED_NAME_CHARS: Final = 256
-"""The length of a name before it is folded, which can shorten it."""
+"""The maximum length of a name before it is folded, which can shorten it."""
 PASSWORD_LENGTHS: Final = range(8, 257)
 FREE_ATTEMPTS: Final = 5
 MAX_WAIT_S: Final = 900.0
@@ -112,7 +112,7 @@ def derived_scheme(owner: str) -> str:
 
 
 def is_current(scheme: str) -> bool:
-    """Whether a stored scheme has the current parameters. An empty one has not."""
+    """Whether a stored scheme has the current parameters. An empty scheme never does."""
     return scheme.startswith(f"{_PREFIX}{_PARAMETERS}$")
 
 

@@ -22,7 +22,7 @@ MAX_NAMES_BYTES: Final = 512 << 10
 
 
 class Friend(TypedDict):
-    """`online` is None until the friendship is mutual."""
+    """An entry of a friend list. `online` is None until the friendship is mutual."""
 
     name: str
     online: bool | None
@@ -161,7 +161,10 @@ class Presence(Part):
 
     @part.internal("drop-if-deleted")
     def _drop_if_deleted(self, ctx: Context, me: Object, result: Result, name: str) -> None:
-        """Temporary users vanish without an erasure, and an erasure can overtake a status."""
+        """Remove a friend who no longer exists.
+
+        Temporary users vanish without an erasure, and an erasure can overtake a status update.
+        """
         if result.error == "not_found" and (friend_list := self._friend_list(ctx, me.named)) is not None:
             friend_list.forget_player(ctx, name)
 

@@ -97,9 +97,8 @@ class Profiles(Part):
             return
         previous, card = self._profile(ctx, me), self._ensure_card(ctx, me)
         card.login_picture = picture
-        with suppress(
-            Refused
-        ):  # a muted player could otherwise speak by renaming the account at its provider
+        # A muted player could otherwise speak by renaming the account at its provider.
+        with suppress(Refused):
             ctx.check("speech", me)
             card.login_name = self._blocked_words.mask(visible_text(claimed_name[:MAX_INPUT_CHARS]))
         if self._profile(ctx, me) != previous:

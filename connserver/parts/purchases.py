@@ -127,7 +127,7 @@ class Purchases(part.Part):
 
     @part.internal("confirm")
     def _confirm(self, ctx: Context, me: Claim) -> None:
-        """Deliveries are erased with their player, who can come back under the same login name."""
+        """Mark a claim as delivered, because the delivery is erased with a player who can log in again."""
         me.is_delivered = True
 
     @part.hook("export", "on_export")

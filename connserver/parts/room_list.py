@@ -19,7 +19,7 @@ MAX_ROOMS: Final = 10_000
 MAX_LIST_BYTES: Final = 700_000
 """The total size of all entries in bytes, with which the list fits into an object (1 MiB)."""
 MAX_ENTRY_BYTES: Final = 16_000
-"""A larger entry is not listed, because it would push out too many others."""
+"""Larger entries are not listed, because they would evict too many others."""
 MAX_PAGE_ROOMS: Final = 100
 PROBE_INTERVAL_S: Final = 60.0
 PROBE_BATCH_SIZE: Final = 100

@@ -113,11 +113,11 @@ class Rounds(RoomObject):
 
     def _refuse_while_playing(self) -> None:
         if self.playing:
-            raise Refused("playing", "this is possible after the round")
+            raise Refused("playing", "this is not possible during a round")
 
     def _refuse_removed(self, member: Member) -> None:
         if member.user in self.removed:
-            raise Refused("removed", "the host has taken you out")
+            raise Refused("removed", "the host has removed you from this room")
 
     def _require_host(self, ctx: Context, member: Member) -> None:
         self._refuse_while_playing()
@@ -157,7 +157,7 @@ class Rounds(RoomObject):
         self._begin_if_ready(ctx)
 
     def _forget_lost(self, ctx: Context, user: str = "") -> None:
-        """Stop waiting for a disconnected member. The timers of earlier releases name none, and mean all."""
+        """Stop waiting for a disconnected member. Timers of earlier releases omit `user`, meaning all."""
         members = ctx.room().members()
         self._drop([member.key for member in members if not member.online and user in ("", member.user)])
         self._begin_if_ready(ctx)

@@ -151,9 +151,8 @@ class WordFilter:
             letters = _split(text, symbols_are_letters=symbols_are_letters)
             word_starts, word_ends = _word_edges(letters)
             for first, letter in enumerate(letters):
-                for root in (
-                    (self._at_word_start, self._anywhere) if letter.begins_word else (self._anywhere,)
-                ):
+                roots = (self._at_word_start, self._anywhere) if letter.begins_word else (self._anywhere,)
+                for root in roots:
                     for last in _follow(root, letters, first):
                         yield word_starts[first], word_ends[last]
 
@@ -244,9 +243,8 @@ def _split(text: str, *, symbols_are_letters: bool) -> list[_Letter]:
 def _begins_word(text: str, before: _Letter, letter: _Letter) -> bool:
     if letter.gap:
         is_contraction = letter.start == before.end + 1 and text[before.end] in _APOSTROPHES
-        return (
-            not is_contraction or text[before.start - 1 : before.start].strip() == ""
-        )  # "l'eau", not "he's"
+        # After an apostrophe, a word begins in "l'eau" but not in "he's".
+        return not is_contraction or text[before.start - 1 : before.start].strip() == ""
     if _is_unspaced(before.base) or _is_unspaced(letter.base):
         return True
     if any(category(side.base)[0] not in "LM" for side in (before, letter)):

@@ -75,7 +75,7 @@ def declare_room(
     if min_members < 1 or (max_members is not None and max_members < min_members):
         source.refuse(f"room {name}: `members` must be (minimum, maximum), both at least 1, not {members!r}")
     if members is None and (by or wait_s != 0 or not late):
-        source.refuse(f"room {name}: `by`, `wait_s` and `late` need `members`, by which rooms are found")
+        source.refuse(f"room {name}: `by`, `wait_s` and `late` need `members`, which enables matchmaking")
     if (wait_s is not None and wait_s < 0) or (kept_s is not None and kept_s < 0):
         source.refuse(f"room {name}: `wait_s` and `kept_s` must not be negative")
     for option, value in (("names", names), ("live", live), ("open", open), ("create", create)):

@@ -111,7 +111,7 @@ class Credentials(Part):
         self, ctx: Context, me: AccountName, player: str, generation: int, proof: bytes, scheme: str
     ) -> None:
         """Replace the hash with one of the same password that has the current parameters."""
-        if (me.player, me.generation) == (player, generation):  # else the password has changed meanwhile
+        if (me.player, me.generation) == (player, generation):  # otherwise the password has since changed
             me.proof, me.scheme = proof, scheme
 
     @part.internal("prove-unknown", create=True)

@@ -22,7 +22,7 @@ def provider_of(identity: str) -> str:
 
 
 class Identities(Part):
-    """An identity belongs to the first player who connects it, until that player unlinks it."""
+    """Links identities to players. An identity belongs to its first player until that player unlinks it."""
 
     def __init__(
         self, plugin: Plugin, name: str, records: Records, providers: Iterable[IdentityProvider]
@@ -52,7 +52,9 @@ class Identities(Part):
         return self._claim(ctx, me, names, calling_device(ctx))
 
     def _claim(self, ctx: Context, me: Object, names: list[str], device: str) -> Reply:
-        """Look for the identity under its first name. If that is the only one left, create it if need be."""
+        """Look up the identity under the first of its `names`. If no other name is left, create it if
+        necessary.
+        """
         identity, *remaining = names
         named = self._records.identity(ctx, identity)
         if not remaining:
@@ -77,7 +79,10 @@ class Identities(Part):
         remaining: list[str] | None = None,
         device: str = "",
     ) -> Reply | Result | dict[str, str]:
-        """Errors are returned, because raising them would roll back the end of the claim."""
+        """Link the claimed identity, or sign the device in to its owner's account.
+
+        Errors are returned, because raising them would roll back the removal of the pending claim.
+        """
         if remaining and result.error == "not_found":
             return self._claim(ctx, me, remaining, calling_device(ctx))
         device, record = device or calling_device(ctx), self._records.ensure(ctx, me)

@@ -1,4 +1,4 @@
-"""What `Accounts` stores. The names of kinds and fields must not change."""
+"""The kinds that `Accounts` stores. The names of kinds and fields must not change."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from connserver.parts.accounts.throttle import Failures
 from connserver.protocol.names import ACCOUNT_NAME_KIND
 
 MAX_DEVICES: Final = 20
-"""Devices that can log in to one account; a further one replaces the oldest."""
+"""The number of devices that can log in to one account. An additional device replaces the oldest."""
 
 
 class Link(TypedDict):
@@ -34,9 +34,9 @@ class AccountRecord(Object):
     linking: list[str] = []  # noqa: RUF012
     """Identities that are being claimed, so that a sign-out or deletion in between releases them."""
     links: dict[str, Link] = {}  # noqa: RUF012
-    """By `identity_id`."""
+    """The details of each linked identity, by `identity_id`."""
     generation: int = 0
-    """That of the password for which other devices were last signed out."""
+    """The password generation at which other devices were last signed out."""
     password_was_reset: bool = False
     has_paid: bool = False
     http_active_until: float = 0.0
@@ -84,7 +84,7 @@ def identity_id(identity: str) -> str:
 
 
 def device_hash(device: str) -> str:
-    """Return how another player's account stores a device, whose name is a login name and can be erased."""
+    """Return the form in which other accounts store a device, because its login name must be erasable."""
     return blake2b(device.encode(), digest_size=16).hexdigest()
 
 

@@ -37,7 +37,10 @@ IdentityIds = Annotated[list[Annotated[str, Bounds(max_length=64)]], Bounds(max_
 
 
 class PasswordSignIn(Part):
-    """Handlers receive lists of `passwords` and their `schemes`: the one to check, then any new one."""
+    """Registration, sign-in and password changes.
+
+    Handlers pass along lists of `passwords` and their `schemes`: first the one to check, then any new one.
+    """
 
     def __init__(self, plugin: Plugin, name: str, records: Records, credentials: Credentials) -> None:
         self._records = records
@@ -70,8 +73,8 @@ class PasswordSignIn(Part):
     @part.internal("choose")
     def _claim_name(self, ctx: Context, me: Object, result: Result, name: str, schemes: list[str]) -> Reply:
         (proof,) = _value(result)
-        device = calling_device(ctx)  # the session can have ended during hashing, with a sign-out or deletion
-        self._require_unregistered(ctx, me)  # another tab can have been faster
+        device = calling_device(ctx)  # the session may have ended during hashing, with a sign-out or deletion
+        self._require_unregistered(ctx, me)  # another tab may have registered first
         self._records.ensure(ctx, me).name = name
         return ctx.call(
             self._credentials.account(ctx, name),

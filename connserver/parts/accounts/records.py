@@ -42,7 +42,7 @@ class Records(Part):
         )
 
     def drop_if_empty(self, ctx: Context, record: AccountRecord) -> None:
-        """Delete a record that says nothing more than a guest's default."""
+        """Delete a record that holds only the defaults of a guest."""
         has_credentials = record.name or record.identities or record.linking
         affects_expiry = record.has_paid or record.http_active_until
         if not (has_credentials or affects_expiry) and record.browsers == [record.player]:
@@ -65,9 +65,9 @@ class Records(Part):
         generation: int | None = None,
         identity: str = "",
     ) -> dict[str, str]:
-        """Let a device log in that has proved the password of `name`, or an `identity`."""
+        """Let a device log in after it has presented the password of `name`, or a token of `identity`."""
         record = self.find(ctx, me.named)
-        # The credential was checked in another partition, and can have been revoked since. Or the account
+        # The credential was checked in another partition, and may have been revoked since. Or the account
         # was deleted, and its first device has come back as a new guest with the same login name.
         if record is None or (name and not has_password(record, name, generation)):
             raise credential_revoked()
@@ -156,5 +156,5 @@ def has_password(record: AccountRecord, name: str, generation: int | None) -> bo
 
 
 def credential_revoked() -> Refused:
-    """The refusal for a request that was overtaken by a sign-out or a deletion."""
+    """Return the refusal for a request that was overtaken by a sign-out or a deletion."""
     return Refused("revoked", "the account's credentials changed during this request: try again")

@@ -1,4 +1,4 @@
-"""Limits password guessing without letting guessers lock the owner out. Pure.
+"""Limits password guessing without letting guessers lock the owner out.
 
 Failures are counted per *source*: a device that has proved the password before, or else a network. A source
 only ever delays itself, until so many sources have failed that the table is full. That bounds the total.

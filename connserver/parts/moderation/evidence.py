@@ -17,7 +17,7 @@ from connserver.parts.moderation.penalties import Penalties
 from connserver.parts.part import Part
 
 QUOTED_LINES: Final = 5
-"""The lines that are kept however old they are, and that each report quotes."""
+"""The number of most recent lines that each report quotes. They are kept however old they are."""
 MAX_EVIDENCE_BYTES: Final = 8192
 PROTECTED_S: Final = 180.0
 """How long a line cannot be displaced."""
@@ -117,5 +117,5 @@ class Evidence(Part):
 
 
 def size_of(texts: Iterable[str]) -> int:
-    """The approximate number of bytes that these texts take up in an object or a reply."""
+    """Return the approximate number of bytes that these strings occupy in an object or a reply."""
     return sum(len(text.encode()) + _LINE_OVERHEAD_BYTES for text in texts)

@@ -30,13 +30,13 @@ from connserver.parts.visible_text import visible_text
 from connserver.protocol.names import CONDUCT, FIND_REMNANT, JUDGE, JUDGE_REMNANT, TOMBSTONE
 
 Minutes = Annotated[float | None, Bounds(min=-1e15, max=1e15)]
-"""Far beyond any real penalty, but still finite in seconds."""
+"""The bounds are far beyond any real penalty, but keep the duration finite in seconds."""
 
 MAX_REASON_CHARS: Final = 500
 MAX_PENALTY_S: Final = 100 * 366 * 86_400.0
 BY_GAME: Final = "game"
 BY_ERASED: Final = "moderator"
-"""What replaces the name of an erased moderator."""
+"""Replaces the name of an erased moderator."""
 
 PenaltyName = Literal["mute", "ban"]
 
@@ -90,7 +90,7 @@ class Penalties(Part):
 
     @part.kind(TOMBSTONE, undo="protect")
     class Tombstone(Object):
-        """Named by a pseudonym. Leads moderators to a remnant, which no user object does."""
+        """Points to an erased player's remnant, so that moderators can still reach it. Named by pseudonym."""
 
         remnant: str = ""
 
@@ -124,7 +124,7 @@ class Penalties(Part):
 
     @part.guard("keep-banned", "expiry")
     def _keep_banned(self, ctx: Context, me: Object) -> None:
-        """A banned guest is inactive because of the ban, which deleting the guest would lift."""
+        """Keep a banned guest from expiring, which would lift the ban that caused the inactivity."""
         self._enforce(ctx, me.named, "ban", "banned")
 
     @part.guard("reject-muted", "speech")
@@ -212,7 +212,10 @@ class Penalties(Part):
 
     @part.hook("clean", "on_delete")
     def _delete_conduct(self, ctx: Context, user: str, temporary: bool) -> None:
-        """Penalties outlast every kind of deletion, because players can bring about most of them."""
+        """Replace a deleted player's conduct with a remnant if a penalty or a case is still open.
+
+        This applies to every kind of deletion, because players can trigger most of them at will.
+        """
         conduct = self.conduct(ctx, user)
         if conduct is not None and is_pseudonym(conduct.player):
             return  # the user was created without a login, such as for an HTTP request that failed

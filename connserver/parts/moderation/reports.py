@@ -1,8 +1,9 @@
 """The queue of player reports that the moderators of `Moderation` review.
 
-All reports are in the partition of one *desk* object, with a *case* for each reported player. Cases are
-numbered in the order of their latest reporters, and indexed by pages of consecutive numbers.
-The case of an erased player is on no page, so moderators do not see it until the login name returns.
+All reports are in the partition of one *queue* object (stored as `NAME-desk`), with a *case* for each
+reported player. A case gets the next number whenever it gains a reporter, and cases are indexed by pages of
+consecutive numbers. The case of an erased player is on no page, so moderators do not see it until the login
+name returns.
 
 Invariant: no report displaces another report or its evidence. What does not fit is refused or only counted.
 """
@@ -26,9 +27,9 @@ MAX_CASES: Final = 10_000
 OCCASIONAL_REPORTS: Final = 3
 """Half of the queue is reserved for each player's first reports of a day, so a few players cannot fill it."""
 STALE_AFTER_S: Final = 30 * DAY_S
-"""A case without a report for this long gives way when the queue is full."""
+"""A case without a new report for this long can be evicted when the queue is full."""
 MAX_REPORTS: Final = 20
-"""Reports that a case keeps; its `count` includes later ones."""
+"""The number of reports that a case stores. Its `count` includes later ones."""
 MAX_CASE_EVIDENCE_BYTES: Final = 32_768
 PAGE_SIZE: Final = 100
 NO_PAGE: Final = -1
@@ -66,7 +67,7 @@ class Reports(Part):
         said: list[str] = []  # noqa: RUF012
 
         def evidence(self) -> list[str]:
-            """The distinct lines of all reports. Older cases have them only in `reports`."""
+            """Return the distinct lines of all reports. Older cases store them only in `reports`."""
             quoted = (text for report in self.reports for text in report["said"])
             return list(dict.fromkeys([*self.said, *quoted]))
 
@@ -149,7 +150,10 @@ class Reports(Part):
 
     @part.internal("accuse")
     def _file_directly(self, ctx: Context, me: Object, by: str, because: str) -> None:
-        """How a report reaches the desk below `Level.PRIVACY`. The reporter does not learn of a refusal."""
+        """File a report from the reported player's partition, below `Level.PRIVACY`.
+
+        The reporter does not learn of a refusal.
+        """
         report = Report(by=by, because=because, at=ctx.now, said=self._evidence.recent_lines(ctx, me))
         ctx.call(self._queue(ctx), self._file_report, player=me.named, report=report)
 
@@ -177,7 +181,7 @@ class Reports(Part):
         self._move_to_top(ctx, case)
 
     def _load_queue(self, ctx: Context) -> Queue:
-        """The desk, for a handler of one of its cases."""
+        """Return the queue object, from a handler in its partition."""
         queue = ctx.objects.get(self._queue(ctx), self.Queue)
         assert queue is not None
         self._count_pages(ctx, queue)
@@ -195,6 +199,7 @@ class Reports(Part):
         self._count_page(ctx, queue, page)
 
     def _make_room(self, ctx: Context, queue: Queue, capacity: int) -> None:
+        """Delete stale cases if the queue holds `capacity` cases. Raises `Refused` if that frees no space."""
         if sum(queue.pages.values()) < capacity:
             return
         oldest_page = min(map(int, queue.pages))
@@ -210,6 +215,7 @@ class Reports(Part):
             raise Refused("full", "the moderators have too many open reports; try again later")
 
     def _count_pages(self, ctx: Context, queue: Queue) -> None:
+        """Recount the pages if a release that does not maintain `pages` has filed reports."""
         if queue.counted != queue.last:
             pages = (case.page for case in ctx.objects.where(self.Case))
             queue.pages = dict(Counter(str(page) for page in pages if page != NO_PAGE))
@@ -237,7 +243,7 @@ class Reports(Part):
 
     @part.internal(DISMISS, create=True)
     def _dismiss(self, ctx: Context, me: Queue, player: str) -> bool:
-        """Returns whether the player had a case."""
+        """Delete a player's case, and return whether there was one."""
         names = (player, pseudonym_of(player))
         cases = [case for name in names for case in ctx.objects.where(self.Case, player=name)]
         for case in cases:
@@ -256,7 +262,7 @@ class Reports(Part):
 
     @part.internal(LIST_REPORTS, create=True)
     def _list_cases(self, ctx: Context, me: Queue, after: int = 0, count: int = 50) -> dict[str, Any]:
-        """`after`: the `next` of the previous reply."""
+        """Return a page of cases, newest first. `after` is the `next` of the previous reply."""
         self._count_pages(ctx, me)
         rows: list[dict[str, Any]] = []
         size = 0
@@ -302,7 +308,9 @@ class Reports(Part):
     def _list_own_reports(
         self, ctx: Context, me: Queue, player: str, cases: list[str]
     ) -> list[dict[str, Any]]:
-        """Omit the reported player's name, which is that player's data."""
+        """Return the reports that a player has filed, without the reported players' names, which are their
+        data.
+        """
         return [
             {"because": report["because"], "at": report["at"]}
             for case in (ctx.objects.get(oid, self.Case) for oid in cases)

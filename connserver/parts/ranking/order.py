@@ -1,7 +1,7 @@
 """The sorted rows of a `Ranking`'s board: a two-level B-tree of objects in one partition.
 
-The root lists pages of up to PAGE_ROWS rows each. One handler can therefore find a row by bisection, and its
-place by adding up the sizes of the pages before it.
+The root lists pages of up to `MAX_PAGE_ROWS` rows each. One handler can therefore find a row by bisection,
+and its place by adding up the sizes of the pages before it.
 
 Invariant: `firsts` holds the key of each page's first row, so the name of a player leaves it with their row.
 Earlier releases did not update it when rows moved; a stale key is still a lower bound for its page.

@@ -452,7 +452,7 @@ class Ranking(Part):
 
     @staticmethod
     def _delete_if_unused(ctx: Context, standing: _Standing) -> None:
-        """Delete a standing that holds nothing. With a `season`, it tells that a scan may be needed."""
+        """Delete an empty standing, unless it has a `season`, which shows that a scan may be needed."""
         if standing.score is None and not standing.season and not standing.prizes:
             ctx.objects.delete(standing)
 

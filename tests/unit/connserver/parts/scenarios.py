@@ -1,4 +1,4 @@
-"""One short story for each part, which `test_matrix` disturbs in every way that it knows.
+"""One short scenario for each part, which `test_matrix` runs under each of its disturbances.
 
 To add a part, subclass `Scenario` and list it in `SCENARIOS`. To add a disturbance, add a test to the matrix.
 """
@@ -134,7 +134,7 @@ class BestScores(Scenario):
         return points
 
     def begin(self) -> None:
-        for user, points in ((ANN, 7), (BOB, 5), ("cy", 2)):  # now cy's door knows the last place
+        for user, points in ((ANN, 7), (BOB, 5), ("cy", 2)):  # now cy's filter has a cutoff
             self.call(user, "game.play", points=points)
 
     def finish(self) -> Any:

@@ -90,7 +90,7 @@ def test_only_scores_that_can_have_a_place_reach_the_board() -> None:
     for number in range(200):
         ann.call("game.submit", player=f"p{number}", score=1000 - number)
     reached = sum("game.best.enter" in step.causes for step in world.steps)
-    assert reached <= 3 + 16  # once for each door that did not know the last place
+    assert reached <= 3 + 16  # once for each filter that had no cutoff yet
 
 
 def test_after_a_removal_lower_scores_have_a_place_again() -> None:

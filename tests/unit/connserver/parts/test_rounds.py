@@ -83,7 +83,7 @@ def test_who_was_taken_out_stays_out_and_one_alone_cannot_start() -> None:
     for client in (ann, bob):
         zoe.call("round.remove", room=room, player=client.user)
         assert client.events()[-1]["reason"] == "removed"
-    with pytest.raises(ClientError, match="the host has taken you out"):
+    with pytest.raises(ClientError, match="the host has removed you"):
         ann.join(room)
     assert zoe.call("round.start", room=room)["code"] == "too_few"
     assert zoe.call("round.ready", room=room)["status"] == 0
