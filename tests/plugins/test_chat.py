@@ -37,7 +37,7 @@ def events(client: Client, kind: str = "") -> list[dict[str, Any]]:
     return [event for event in selected if not kind or kind in (event["msg"], event.get("event"))]
 
 
-def test_members_receive_all_texts_in_one_order(world: TestWorld) -> None:
+def test_members_receive_messages_in_the_same_order(world: TestWorld) -> None:
     ann, dora, eve = world.login("ann"), world.login("dora"), world.login("eve")
     assert ok(ann.call("chat.join", room="lobby")) == {"room": "lobby", "topic": "", "members": ["ann"]}
     assert ok(dora.call("chat.join", room="lobby"))["members"] == ["ann", "dora"]
@@ -65,7 +65,7 @@ def test_a_user_who_is_not_in_a_channel_gets_no_history_and_cannot_speak_there(w
     assert code(ann.call("room.send", room="chat:tea", nick="admin")) == "forbidden", "nor can members"
 
 
-def test_invalid_texts_are_refused(world: TestWorld) -> None:
+def test_invalid_messages_are_refused(world: TestWorld) -> None:
     ann = world.login("ann")
     ok(ann.call("chat.join", room="lobby"))
     for fields, error in (

@@ -41,12 +41,12 @@ def test_a_whisper_reaches_a_user_in_any_partition(world: TestWorld) -> None:
     assert ann.call("say", to="nobody", text="psst")["text"] == "told nobody"
 
 
-def test_a_text_in_the_form_of_a_message_is_sent_as_a_message(world: TestWorld) -> None:
+def test_a_string_with_message_markup_is_sent_as_a_message(world: TestWorld) -> None:
     ann = world.login("ann")
     assert ann.call("say", text="help")["status"] == 0
     assert {"msg": "hint", "text": "say: to a user or a room", "n": 1} in ann.events()
 
 
-def test_a_missing_field_is_an_error_of_the_client(world: TestWorld) -> None:
+def test_a_missing_field_is_a_client_error(world: TestWorld) -> None:
     reply = world.login("ann").call("say", room="lobby")
     assert (reply["error"], reply["reason"]) == ("bad_argument", "say: missing argument `text`")

@@ -11,11 +11,11 @@ from connserver.parts.accounts.throttle import DAY_S
 from connserver.parts.part import Part
 
 HTTP_RECORDING_FRACTION: Final = 0.01
-"""HTTP activity is recorded once per this fraction of `guest_days`, so that reads rarely write."""
+"""HTTP activity is recorded once per this fraction of `guest_days`, to save writes."""
 
 
 class GuestExpiry(Part):
-    """Keeps a timer for each offline guest. Exemptions are checked when it fires, so they cover old timers."""
+    """Keeps a timer for each offline guest, and checks the exemptions only when it fires."""
 
     def __init__(self, plugin: Plugin, name: str, records: Records, guest_days: float) -> None:
         self._records = records

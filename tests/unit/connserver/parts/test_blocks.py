@@ -43,7 +43,7 @@ def test_a_block_reaches_all_sessions_and_guards_contacts_until_it_is_removed(wo
     world.check()
 
 
-def test_what_cannot_be_blocked(world: TestWorld, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_invalid_and_excess_blocks_are_refused(world: TestWorld, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(blocks, "MAX_BLOCKS", 1)
     ann, _, _ = world.login("ann"), world.login("bob"), world.login("eve")
     assert ann.call("blocks.add", name="nobody")["error"] == "not_found"

@@ -69,7 +69,7 @@ def test_players_who_never_scored_cost_the_boards_nothing(monkeypatch: pytest.Mo
     world.check()
 
 
-def test_a_door_that_discards_its_checksums_misses_nobody(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_filter_that_discards_its_checksums_misses_no_player(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(leaderboard, "FILTERS", 1)
     monkeypatch.setattr(leaderboard, "MAX_STALE_CHECKSUMS", 1)
     world = TestWorld([game(places=2)], partitions=3, now=WEDNESDAY)

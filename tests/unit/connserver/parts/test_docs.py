@@ -1,6 +1,6 @@
-"""docs/players.md, docs/chat.md and docs/seasons.md: their Python code does what the pages say.
+"""The Python examples of docs/players.md, docs/chat.md and docs/seasons.md do what the pages say.
 
-The rest of the first one runs in `tests/integration`.
+The other examples of docs/players.md run in `tests/integration`.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ class Player(Object):
 """
 
 
-def test_players() -> None:
+def test_the_examples_for_players_and_chat() -> None:
     accounts, providers, hours = python_blocks("players.md")
     lobby, ship, chat, _, blocking = python_blocks("chat.md")
     names: dict[str, Any] = {"OPENING": 999_999_999}
@@ -110,7 +110,7 @@ def test_guild_members_return_to_their_channel_and_its_lines() -> None:
     world.check()
 
 
-def test_seasons() -> None:
+def test_the_examples_for_seasons() -> None:
     names: dict[str, Any] = {}
     exec(GAME, names)
     for code in python_blocks("seasons.md"):
@@ -125,7 +125,7 @@ def test_seasons() -> None:
     world.advance(4 * 86_400 + 6 * 3600)
     assert ann.events()[-1]["text"] == "Happy hour!"
     world.advance(3 * 86_400)
-    assert [world.fields(one)["gold"] for one in (ann, bob)] == [10 + 50, 10 + 100]
+    assert [world.fields(client)["gold"] for client in (ann, bob)] == [10 + 50, 10 + 100]
     assert world.login("ann").call("week.top", previous=True)["players"] == 2
     assert world.fields(ann)["gold"] == 10 + 50 + 10, "she has missed six days"
     admin = world.login("dot", roles=["admin"])

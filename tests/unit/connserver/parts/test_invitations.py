@@ -1,6 +1,6 @@
-"""Private rooms with a code, and perhaps a password."""
+"""`Invitations`: private rooms with a code and an optional password."""
 
-# Without `from __future__ import annotations`, because `game` has classes that callbacks are annotated with.
+# Without `from __future__ import annotations`, because handlers are annotated with local classes.
 
 import json
 from typing import Any
@@ -43,7 +43,7 @@ def test_a_code_leads_to_the_room_of_the_host() -> None:
 
 
 @pytest.mark.parametrize("code", ["K7QX2M", "K7QX2", "", "ÄÖÜÄÖÜ", "123456"])
-def test_a_wrong_code_says_so_and_creates_nothing(code: str) -> None:
+def test_an_unknown_code_is_refused_and_creates_nothing(code: str) -> None:
     world = TestWorld([game()])
     ann = world.login("ann")
     reply = ann.call("friends.enter", invitation=code)
@@ -92,7 +92,7 @@ def test_a_password_is_checked_and_never_stored() -> None:
     world.check()
 
 
-def test_the_code_ends_with_the_room() -> None:
+def test_the_code_is_deleted_after_the_room_ends() -> None:
     world = TestWorld([game()])
     ann, bob = world.login("ann"), world.login("bob")
     opened = ann.call("friends.open")

@@ -1,4 +1,4 @@
-"""The leaderboard of `connserver.parts`: places, ties, limits and crashes."""
+"""`Leaderboard`: places, ties, limits and crashes."""
 
 from __future__ import annotations
 
@@ -34,9 +34,9 @@ def game(**options: Any) -> Plugin:
 
 
 def rows(client: Client, method: str = "best.top", **fields: Any) -> list[tuple[int, str, int]]:
-    found = client.call(method, **fields)["rows"]
-    assert isinstance(found, list)
-    return [(row["place"], row["name"], row["score"]) for row in found]  # type: ignore[index,call-overload,misc]
+    reply_rows = client.call(method, **fields)["rows"]
+    assert isinstance(reply_rows, list)
+    return [(row["place"], row["name"], row["score"]) for row in reply_rows]  # type: ignore[index,call-overload,misc]
 
 
 def test_places_follow_scores_and_then_time() -> None:
@@ -61,7 +61,7 @@ def test_the_lowest_score_can_be_the_best() -> None:
 
 
 @pytest.mark.parametrize("places", [1, 10, 60])
-def test_the_best_of_many_have_the_places(places: int) -> None:
+def test_only_the_top_scores_are_kept(places: int) -> None:
     world = TestWorld([game(places=places)], partitions=4)
     ann = world.login("ann")
     random.seed(places)
@@ -76,7 +76,7 @@ def test_the_best_of_many_have_the_places(places: int) -> None:
     ]
 
 
-def test_long_names_take_the_room_of_others(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_long_names_reduce_the_number_of_rows(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("connserver.parts.leaderboard.MAX_NAMES_CHARS", 600)
     ann = TestWorld([game()]).login("ann")
     for number in range(4):
@@ -84,7 +84,7 @@ def test_long_names_take_the_room_of_others(monkeypatch: pytest.MonkeyPatch) -> 
     assert [score for _, _, score in rows(ann)] == [3, 2]
 
 
-def test_only_scores_that_can_have_a_place_reach_the_board() -> None:
+def test_scores_below_the_cutoff_do_not_reach_the_board() -> None:
     world = TestWorld([game(places=3)])
     ann = world.login("ann")
     for number in range(200):
@@ -93,7 +93,7 @@ def test_only_scores_that_can_have_a_place_reach_the_board() -> None:
     assert reached <= 3 + 16  # once for each filter that had no cutoff yet
 
 
-def test_after_a_removal_lower_scores_have_a_place_again() -> None:
+def test_a_removal_lowers_the_cutoff() -> None:
     world = TestWorld([game(places=2)])
     ann = world.login("ann")
     for player, score in [("a", 5), ("b", 7), ("c", 6), ("a", 5)]:
@@ -106,7 +106,7 @@ def test_after_a_removal_lower_scores_have_a_place_again() -> None:
     assert rows(ann) == [(1, "a", 1)]
 
 
-def test_a_crash_loses_and_doubles_nothing() -> None:
+def test_a_crash_neither_loses_nor_duplicates_a_score() -> None:
     world = TestWorld([game(places=2)], partitions=3)
     ann = world.login("ann")
     for player, score in [("a", 5), ("b", 7)]:
@@ -115,12 +115,12 @@ def test_a_crash_loses_and_doubles_nothing() -> None:
         assert rows(ann) == [(1, "b", 7), (2, "c", 6)], step
 
 
-def test_a_wrong_number_of_places_is_refused() -> None:
+def test_an_invalid_number_of_places_is_refused() -> None:
     with pytest.raises(ValueError, match="from 1 to 3000, not 0"):
         game(places=0)
 
 
-def test_rows_have_the_profiles_also_on_a_board_of_an_earlier_release() -> None:
+def test_rows_include_profiles_on_a_board_from_an_earlier_release() -> None:
     world = TestWorld([game(places=3)])
     ann = world.login("ann")
     for player, score in [("a", 5), ("b", 7)]:

@@ -1,4 +1,4 @@
-"""Every part goes through the same disturbances. The stories and their outcomes are in `scenarios`."""
+"""Runs every part's scenario (see `scenarios`) under the same failures, reloads and erasures."""
 
 from __future__ import annotations
 
@@ -116,7 +116,7 @@ class Action:
         return []
 
 
-def test_undo_takes_back_the_gold_and_leaves_the_part_consistent(scenario: Scenario) -> None:
+def test_undo_reverses_the_gold_and_leaves_the_part_consistent(scenario: Scenario) -> None:
     gold, admin = scenario.gold(scenario.ann), operator(scenario.world).cluster
     cheat = Action(scenario, "game.play", points=1000)
     assert scenario.gold(scenario.ann) != gold

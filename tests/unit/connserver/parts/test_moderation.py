@@ -1,4 +1,4 @@
-"""Chat and moderators: who may say what, bans that hold, and reports that stay readable."""
+"""`Chat` and `Moderation`: posting, mutes, bans and reports."""
 
 from __future__ import annotations
 
@@ -56,15 +56,15 @@ def world() -> TestWorld:
 
 
 @pytest.fixture
-def three(world: TestWorld) -> Any:
+def clients(world: TestWorld) -> Any:
     """Two players and a moderator, each in another group, in the chat."""
     ann = world.login("ann")
     bob = world.login("bob", apart_from=ann)
     names = (f"mod-{number}" for number in range(99))
     mod = next(
-        one
+        candidate
         for name in names
-        if (one := world.login(name, roles=["moderator"])).group not in (ann.group, bob.group)
+        if (candidate := world.login(name, roles=["moderator"])).group not in (ann.group, bob.group)
     )
     for client in (ann, bob, mod):
         client.join("chat")
@@ -84,8 +84,8 @@ def texts(client: Any, room: str = "chat") -> list[str]:
     return [line["text"] for line in client.shared(room)["lines"].values()]
 
 
-def test_who_comes_later_sees_the_last_lines(world: TestWorld, three: Any) -> None:
-    ann, bob, mod = three
+def test_a_late_joiner_sees_the_recent_lines(world: TestWorld, clients: Any) -> None:
+    ann, bob, mod = clients
     ann.call("profile.set", name="Sharky")
     for step in world.steps_of(lambda: say(world, ann, "1")):
         assert texts(bob) == ["1"], step
@@ -102,8 +102,8 @@ def test_who_comes_later_sees_the_last_lines(world: TestWorld, three: Any) -> No
     world.check()
 
 
-def test_texts_are_checked_and_stay_text(world: TestWorld, three: Any) -> None:
-    ann, bob, _ = three
+def test_messages_are_validated_and_sanitized(world: TestWorld, clients: Any) -> None:
+    ann, bob, _ = clients
     assert say(world, ann, "blast")["code"] == "rude"
     assert say(world, ann, " \n\x7f ")["code"] == say(world, ann, "x" * 501)["code"] == "bad_text"
     say(world, ann, "damn,\n\x9b[2J\u202eevil <b>\U0001f3f4\u200d\u2620\ufe0f</b>")
@@ -111,8 +111,8 @@ def test_texts_are_checked_and_stay_text(world: TestWorld, three: Any) -> None:
     world.check()
 
 
-def test_only_those_in_a_channel_speak_there(world: TestWorld, three: Any) -> None:
-    ann, bob, _ = three
+def test_only_members_can_post_in_a_channel(world: TestWorld, clients: Any) -> None:
+    ann, bob, _ = clients
     for room in ("chat:trade", "chat-private:red"):
         assert say(world, ann, "hi", room)["error"] in ("refused", "not_found")
     for room in ("lobby", "", "chat:" + "x" * 200, "chat:other"):
@@ -128,8 +128,8 @@ def test_only_those_in_a_channel_speak_there(world: TestWorld, three: Any) -> No
     world.check()
 
 
-def test_a_mute_ends_by_itself(world: TestWorld, three: Any) -> None:
-    ann, _, mod = three
+def test_a_temporary_mute_expires(world: TestWorld, clients: Any) -> None:
+    ann, _, mod = clients
     assert mod.call("chat.mute", name="ann", minutes=10, because="spam")["status"] == 0
     assert ann.events()[-1]["penalty"] == "mute"
     second = world.login("ann")
@@ -149,8 +149,8 @@ def test_a_mute_ends_by_itself(world: TestWorld, three: Any) -> None:
     world.check()
 
 
-def test_a_ban_ends_all_sessions_and_refuses_new_ones(world: TestWorld, three: Any) -> None:
-    ann, _, mod = three
+def test_a_ban_ends_all_sessions_and_refuses_new_ones(world: TestWorld, clients: Any) -> None:
+    ann, _, mod = clients
     phone, away = world.login("ann"), world.login("ann")
     world.drop(away)
 
@@ -174,7 +174,7 @@ def test_a_ban_ends_all_sessions_and_refuses_new_ones(world: TestWorld, three: A
     world.check()
 
 
-def test_a_ban_holds_for_every_provider() -> None:
+def test_a_ban_applies_with_every_auth_provider() -> None:
     game, token = Plugin("game", "1.0"), "key-" + "x" * 43
     Accounts(game, "account")
     Moderation(game, "moderation")
@@ -191,13 +191,13 @@ def test_a_ban_holds_for_every_provider() -> None:
     world.check()
 
 
-def test_moderators_do_not_judge_each_other(world: TestWorld, three: Any) -> None:
-    ann, bob, mod = three
+def test_moderators_cannot_penalize_each_other(world: TestWorld, clients: Any) -> None:
+    ann, bob, mod = clients
     assert bob.call("chat.mute", name="ann")["error"] == "forbidden"
     operator(world).cluster.ask("worker.roles", group=ann.group, user="ann", add=["moderator"], remove=[])
-    for one, other in ((ann, mod.user), (mod, "ann"), (mod, mod.user)):
+    for moderator, other in ((ann, mod.user), (mod, "ann"), (mod, mod.user)):
         for penalty in ("mute", "ban"):
-            assert one.call(f"chat.{penalty}", name=other)["code"] == "is_moderator"
+            assert moderator.call(f"chat.{penalty}", name=other)["code"] == "is_moderator"
     world.drop(ann)
     world.advance(200)
     assert mod.call("chat.ban", name="ann")["code"] == "is_moderator", "also while she is away"
@@ -208,9 +208,11 @@ def test_moderators_do_not_judge_each_other(world: TestWorld, three: Any) -> Non
     world.check()
 
 
-def test_reports_have_what_was_said(world: TestWorld, three: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_reports_quote_the_players_recent_lines(
+    world: TestWorld, clients: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(part, "PAGE_SIZE", 4)
-    ann, bob, mod = three
+    ann, bob, mod = clients
     odd = world.login('<b>"Zoë" \U0001f98a, \u05d0')
     say(world, ann, "you are all bots")
     for reporter, name in ((bob, "ann"), (bob, odd.user), (mod, "ann"), (bob, "ann")):
@@ -222,7 +224,7 @@ def test_reports_have_what_was_said(world: TestWorld, three: Any, monkeypatch: p
     assert bob.call("chat.reports")["error"] == "forbidden"
     first, second = mod.call("chat.reports")["reports"]
     assert (first["name"], first["count"], second["name"]) == ("ann", 2, odd.user)
-    assert [one["by"] for one in first["reports"]] == ["bob", mod.user]
+    assert [report["by"] for report in first["reports"]] == ["bob", mod.user]
     assert first["said"] == first["reports"][0]["said"] == ["you are all bots"]
 
     others = [world.login(f"user-{number}") for number in range(25)]
@@ -230,9 +232,9 @@ def test_reports_have_what_was_said(world: TestWorld, three: Any, monkeypatch: p
         world.advance(5)
         bob.call("chat.report", name=other.user)
     commands = operator(world)
-    found = moderation.reports(commands, limit=100)
+    listing = moderation.reports(commands, limit=100)
     newest = [other.user for other in reversed(others)]
-    assert [case["name"] for case in found["reports"]] == [*newest, "ann", odd.user] and not found["more"]
+    assert [case["name"] for case in listing["reports"]] == [*newest, "ann", odd.user] and not listing["more"]
     page = moderation.reports(commands, skip=3, limit=2)
     assert [case["name"] for case in page["reports"]] == newest[3:5] and page["more"]
     judge(world, newest[0], "mute")
@@ -266,8 +268,8 @@ def test_a_banned_guest_who_comes_back_as_a_new_player_has_to_wait() -> None:
     world.check()
 
 
-def test_a_muted_player_cannot_speak_through_other_methods(world: TestWorld, three: Any) -> None:
-    ann, bob, _ = three
+def test_a_muted_player_cannot_speak_through_other_methods(world: TestWorld, clients: Any) -> None:
+    ann, bob, _ = clients
     ann.join("lobby")
     judge(world, "ann", "mute", for_s=60)
     calls: list[tuple[str, dict[str, Any]]] = [
@@ -283,8 +285,8 @@ def test_a_muted_player_cannot_speak_through_other_methods(world: TestWorld, thr
     world.check()
 
 
-def test_a_banned_player_may_not_expire_until_the_ban_ends(world: TestWorld, three: Any) -> None:
-    _, bob, _ = three
+def test_a_banned_player_may_not_expire_until_the_ban_ends(world: TestWorld, clients: Any) -> None:
+    _, bob, _ = clients
     judge(world, "ann", "ban", for_s=60)
     refusal = bob.call("game.expire", name="ann")
     assert (refusal["code"], refusal["retry_after_ms"]) == ("banned", 60_000)
@@ -292,8 +294,10 @@ def test_a_banned_player_may_not_expire_until_the_ban_ends(world: TestWorld, thr
     assert bob.call("game.expire", name="ann")["status"] == 0
 
 
-def test_the_games_own_penalty_settles_nothing_that_a_person_handles(world: TestWorld, three: Any) -> None:
-    ann, bob, mod = three
+def test_an_automatic_penalty_neither_closes_reports_nor_shortens_a_moderators_penalty(
+    world: TestWorld, clients: Any
+) -> None:
+    ann, bob, mod = clients
     mod.call("chat.mute", name="ann", because="insults")
     bob.call("chat.report", name="ann")
     ann.call("game.spam")
@@ -308,8 +312,8 @@ def test_the_games_own_penalty_settles_nothing_that_a_person_handles(world: Test
 
 
 @pytest.mark.parametrize("text", ["da\u200bmn", "da\u00admn", "da\u2060mn", "\ufeffdamn\u3164"])
-def test_an_overriding_check_gets_no_hidden_characters(world: TestWorld, three: Any, text: str) -> None:
-    ann, bob, _ = three
+def test_an_overriding_check_gets_no_hidden_characters(world: TestWorld, clients: Any, text: str) -> None:
+    ann, bob, _ = clients
     say(world, ann, text)
     assert texts(bob) == ["****"]
 
@@ -317,12 +321,12 @@ def test_an_overriding_check_gets_no_hidden_characters(world: TestWorld, three: 
 @pytest.mark.parametrize(
     "text", ["\u200b", "\u3164 \u2800", "\u0301\u0301", "blast" + "!" * 2000, "a" + "\u200b" * 2000]
 )
-def test_blank_and_long_lines_are_refused_before_the_check(world: TestWorld, three: Any, text: str) -> None:
-    assert say(world, three[0], text)["code"] == "bad_text"
+def test_blank_and_long_lines_are_refused_before_the_check(world: TestWorld, clients: Any, text: str) -> None:
+    assert say(world, clients[0], text)["code"] == "bad_text"
 
 
-def test_blocked_words_are_masked_but_moderators_see_them(world: TestWorld, three: Any) -> None:
-    ann, bob, mod = three
+def test_blocked_words_are_masked_but_moderators_see_them(world: TestWorld, clients: Any) -> None:
+    ann, bob, mod = clients
     say(world, ann, "you d0lt")
     bob.call("chat.report", name="ann")
     assert texts(bob) == ["you ****"]

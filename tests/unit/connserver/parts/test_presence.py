@@ -1,4 +1,4 @@
-"""Friends who are online, of `connserver.parts`."""
+"""`Presence`: friend lists and online status."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def world() -> TestWorld:
 
 
 def friends(client: Client) -> dict[str, Any]:
-    return {one["name"]: one["online"] for one in client.call("friends.list")["friends"]}  # type: ignore[index,union-attr,call-overload,misc]
+    return {friend["name"]: friend["online"] for friend in client.call("friends.list")["friends"]}  # type: ignore[index,union-attr,call-overload,misc]
 
 
 def changes(client: Client) -> list[tuple[Any, Any]]:
@@ -29,7 +29,7 @@ def changes(client: Client) -> list[tuple[Any, Any]]:
     ]
 
 
-def test_two_users_are_friends_when_both_want_it(world: TestWorld) -> None:
+def test_a_friendship_must_be_mutual(world: TestWorld) -> None:
     ann = world.login("ann")
     bob = world.login("bob the 2nd", apart_from=ann)
     assert ann.call("friends.add", name=bob.user)["online"] is None
@@ -42,7 +42,7 @@ def test_two_users_are_friends_when_both_want_it(world: TestWorld) -> None:
     world.check()
 
 
-def test_friends_learn_who_comes_and_goes(world: TestWorld) -> None:
+def test_friends_are_notified_of_connects_and_disconnects(world: TestWorld) -> None:
     ann, bob, eve = world.login("ann"), world.login("bob"), world.login("eve")
     ann.call("friends.add", name="bob")
     bob.call("friends.add", name="ann")
@@ -71,7 +71,7 @@ def test_friends_learn_when_a_connected_session_expires(world: TestWorld) -> Non
     assert ann.closed and friends(bob) == {"ann": False}
 
 
-def test_a_removed_friend_sees_nothing_more(world: TestWorld) -> None:
+def test_a_removed_friend_gets_no_status_updates(world: TestWorld) -> None:
     ann, bob = world.login("ann"), world.login("bob")
     ann.call("friends.add", name="bob")
     bob.call("friends.add", name="ann")
@@ -82,7 +82,7 @@ def test_a_removed_friend_sees_nothing_more(world: TestWorld) -> None:
     assert changes(bob) == []
 
 
-def test_a_crash_leaves_both_sides_the_same(world: TestWorld) -> None:
+def test_a_crash_leaves_both_friend_lists_consistent(world: TestWorld) -> None:
     ann, bob = world.login("ann"), world.login("bob")
     ann.call("friends.add", name="bob")
     for step in world.steps_of(lambda: bob.call("friends.add", name="ann")):

@@ -1,4 +1,4 @@
-"""Names and pictures of players: rooms have them when a player joins, and learn of changes."""
+"""`Profiles`: rooms receive a player's name and picture on joining, and again when they change."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ class Lobby(RoomObject):
 
     @method("lobby.look")
     def look(self, ctx: Context, member: Member) -> dict[str, Any]:
-        return {"seen": [one.profile for one in ctx.room().members()]}
+        return {"seen": [member.profile for member in ctx.room().members()]}
 
 
 def online(client: Client) -> dict[str, Any]:
@@ -65,7 +65,7 @@ def world() -> TestWorld:
     return TestWorld([plugin], partitions=3)
 
 
-def test_a_room_has_the_profile_of_who_joins(world: TestWorld) -> None:
+def test_a_room_receives_the_profile_of_a_joining_member(world: TestWorld) -> None:
     guest, ann = world.login("player-uzbnpnn5zrvqnmwihqxfvvmh"), world.login("ann")
     guest.join("lobby")
     world.put(ann, ship="brig")
@@ -90,12 +90,12 @@ def test_a_change_reaches_all_rooms_once(world: TestWorld) -> None:
     world.crash_after("lobby.on_profile")  # the worker of the room
     ann.call("game.sail", ship="cutter")
     assert world.crashed is not None
-    (seen,) = (one for one in bob.call("lobby.look", room="lobby")["seen"] if one["name"] != "bob")  # type: ignore[union-attr,index,call-overload]
+    (seen,) = (member for member in bob.call("lobby.look", room="lobby")["seen"] if member["name"] != "bob")  # type: ignore[union-attr,index,call-overload]
     assert seen == {"name": "Ann the Great", "picture": "owl", "ship": "cutter"}
     world.check()
 
 
-def test_a_token_can_have_the_name(world: TestWorld) -> None:
+def test_the_name_can_come_from_a_token_claim(world: TestWorld) -> None:
     ann = world.login("4711", name="Ann Lee", picture="https://site.example/ann.png")
     bob = world.login("bob", apart_from=ann)
     shown = {"name": "Ann Lee", "picture": "https://site.example/ann.png"}
@@ -120,13 +120,13 @@ def test_a_token_can_have_the_name(world: TestWorld) -> None:
         ({"picture": "https://evil.example/count.png"}, "bad_picture"),
     ],
 )
-def test_what_others_would_see_is_checked(world: TestWorld, fields: dict[str, str], code: str) -> None:
+def test_names_and_pictures_are_validated(world: TestWorld, fields: dict[str, str], code: str) -> None:
     ann = world.login("ann")
     assert ann.call("profile.set", **fields)["code"] == code
     assert ann.call("profile.get")["name"] == "ann" and not world.all("profile-card")
 
 
-def test_the_card_of_a_guest_goes_with_it(world: TestWorld) -> None:
+def test_a_guests_card_is_deleted_with_the_guest(world: TestWorld) -> None:
     guest = world.login("guest-1", roles=["guest"])
     guest.call("profile.set", name="Ann")
     assert len(world.all("profile-card")) == 1

@@ -93,7 +93,7 @@ def test_concurrent_requests_deliver_once(game: dict[str, Any]) -> None:
     assert world.fields(ann)["coins"] == 100
 
 
-def test_a_failed_delivery_is_made_up_for_once(game: dict[str, Any]) -> None:
+def test_a_failed_delivery_succeeds_once_on_retry(game: dict[str, Any]) -> None:
     class Broken(dict[str, int]):
         def __getitem__(self, product: str) -> int:
             raise RuntimeError("a bug in deliver")

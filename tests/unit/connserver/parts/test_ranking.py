@@ -1,6 +1,6 @@
 """`Ranking`: everyone has a place, scores count for their season, and prizes are paid once."""
 
-# Without `from __future__ import annotations`, because `game` has classes that callbacks are annotated with.
+# Without `from __future__ import annotations`, because handlers are annotated with local classes.
 
 import random
 from datetime import UTC, datetime
@@ -59,8 +59,8 @@ def game(**options: Any) -> Plugin:
 
 
 def rows(client: Client, method: str = "week.top", **fields: Any) -> list[tuple[int, str, int]]:
-    found: Any = client.call(method, **fields)["rows"]
-    return [(row["place"], row["name"], row["score"]) for row in found]
+    reply_rows: Any = client.call(method, **fields)["rows"]
+    return [(row["place"], row["name"], row["score"]) for row in reply_rows]
 
 
 @pytest.mark.parametrize(
@@ -98,7 +98,7 @@ def test_everyone_has_an_exact_place(keep: str, lowest: bool, monkeypatch: pytes
     world.check()
 
 
-def test_prizes_are_paid_once_whatever_crashes(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_prizes_are_paid_once_despite_crashes(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(ranking_boards, "BATCH_SIZE", 2)
     week = Schedule("monday 00:00")
     world = TestWorld([game(keep="sum", season=week, winners=3)], partitions=3, now=MONDAY)
@@ -128,7 +128,7 @@ def test_prizes_are_paid_once_whatever_crashes(monkeypatch: pytest.MonkeyPatch) 
     world.check()
 
 
-def test_scores_after_a_clearance_count_anew(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_scores_start_over_after_the_board_is_cleared(monkeypatch: pytest.MonkeyPatch) -> None:
     world = TestWorld([game(keep="sum")])
     ann = world.login("ann")
     for score in (5, 6):
@@ -141,7 +141,7 @@ def test_scores_after_a_clearance_count_anew(monkeypatch: pytest.MonkeyPatch) ->
     world.check()
 
 
-def test_looking_stores_nothing() -> None:
+def test_reading_a_board_stores_nothing() -> None:
     world = TestWorld([game()])
     ann = world.login("ann")
     before = len(world.steps)
@@ -150,7 +150,7 @@ def test_looking_stores_nothing() -> None:
     assert len(world.steps) - before < 12
 
 
-def test_wrong_options_are_refused() -> None:
+def test_invalid_options_are_refused() -> None:
     with pytest.raises(ValueError, match="add `season`"):
         Ranking(Plugin("game", "1"), "week", prize=print)
     with pytest.raises(ValueError, match="must be 'best', 'latest' or 'sum'"):

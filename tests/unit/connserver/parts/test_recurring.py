@@ -1,6 +1,6 @@
-"""What happens each day: once in the cluster, or once for each player."""
+"""`Recurring` jobs, which run once per cluster, and `Streak` rewards, which are paid once per player."""
 
-# Without `from __future__ import annotations`, because `game` has classes that callbacks are annotated with.
+# Without `from __future__ import annotations`, because handlers are annotated with local classes.
 
 from datetime import datetime
 from zoneinfo import ZoneInfo
@@ -45,10 +45,10 @@ def game(when: str, reward: str = "00:00") -> Plugin:
 
 
 def rung(world: TestWorld) -> list[str]:
-    return [one for bell in world.all("bell").values() for one in bell["rung"]]
+    return [entry for bell in world.all("bell").values() for entry in bell["rung"]]
 
 
-def test_it_runs_once_whoever_logs_in_and_whatever_crashes() -> None:
+def test_a_job_runs_once_despite_many_logins_and_crashes() -> None:
     world = TestWorld([game("08:00")], partitions=3, now=SATURDAY)
     for number in range(20):
         world.login(f"u{number}")
@@ -65,7 +65,7 @@ def test_it_runs_once_whoever_logs_in_and_whatever_crashes() -> None:
     world.check()
 
 
-def test_a_player_gets_it_once_a_day() -> None:
+def test_a_daily_reward_can_be_claimed_once_a_day() -> None:
     world = TestWorld([game("08:00")], now=SATURDAY)
     ann, bob = world.login("ann"), world.login("bob")
 
@@ -76,7 +76,7 @@ def test_a_player_gets_it_once_a_day() -> None:
     for day in (2, 3):
         world.advance(23.5 * HOUR_S)  # the second day has only 23 hours
         for step in world.steps_of(claim):
-            (streak,) = (one for one in world.all("daily-streak").values() if one["player"] == "ann")
+            (streak,) = (entry for entry in world.all("daily-streak").values() if entry["player"] == "ann")
             assert streak["count"] == day, step
         assert claim() == 0
     world.advance(48 * HOUR_S)

@@ -56,7 +56,7 @@ def test_a_full_queue_refuses_new_cases_and_keeps_the_old_ones(world, moderator,
     world.check()
 
 
-def test_repeats_take_no_room_and_a_player_has_a_daily_limit(world, moderator) -> None:
+def test_repeated_reports_are_merged_and_limited_per_day(world, moderator) -> None:
     report(world, "rude", "victim", "first")
     report(world, "victim", "rude")
     codes = [report(world, "rude", "victim").get("code") for _ in range(evidence.MAX_REPORTS_PER_DAY)]
@@ -103,7 +103,7 @@ def test_accomplices_displace_neither_reports_nor_evidence(world, moderator, rud
     world.check()
 
 
-def test_a_page_of_large_cases_is_cut_short(world, moderator, rude, monkeypatch) -> None:
+def test_a_page_of_large_cases_is_truncated(world, moderator, rude, monkeypatch) -> None:
     monkeypatch.setattr(reports, "MAX_REPLY_BYTES", 50)
     for name in ("first", "rude", "last"):
         report(world, "victim", name, "x" * 100)

@@ -156,7 +156,7 @@ def test_nothing_is_kept_for_more_than_a_year(world: TestWorld) -> None:
         moderation.judge(operator(world), TROLL, "mute", for_s=0)
 
 
-def test_what_has_returned_does_not_expire(world: TestWorld) -> None:
+def test_restored_records_do_not_expire(world: TestWorld) -> None:
     victim, mod = harass(world)
     mod.call("chat.mute", name=TROLL)
     ask(world, victim, "chat.report", name=TROLL)

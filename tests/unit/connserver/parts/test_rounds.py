@@ -1,6 +1,6 @@
-"""Rooms that the host starts, or that start when all are ready, and again."""
+"""`Rounds`: the host, the ready check and rematches. `RoomList`: paging and size limits."""
 
-# Without `from __future__ import annotations`, because `game` has classes that callbacks are annotated with.
+# Without `from __future__ import annotations`, because handlers are annotated with local classes.
 
 from typing import Any, cast
 
@@ -27,7 +27,7 @@ def game() -> Plugin:
     return plugin
 
 
-def three(world: TestWorld) -> tuple[str, list[Client]]:
+def room_of_three(world: TestWorld) -> tuple[str, list[Client]]:
     clients = [world.login(name) for name in ("zoe", "ann", "bob")]
     (room,) = {client.join("duel") for client in clients}
     return room, clients
@@ -35,7 +35,7 @@ def three(world: TestWorld) -> tuple[str, list[Client]]:
 
 def test_a_round_begins_when_all_are_ready_or_the_host_starts_it() -> None:
     world = TestWorld([game()])
-    room, (zoe, ann, bob) = three(world)
+    room, (zoe, ann, bob) = room_of_three(world)
     assert ann.shared(room)["host"] == "zoe"
     assert ann.call("round.start", room=room)["code"] == "not_host"
     for client in (ann, bob):
@@ -54,9 +54,9 @@ def test_a_round_begins_when_all_are_ready_or_the_host_starts_it() -> None:
     world.check()
 
 
-def test_another_one_is_host_when_the_host_has_gone_but_not_in_a_tunnel() -> None:
+def test_the_host_changes_after_a_long_disconnect_but_not_a_short_one() -> None:
     world = TestWorld([game()])
-    room, (zoe, ann, bob) = three(world)
+    room, (zoe, ann, bob) = room_of_three(world)
     world.drop(zoe)
     world.advance(10)
     world.resume(zoe)
@@ -76,9 +76,9 @@ def test_another_one_is_host_when_the_host_has_gone_but_not_in_a_tunnel() -> Non
     world.check()
 
 
-def test_who_was_taken_out_stays_out_and_one_alone_cannot_start() -> None:
+def test_a_kicked_member_cannot_rejoin_and_a_lone_member_cannot_start() -> None:
     world = TestWorld([game()])
-    room, (zoe, ann, bob) = three(world)
+    room, (zoe, ann, bob) = room_of_three(world)
     assert zoe.call("round.remove", room=room, player="eve")["code"] == "no_player"
     for client in (ann, bob):
         zoe.call("round.remove", room=room, player=client.user)
@@ -93,7 +93,7 @@ def test_who_was_taken_out_stays_out_and_one_alone_cannot_start() -> None:
 
 def test_the_round_begins_when_a_ready_member_comes_back() -> None:
     world = TestWorld([game()])
-    room, (zoe, ann, bob) = three(world)
+    room, (zoe, ann, bob) = room_of_three(world)
     bob.call("room.leave", room=room)
     zoe.call("round.ready", room=room)
     world.drop(zoe)
@@ -106,7 +106,7 @@ def test_the_round_begins_when_a_ready_member_comes_back() -> None:
 
 def test_a_flaky_connection_does_not_extend_the_wait_for_another_member() -> None:
     world = TestWorld([game()])
-    room, (zoe, ann, bob) = three(world)
+    room, (zoe, ann, bob) = room_of_three(world)
     world.drop(zoe)
     for _ in range(3):
         world.drop(bob)
@@ -125,12 +125,12 @@ def test_a_failed_on_leave_does_not_leave_a_host_who_is_gone() -> None:
             raise KeyError(member.key)
 
     world = TestWorld([plugin])
-    room, (zoe, ann, _) = three(world)
+    room, (zoe, ann, _) = room_of_three(world)
     zoe.call("room.leave", room=room)
     assert ann.call("round.start", room=room)["status"] == 0
 
 
-def test_a_hook_that_forgets_the_part_is_refused() -> None:
+def test_a_hook_that_does_not_call_super_is_refused() -> None:
     with pytest.raises(TypeError, match=r"Duel.on_join must call super\(\).on_join\(ctx, member\)"):
 
         class Duel(Rounds):
@@ -197,7 +197,7 @@ def test_large_entries_neither_empty_nor_overfill_the_list() -> None:
     world.check()
 
 
-def test_a_full_list_forgets_the_oldest(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_full_list_evicts_the_oldest_room(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(room_list, "MAX_ROOMS", MAX_ROOMS)
     world = TestWorld([listed()[0]])
     ann = world.login("ann")

@@ -189,7 +189,7 @@ def test_a_prize_that_fails_is_paid_later(level: Level, error: Exception) -> Non
     assert prizes(world) == {"mallory": [1]}
 
 
-def test_a_prize_outlives_its_board_and_is_paid_once_whatever_crashes() -> None:
+def test_a_prize_outlives_its_board_and_is_paid_once_despite_crashes() -> None:
     world = played(game([Refused("bag_full", retry_after_ms=1)] * 1000, winners=1))
     world.advance(8 * DAY_S)
     assert not world.all("week-ranking") and 150 < len(world.logged) < 200, "it is tried every hour"

@@ -1,4 +1,4 @@
-"""The public plugin API: what can be imported, what references and results are."""
+"""The public plugin API: its exports, references and results."""
 
 from __future__ import annotations
 
@@ -25,13 +25,13 @@ def test_connserver_exports_the_names_in_all_and_no_others() -> None:
 
 def test_importing_connserver_loads_nothing_of_the_plugin_api() -> None:
     code = "import sys, connserver; print([m for m in sys.modules if m.startswith('connserver')])"
-    told = subprocess.run(
+    process = subprocess.run(
         [sys.executable, "-c", code], capture_output=True, text=True, check=True, timeout=90
     )
-    assert told.stdout.strip() == "['connserver']"
+    assert process.stdout.strip() == "['connserver']"
 
 
-def test_a_reference_is_text_of_16_hex_digits() -> None:
+def test_a_reference_is_a_string_of_16_hex_digits() -> None:
     ref: Ref[Object] = Ref(ObjectId(0xAB << 48 | 5))
     assert ref == "00ab000000000005" and ref.oid == 0xAB << 48 | 5 and ref.named == ""
     assert Ref("171:5") == ref == Ref(ref) and hash(ref) == hash(Ref("171:5"))

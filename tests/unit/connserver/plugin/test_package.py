@@ -17,7 +17,7 @@ from connserver.limits import PLUGIN_BYTES, PLUGIN_FILES, PLUGIN_PACKED_BYTES
 from connserver.plugin.package import digest_of, pack, unpack
 
 
-def made(folder: Path, **files: str) -> Path:
+def write_folder(folder: Path, **files: str) -> Path:
     for name, content in files.items():
         path = folder / name.replace("__", "/")
         path.parent.mkdir(parents=True, exist_ok=True)
@@ -26,31 +26,31 @@ def made(folder: Path, **files: str) -> Path:
 
 
 def test_unpack_returns_the_packed_files(tmp_path: Path) -> None:
-    place = made(tmp_path / "a", main="x = 1", sub__rules="y = 2")
-    package = pack(place)
+    source_folder = write_folder(tmp_path / "a", main="x = 1", sub__rules="y = 2")
+    package = pack(source_folder)
     assert unpack(package.data) == {"main": b"x = 1", "sub/rules": b"y = 2"}
     assert digest_of(unpack(package.data)) == package.digest
 
 
 def test_the_digest_depends_only_on_names_and_contents(tmp_path: Path) -> None:
-    one = made(tmp_path / "one", main="x = 1", rules="")
-    two = made(tmp_path / "two", rules="", main="x = 1")
-    os.utime(two / "main", (5, 5))
-    (two / "main").chmod(0o755)
-    assert pack(one) == pack(two)
+    first = write_folder(tmp_path / "one", main="x = 1", rules="")
+    second = write_folder(tmp_path / "two", rules="", main="x = 1")
+    os.utime(second / "main", (5, 5))
+    (second / "main").chmod(0o755)
+    assert pack(first) == pack(second)
     assert digest_of({"a": b"bc"}) != digest_of({"ab": b"c"})
-    (two / "main").write_text("x = 2")
-    assert pack(one).digest != pack(two).digest
+    (second / "main").write_text("x = 2")
+    assert pack(first).digest != pack(second).digest
 
 
 def test_hidden_and_compiled_files_are_not_packed(tmp_path: Path) -> None:
-    place = made(tmp_path, main="x = 1")
-    before = pack(place)
-    made(place, **{".git__config": "x"})
-    (place / ".swp").write_text("x")
-    (place / "__pycache__").mkdir(exist_ok=True)
-    (place / "__pycache__" / "main.pyc").write_text("x")
-    assert pack(place) == before
+    source_folder = write_folder(tmp_path, main="x = 1")
+    before = pack(source_folder)
+    write_folder(source_folder, **{".git__config": "x"})
+    (source_folder / ".swp").write_text("x")
+    (source_folder / "__pycache__").mkdir(exist_ok=True)
+    (source_folder / "__pycache__" / "main.pyc").write_text("x")
+    assert pack(source_folder) == before
 
 
 def test_links_and_pipes_are_refused(tmp_path: Path) -> None:

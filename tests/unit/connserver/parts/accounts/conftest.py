@@ -1,4 +1,4 @@
-"""A game with `Accounts`, in a world with so many groups that the objects of one account are apart."""
+"""A game with `Accounts`, in a world with enough groups to separate the objects of one account."""
 
 from __future__ import annotations
 

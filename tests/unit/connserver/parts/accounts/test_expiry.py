@@ -40,7 +40,7 @@ KEPT: dict[str, Callable[[TestWorld, Client], object]] = {
 
 
 @pytest.mark.parametrize("reason", KEPT)
-def test_a_timer_that_is_already_set_spares_those_who_must_be_kept(world: TestWorld, reason: str) -> None:
+def test_a_running_expiry_timer_spares_exempt_guests(world: TestWorld, reason: str) -> None:
     guest = open_as(world, "guest")
     guest.call("logout")
     KEPT[reason](world, guest)

@@ -91,7 +91,10 @@ def test_a_reset_signs_everyone_out_whenever_a_worker_crashes(
         assert not can_open(world, "ann", ann.user) and not can_open(world, "thief", ann.user)
         assert password.encode() not in stored_bytes(world)
         assert connect(world, guest, "thief") == (ann.user if keep_identities else guest.user)
-        assert [enter(world, "new", "ann", given) for given in (PASSWORD, password)] == ["wrong", ann.user]
+        assert [enter(world, "new", "ann", attempt) for attempt in (PASSWORD, password)] == [
+            "wrong",
+            ann.user,
+        ]
     owner = open_as(world, "new", ann.user)
     assert ask(world, owner, "show")["password_was_reset"]
     assert outcome(ask(world, owner, "change", old=password, new="battery staple")) == "ok"

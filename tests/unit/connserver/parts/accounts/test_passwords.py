@@ -1,4 +1,4 @@
-"""Keys and passwords: the same key is the same player, and nobody becomes another one."""
+"""Device keys and passwords: a key always logs in as the same player, and never as another one."""
 
 from __future__ import annotations
 
@@ -123,7 +123,9 @@ def test_old_hashes_are_upgraded_at_sign_in_once_the_cluster_cannot_roll_back(wo
     world._cluster.set_level(Level.SPLIT)
     ann = register(world, "ann")
     assert enter(world, "phone", "ann") == ann.user and enter(world, "bot", "nobody") == "wrong"
-    assert stored_name(world)["proof"] == passwords.proofs("game ann", [PASSWORD])[0]
+    assert stored_name(world)["proof"] == passwords.hash_password(
+        PASSWORD, passwords.derived_scheme("game ann")
+    )
     assert not world.all("account-decoy")
     world._cluster.set_level(Level.PRIVACY)
     assert enter(world, "bot", "ann", NEW) == "wrong" and not stored_name(world)["scheme"]
