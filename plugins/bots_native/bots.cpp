@@ -2,7 +2,7 @@
 //
 // Ten times a second, one callback moves all guards of a partition, and sends their positions as one volatile
 // value of the arena's room. Positions are transient fields, so moving costs no commit; after a failover they can
-// be some seconds old. The number of catches is stored.
+// be slightly out of date. The number of catches is stored.
 
 #include <functional>
 #include <memory>
@@ -16,8 +16,8 @@ using bots::Maze;
 
 constexpr double hz = 10;
 constexpr int sight = 10;
-constexpr int most_searched = 400;
-constexpr std::int64_t most_bots = 2000;
+constexpr int max_searched_cells = 400;
+constexpr std::int64_t max_bots = 2000;
 
 struct Visitor : cs::Object {
     static constexpr const char *kind = "visitor";
@@ -56,11 +56,11 @@ struct Bot : cs::Object {
 std::string key_of(const cs::Ref<Visitor> &visitor) { return "v" + visitor.text(); }
 std::uint64_t oid_of(const std::string &key) { return std::stoull(key.substr(1), nullptr, 16); }
 
-/// The maze of a seed, from a cache of a few.
+/// The maze for a seed. A few mazes are cached.
 Maze &maze_of(std::int64_t seed) {
-    static std::map<std::int64_t, std::unique_ptr<Maze>> known;
-    if (known.size() > 16) known.clear();
-    auto &maze = known[seed];
+    static std::map<std::int64_t, std::unique_ptr<Maze>> cache;
+    if (cache.size() > 16) cache.clear();
+    auto &maze = cache[seed];
     if (!maze) maze = std::make_unique<Maze>(static_cast<std::uint64_t>(seed));
     return *maze;
 }
@@ -96,7 +96,7 @@ cs::Reply fill(cs::Context &ctx, cs::Object &, const std::string &arena, std::in
 
 cs::Fields filled(cs::Context &ctx, Arena &me, std::int64_t count, std::int64_t seed) {
     const auto present = static_cast<std::int64_t>(ctx.where<Bot>({{"arena", cs::Ref<Arena>(me)}}).size());
-    if (count < 0 || present + count > most_bots) throw cs::Refused("bots.too_many", "an arena can have at most 2000 bots");
+    if (count < 0 || present + count > max_bots) throw cs::Refused("bots.too_many", "an arena can have at most 2000 bots");
     if (present == 0) me.seed = seed;
     for (std::int64_t i = 0; i < count; ++i) {
         Bot bot;
@@ -112,40 +112,40 @@ cs::Reply report(cs::Context &ctx, cs::Object &, const std::string &arena) {
 }
 
 cs::Fields reported(cs::Context &ctx, Arena &me) {
-    cs::Array standing;
+    cs::Array positions;
     for (const auto *bot : ctx.where<Bot>({{"arena", cs::Ref<Arena>(me)}})) {
-        standing.push_back(cs::Array{bots::x_of(static_cast<int>(bot->at)), bots::y_of(static_cast<int>(bot->at))});
+        positions.push_back(cs::Array{bots::x_of(static_cast<int>(bot->at)), bots::y_of(static_cast<int>(bot->at))});
     }
-    return {{"bots", standing}, {"catches", me.catches}};
+    return {{"bots", positions}, {"catches", me.catches}};
 }
 
 // --- guards -----------------------------------------------------------------------------------------------
 
-struct Seen {
+struct Target {
     std::uint64_t oid;
     int at;
 };
 
 /// The nearest visitor that a guard at this cell sees, or nullptr.
-const Seen *nearest(const std::vector<Seen> &visitors, int at) {
-    const Seen *found = nullptr;
+const Target *nearest(const std::vector<Target> &visitors, int at) {
+    const Target *closest = nullptr;
     for (const auto &visitor : visitors) {
-        if (bots::apart(visitor.at, at) > sight) continue;
-        if (found == nullptr || bots::apart(visitor.at, at) < bots::apart(found->at, at)) found = &visitor;
+        if (bots::distance(visitor.at, at) > sight) continue;
+        if (closest == nullptr || bots::distance(visitor.at, at) < bots::distance(closest->at, at)) closest = &visitor;
     }
-    return found;
+    return closest;
 }
 
 /// The cell to which a guard moves next: towards the visitor, or towards its next post.
-int step(Maze &maze, Bot &bot, const Seen *visitor) {
+int step(Maze &maze, Bot &bot, const Target *visitor) {
     const int at = static_cast<int>(bot.at);
     if (visitor != nullptr) {
-        const int next = maze.first_step(at, visitor->at, most_searched);
+        const int next = maze.first_step(at, visitor->at, max_searched_cells);
         if (next != at) return next;
     }
     if (at == maze.post(bot.goal)) {
         // each guard visits the posts in its own order
-        bot.goal = static_cast<std::int64_t>(bots::mixed(bot.oid + static_cast<std::uint64_t>(bot.goal)) % bots::posts);
+        bot.goal = static_cast<std::int64_t>(bots::mix(bot.oid + static_cast<std::uint64_t>(bot.goal)) % bots::posts);
     }
     return maze.step_to(at, maze.post(bot.goal), bot.oid);
 }
@@ -164,22 +164,22 @@ void was_caught(cs::Context &ctx, Visitor &me) {
 
 void think_in(cs::Context &ctx, Arena &arena, const std::vector<Bot *> &guards) {
     auto &maze = maze_of(arena.seed);
-    std::vector<Seen> visitors;
+    std::vector<Target> visitors;
     for (const auto &[key, at] : arena.visitors) visitors.push_back({oid_of(key), static_cast<int>(at)});
-    std::vector<std::int64_t> standing;
-    standing.reserve(guards.size() * 2);
+    std::vector<std::int64_t> positions;
+    positions.reserve(guards.size() * 2);
     for (auto *bot : guards) {
         if (bot->at < 0 || maze.wall(static_cast<int>(bot->at))) bot->at = maze.post(bot->post);
-        const Seen *visitor = nearest(visitors, static_cast<int>(bot->at));
+        const Target *visitor = nearest(visitors, static_cast<int>(bot->at));
         bot->at = step(maze, *bot, visitor);
         if (visitor != nullptr && bot->at == visitor->at) {
             catch_visitor(ctx, arena, visitor->oid);
             visitors.erase(visitors.begin() + (visitor - visitors.data()));
         }
-        standing.push_back(bots::x_of(static_cast<int>(bot->at)));
-        standing.push_back(bots::y_of(static_cast<int>(bot->at)));
+        positions.push_back(bots::x_of(static_cast<int>(bot->at)));
+        positions.push_back(bots::y_of(static_cast<int>(bot->at)));
     }
-    ctx.room("maze:" + arena.named).update("bots", standing);
+    ctx.room("maze:" + arena.named).update("bots", positions);
 }
 
 void think(cs::Context &ctx) {

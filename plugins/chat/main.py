@@ -1,9 +1,9 @@
 """Chat: channels with topics and members, direct messages with a mailbox for absent users, unique nicknames,
 and moderators.
 
-Works beside any game: it does not change the game's user objects (`me: Object`), but keeps its data about a
-user in a Profile in the same partition. What is said in the channel `tea` comes from the room `chat:tea`, so
-all members receive it in one order, and get what they have missed with `session.resume`.
+It works alongside any game, because it leaves the game's user objects (`me: Object`) alone and keeps its own
+data in a `Profile` in the same partition. Messages of the channel `tea` are sent through the room `chat:tea`,
+so all members receive them in the same order, and get the ones they missed when they resume their session.
 """
 
 import re
@@ -16,12 +16,12 @@ from connserver.plugin import Room
 plugin = Plugin("chat", version="2.1.0")
 moderation = Moderation(plugin, "moderation")
 
-TEXT_CHARS = 2000
-MAILBOX = 50
-CHANNELS = 32
-MEMBERS = 5000
-IGNORED = 500
-NICK = re.compile(r"[A-Za-z][A-Za-z0-9_-]{0,23}")
+MAX_TEXT_CHARS = 2000
+MAX_MAIL = 50
+MAX_CHANNELS = 32
+MAX_MEMBERS = 5000
+MAX_IGNORED = 500
+NICK_PATTERN = re.compile(r"[A-Za-z][A-Za-z0-9_-]{0,23}")
 
 
 class Member(TypedDict):
@@ -53,8 +53,8 @@ class Channel(Object):
 
 
 @plugin.room("chat", open=False)
-class Voices(RoomObject):
-    """Carries what is said in a channel. Only `chat.join` lets users in, and only `chat.say` speaks here."""
+class ChannelRoom(RoomObject):
+    """Delivers a channel's messages. Users join only through `chat.join`, and post through `chat.say`."""
 
 
 @plugin.kind("chat-nick")
@@ -67,40 +67,40 @@ class Nick(Object):
 
 @plugin.method("chat.join", rate_hz=2)
 def join(ctx: Context, me: Object, room: str) -> Reply:
-    room = plain(room)
-    mine = profile_of(ctx, me)
-    if room not in mine.channels and len(mine.channels) >= CHANNELS:
-        raise Refused("chat.too_many", f"you can be in at most {CHANNELS} channels; leave one first")
+    room = channel_name(room)
+    profile = profile_of(ctx, me)
+    if room not in profile.channels and len(profile.channels) >= MAX_CHANNELS:
+        raise Refused("chat.too_many", f"you can be in at most {MAX_CHANNELS} channels; leave one first")
     return ctx.call(channel(ctx, room), enter, user=me, name=ctx.user_name, room=room, then=entered)
 
 
 @plugin.internal(create=True)
 def enter(ctx: Context, me: Channel, user: Ref[Object], name: str) -> dict[str, object]:
     if all(member["user"] != user for member in me.members):
-        if len(me.members) >= MEMBERS:
+        if len(me.members) >= MAX_MEMBERS:
             raise Refused("chat.full")
         me.members.append({"user": user, "name": name})
-        voices(ctx, me.named).send(event="joined", name=name)
+        room_of(ctx, me.named).send(event="joined", name=name)
     return {"room": me.named, "topic": me.topic, "members": names(me)}
 
 
 @plugin.internal
 def entered(ctx: Context, me: Object, result: Result, room: str) -> Result:
     if result.ok:
-        mine = profile_of(ctx, me)
-        if room not in mine.channels:
-            mine.channels.append(room)
-        voices(ctx, room).join(me)
+        profile = profile_of(ctx, me)
+        if room not in profile.channels:
+            profile.channels.append(room)
+        room_of(ctx, room).join(me)
     return result
 
 
 @plugin.method("chat.leave")
 def leave(ctx: Context, me: Object, room: str) -> Reply:
-    room = plain(room)
-    mine = profile_of(ctx, me)
-    require_member(mine, room)
-    mine.channels.remove(room)
-    voices(ctx, room).leave(me)
+    room = channel_name(room)
+    profile = profile_of(ctx, me)
+    require_member(profile, room)
+    profile.channels.remove(room)
+    room_of(ctx, room).leave(me)
     return ctx.call(channel(ctx, room), leave_channel, user=me)
 
 
@@ -109,27 +109,27 @@ def leave_channel(ctx: Context, me: Channel, user: Ref[Object]) -> None:
     for member in me.members:
         if member["user"] == user:
             me.members.remove(member)
-            voices(ctx, me.named).send(event="left", name=member["name"])
+            room_of(ctx, me.named).send(event="left", name=member["name"])
             break
     if not me.members and not me.topic:
-        ctx.objects.delete(me)  # or each name that anybody has ever joined would stay
+        ctx.objects.delete(me)  # otherwise every channel that was ever joined would stay stored
 
 
 @plugin.method("chat.say", rate_hz=10)
 def say(ctx: Context, me: Object, room: str, text: str, volume: int = 5) -> None:
-    room = plain(room)
-    mine = profile_of(ctx, me)
-    require_member(mine, room)
+    room = channel_name(room)
+    profile = profile_of(ctx, me)
+    require_member(profile, room)
     check_text(text)
     if not 0 <= volume <= 10:
         raise Refused("chat.bad_volume", "`volume` must be from 0 to 10")
     moderation.check_speech(ctx, me, text)
-    voices(ctx, room).send(event="said", text=text, volume=volume, nick=mine.nick or ctx.user_name)
+    room_of(ctx, room).send(event="said", text=text, volume=volume, nick=profile.nick or ctx.user_name)
 
 
 @plugin.method("chat.who")
 def who(ctx: Context, me: Object, room: str) -> Reply:
-    room = plain(room)
+    room = channel_name(room)
     require_member(profile_of(ctx, me), room)
     return ctx.call(channel(ctx, room), list_members)
 
@@ -141,7 +141,7 @@ def list_members(ctx: Context, me: Channel) -> dict[str, object]:
 
 @plugin.method("chat.topic", rate_hz=1)
 def topic(ctx: Context, me: Object, room: str, topic: str) -> Reply:
-    room = plain(room)
+    room = channel_name(room)
     require_member(profile_of(ctx, me), room)
     if len(topic) > 200:
         raise Refused("chat.too_long", "a topic has at most 200 characters")
@@ -152,7 +152,7 @@ def topic(ctx: Context, me: Object, room: str, topic: str) -> Reply:
 @plugin.internal(create=True)
 def set_topic(ctx: Context, me: Channel, topic: str) -> None:
     me.topic = topic
-    voices(ctx, me.named).send(event="topic", topic=topic, name=ctx.user_name)
+    room_of(ctx, me.named).send(event="topic", topic=topic, name=ctx.user_name)
 
 
 # --- direct messages ---
@@ -168,29 +168,29 @@ def tell(ctx: Context, me: Object, to: Ref[Object], text: str) -> Reply:
 
 @plugin.internal
 def deliver(ctx: Context, me: Object, sender: str, nick: str, text: str) -> dict[str, object]:
-    mine = profile_of(ctx, me)
-    if sender in mine.ignored:
-        # the same reply as for an absent user, so the sender does not learn that it is ignored
+    profile = profile_of(ctx, me)
+    if sender in profile.ignored:
+        # The usual reply, so that the sender does not learn of being ignored.
         return {"delivered": "accepted"}
-    if mine.sessions:
+    if profile.sessions:
         ctx.tell(me, "chat.told", sender=sender, nick=nick, text=text, at=ctx.now)
         return {"delivered": "accepted"}
-    if len(mine.mail) >= MAILBOX:
+    if len(profile.mail) >= MAX_MAIL:
         raise Refused("chat.mailbox_full")
-    mine.mail.append({"sender": sender, "nick": nick, "text": text, "at": ctx.now})
+    profile.mail.append({"sender": sender, "nick": nick, "text": text, "at": ctx.now})
     return {"delivered": "accepted"}
 
 
 @plugin.method("chat.ignore")
 def ignore(ctx: Context, me: Object, user: Annotated[str, Bounds(max_length=255)], on: bool = True) -> None:
-    mine = profile_of(ctx, me)
+    profile = profile_of(ctx, me)
     if not on:
-        if user in mine.ignored:
-            mine.ignored.remove(user)
-    elif user not in mine.ignored:
-        if len(mine.ignored) >= IGNORED:
-            raise Refused("chat.too_many", f"you can ignore at most {IGNORED} users")
-        mine.ignored.append(user)
+        if user in profile.ignored:
+            profile.ignored.remove(user)
+    elif user not in profile.ignored:
+        if len(profile.ignored) >= MAX_IGNORED:
+            raise Refused("chat.too_many", f"you can ignore at most {MAX_IGNORED} users")
+        profile.ignored.append(user)
 
 
 # --- nicknames ---
@@ -198,7 +198,7 @@ def ignore(ctx: Context, me: Object, user: Annotated[str, Bounds(max_length=255)
 
 @plugin.method("chat.nick", rate_hz=1)
 def nick(ctx: Context, me: Object, nick: str) -> Reply:
-    if not NICK.fullmatch(nick):
+    if not NICK_PATTERN.fullmatch(nick):
         raise Refused(
             "chat.bad_nick",
             "a nickname has at most 24 letters, digits, '_' and '-', and begins with a letter",
@@ -216,10 +216,10 @@ def claim(ctx: Context, me: Nick, user: Ref[Object]) -> None:
 @plugin.internal
 def claimed(ctx: Context, me: Object, result: Result, nick: str) -> Result:
     if result.ok:
-        mine = profile_of(ctx, me)
-        if mine.nick.lower() not in ("", nick.lower()):
-            ctx.call(nick_of(ctx, mine.nick), release, user=me)
-        mine.nick = nick
+        profile = profile_of(ctx, me)
+        if profile.nick.lower() not in ("", nick.lower()):
+            ctx.call(nick_of(ctx, profile.nick), release, user=me)
+        profile.nick = nick
     return result
 
 
@@ -234,40 +234,40 @@ def release(ctx: Context, me: Nick, user: Ref[Object]) -> None:
 
 @plugin.on_join
 def arrived(ctx: Context, me: Object) -> None:
-    mine = profile_of(ctx, me)
-    mine.sessions += 1
-    for room in mine.channels:
-        voices(ctx, room).join(me)
-    for mail in mine.mail:
+    profile = profile_of(ctx, me)
+    profile.sessions += 1
+    for room in profile.channels:
+        room_of(ctx, room).join(me)
+    for mail in profile.mail:
         ctx.tell(me, "chat.told", **mail)
-    mine.mail.clear()
+    profile.mail.clear()
 
 
 @plugin.on_leave
 def logged_out(ctx: Context, me: Object) -> None:
-    gone(ctx, me)
+    end_session(ctx, me)
 
 
 @plugin.on_expire
 def expired(ctx: Context, me: Object) -> None:
-    gone(ctx, me)
+    end_session(ctx, me)
 
 
-def gone(ctx: Context, me: Object) -> None:
-    mine = profile_of(ctx, me)
-    mine.sessions = max(0, mine.sessions - 1)
-    if mine.sessions == 0:
-        for room in mine.channels:
+def end_session(ctx: Context, me: Object) -> None:
+    profile = profile_of(ctx, me)
+    profile.sessions = max(0, profile.sessions - 1)
+    if profile.sessions == 0:
+        for room in profile.channels:
             ctx.call(channel(ctx, room), leave_channel, user=me)
-        mine.channels.clear()
+        profile.channels.clear()
 
 
-# --- shared ---
+# --- helpers ---
 
 
 def profile_of(ctx: Context, me: Object) -> Profile:
-    found = ctx.objects.where(Profile, user=me)
-    return found[0] if found else ctx.objects.create(Profile, near=me, user=me)
+    profiles = ctx.objects.where(Profile, user=me)
+    return profiles[0] if profiles else ctx.objects.create(Profile, near=me, user=me)
 
 
 def channel(ctx: Context, room: str) -> Ref[Channel]:
@@ -276,12 +276,12 @@ def channel(ctx: Context, room: str) -> Ref[Channel]:
     return ctx.objects.named(Channel, room)
 
 
-def voices(ctx: Context, room: str) -> Room:
+def room_of(ctx: Context, room: str) -> Room:
     return ctx.room(f"chat:{room}")
 
 
-def plain(room: str) -> str:
-    """The name of a channel, also if a client has it from an event."""
+def channel_name(room: str) -> str:
+    """Return a channel's name. Clients may also send the name of its room, which events carry."""
     return room.removeprefix("chat:")
 
 
@@ -293,11 +293,11 @@ def names(me: Channel) -> list[str]:
     return sorted(member["name"] for member in me.members)
 
 
-def require_member(mine: Profile, room: str) -> None:
-    if room not in mine.channels:
+def require_member(profile: Profile, room: str) -> None:
+    if room not in profile.channels:
         raise Refused("chat.not_a_member", "you are not in this channel; join it with chat.join")
 
 
 def check_text(text: str) -> None:
-    if not text.strip() or len(text) > TEXT_CHARS:
-        raise Refused("chat.bad_text", f"a text must have 1 to {TEXT_CHARS} characters")
+    if not text.strip() or len(text) > MAX_TEXT_CHARS:
+        raise Refused("chat.bad_text", f"a text must have 1 to {MAX_TEXT_CHARS} characters")

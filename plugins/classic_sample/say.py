@@ -1,4 +1,4 @@
-# A module in the form of the original ConnServer: sends a text to a room or to one user.
+# A module in the style of the original ConnServer: sends a message to a room or to one user.
 
 message = "say"
 

@@ -42,13 +42,13 @@ class Zone(Object):
 
 
 @plugin.room("world", open=False)
-class Surroundings(RoomObject):
-    """Carries what happens in a zone. Only this plugin lets players in, and only it sends anything here."""
+class ZoneRoom(RoomObject):
+    """Delivers a zone's events. Only this plugin can add players or send anything."""
 
 
 @plugin.migrate(Player, to=2)
 def bags_were_text(fields: dict[str, Any]) -> dict[str, Any]:
-    """In schema 1, `bag` was a text with commas between the things."""
+    """In schema 1, `bag` was a comma-separated string."""
     bag = fields.get("bag", "")
     return {**fields, "bag": [thing for thing in bag.split(",") if thing]} if isinstance(bag, str) else fields
 
@@ -59,7 +59,7 @@ def bags_were_text(fields: dict[str, Any]) -> dict[str, Any]:
 @plugin.on_join
 def arrive(ctx: Context, me: Player) -> None:
     ctx.view((me.x, 0), SIGHT)
-    around(ctx, me.zone).join(me)
+    room_of(ctx, me.zone).join(me)
 
 
 @plugin.method("world.move", rate_hz=20)
@@ -68,15 +68,15 @@ def move(ctx: Context, me: Player, x: float) -> None:
         raise Refused("world.too_fast")
     me.x = x
     ctx.view((x, 0), SIGHT)
-    around(ctx, me.zone).update("pos", {"x": x}, at=(x, 0))
+    room_of(ctx, me.zone).update("pos", {"x": x}, at=(x, 0))
 
 
 @plugin.method("world.go")
 def go(ctx: Context, me: Player, zone: str) -> dict[str, object]:
     check_name(zone)
     if zone != me.zone:
-        around(ctx, me.zone).leave(me)
-        around(ctx, zone).join(me)
+        room_of(ctx, me.zone).leave(me)
+        room_of(ctx, zone).join(me)
         me.zone, me.x = zone, 0.0
         ctx.view((0, 0), SIGHT)
     return {"zone": zone}
@@ -91,7 +91,7 @@ def look(ctx: Context, me: Player) -> Reply:
 def show(ctx: Context, me: Zone) -> dict[str, object]:
     npcs = [npc for npc in ctx.objects.where(Thing, npc=True) if npc.zone == me.named]
     if not me.ground and not npcs:
-        ctx.objects.delete(me)  # or each zone that anybody has ever looked at would stay
+        ctx.objects.delete(me)  # otherwise every zone that was ever looked at would stay stored
     return {
         "zone": me.named,
         "things": me.ground,
@@ -109,7 +109,7 @@ def inventory(ctx: Context, me: Player) -> dict[str, object]:
 
 @plugin.method("world.take")
 def take(ctx: Context, me: Player, thing: str) -> Reply:
-    check_room(me)
+    check_bag_space(me)
     return ctx.call(zone_of(ctx, me), lift, thing=thing, then=taken)
 
 
@@ -118,7 +118,7 @@ def lift(ctx: Context, me: Zone, thing: str) -> None:
     if thing not in me.ground:
         raise Refused("world.not_here")
     me.ground.remove(thing)
-    around(ctx, me.named).send(event="taken", thing=thing)
+    room_of(ctx, me.named).send(event="taken", thing=thing)
 
 
 @plugin.internal
@@ -139,7 +139,7 @@ def lay(ctx: Context, me: Zone, thing: str) -> None:
     if len(me.ground) >= GROUND_SIZE:
         raise Refused("world.ground_full")
     me.ground.append(thing)
-    around(ctx, me.named).send(event="dropped", thing=thing)
+    room_of(ctx, me.named).send(event="dropped", thing=thing)
 
 
 @plugin.method("world.give")
@@ -150,7 +150,7 @@ def give(ctx: Context, me: Player, to: Ref[Player], thing: str) -> Reply:
 
 @plugin.internal
 def receive(ctx: Context, me: Player, thing: str) -> None:
-    check_room(me)
+    check_bag_space(me)
     me.bag.append(thing)
     ctx.tell(me, "world.received", thing=thing, giver=ctx.user_name)
 
@@ -249,7 +249,7 @@ def zone_of(ctx: Context, me: Player) -> Ref[Zone]:
     return ctx.objects.named(Zone, me.zone)
 
 
-def around(ctx: Context, zone: str) -> Room:
+def room_of(ctx: Context, zone: str) -> Room:
     return ctx.room(f"world:{zone}")
 
 
@@ -260,7 +260,7 @@ def check_name(name: str) -> None:
         )
 
 
-def check_room(me: Player) -> None:
+def check_bag_space(me: Player) -> None:
     if len(me.bag) >= BAG_SIZE:
         raise Refused("world.bag_full")
 

@@ -52,45 +52,45 @@ struct Zone : cs::Object {
 
 cs::Ref<Zone> zone_of(cs::Context &ctx, const Player &me) { return ctx.named<Zone>(me.zone); }
 
-cs::Room around(cs::Context &ctx, const std::string &zone) { return ctx.room("world:" + zone); }
+cs::Room room_of(cs::Context &ctx, const std::string &zone) { return ctx.room("world:" + zone); }
 
 void check_name(const std::string &name) {
-    const auto plain = [](char c) { return (c >= 'a' && c <= 'z') || (c >= '0' && c <= '9') || c == '_' || c == '-'; };
+    const auto is_allowed = [](char c) { return (c >= 'a' && c <= 'z') || (c >= '0' && c <= '9') || c == '_' || c == '-'; };
     if (name.empty() || name.size() > 32 || name[0] < 'a' || name[0] > 'z' ||
-        !std::all_of(name.begin(), name.end(), plain)) {
+        !std::all_of(name.begin(), name.end(), is_allowed)) {
         throw cs::Refused("world.bad_name", "a name has at most 32 of a-z, 0-9, '_' and '-', and begins with a letter");
     }
 }
 
-void check_room(const Player &me) {
+void check_bag_space(const Player &me) {
     if (me.bag.size() >= bag_size) throw cs::Refused("world.bag_full");
 }
 
-void take_out(Player &me, const std::string &thing) {
-    const auto found = std::find(me.bag.begin(), me.bag.end(), thing);
-    if (found == me.bag.end()) throw cs::Refused("world.not_yours");
-    me.bag.erase(found);
+void remove_from_bag(Player &me, const std::string &thing) {
+    const auto position = std::find(me.bag.begin(), me.bag.end(), thing);
+    if (position == me.bag.end()) throw cs::Refused("world.not_yours");
+    me.bag.erase(position);
 }
 
 // --- moving and looking -----------------------------------------------------------------------------------
 
 void arrive(cs::Context &ctx, Player &me) {
     ctx.set_view(me.x, 0, sight);
-    around(ctx, me.zone).join(me);
+    room_of(ctx, me.zone).join(me);
 }
 
 void move(cs::Context &ctx, Player &me, double x) {
     if (std::abs(x - me.x) > 2) throw cs::Refused("world.too_fast");
     me.x = x;
     ctx.set_view(x, 0, sight);
-    around(ctx, me.zone).update("pos", cs::Fields{{"x", x}}, x, 0);
+    room_of(ctx, me.zone).update("pos", cs::Fields{{"x", x}}, x, 0);
 }
 
 cs::Fields go(cs::Context &ctx, Player &me, const std::string &zone) {
     check_name(zone);
     if (zone != me.zone) {
-        around(ctx, me.zone).leave(me);
-        around(ctx, zone).join(me);
+        room_of(ctx, me.zone).leave(me);
+        room_of(ctx, zone).join(me);
         me.zone = zone;
         me.x = 0;
         ctx.set_view(0, 0, sight);
@@ -106,9 +106,9 @@ cs::Fields show(cs::Context &ctx, Zone &me) {
         if (npc->zone != me.named) continue;
         npcs.push_back(cs::Fields{{"oid", cs::Ref<Thing>(*npc)}, {"name", npc->name}, {"x", npc->x}});
     }
-    cs::Fields seen{{"zone", me.named}, {"things", me.ground}, {"npcs", npcs}};
-    if (me.ground.empty() && npcs.empty()) ctx.remove(me);  // or each zone that anybody has looked at would stay
-    return seen;
+    cs::Fields view{{"zone", me.named}, {"things", me.ground}, {"npcs", npcs}};
+    if (me.ground.empty() && npcs.empty()) ctx.remove(me);  // otherwise empty zones would accumulate
+    return view;
 }
 
 cs::Fields inventory(cs::Context &, Player &me) {
@@ -118,15 +118,15 @@ cs::Fields inventory(cs::Context &, Player &me) {
 // --- things: bag, ground, other players -------------------------------------------------------------------
 
 cs::Reply take(cs::Context &ctx, Player &me, const std::string &thing) {
-    check_room(me);
+    check_bag_space(me);
     return ctx.call(zone_of(ctx, me), "lift", {{"thing", thing}}, "taken");
 }
 
 void lift(cs::Context &ctx, Zone &me, const std::string &thing) {
-    const auto found = std::find(me.ground.begin(), me.ground.end(), thing);
-    if (found == me.ground.end()) throw cs::Refused("world.not_here");
-    me.ground.erase(found);
-    around(ctx, me.named).send({{"event", "taken"}, {"thing", thing}});
+    const auto position = std::find(me.ground.begin(), me.ground.end(), thing);
+    if (position == me.ground.end()) throw cs::Refused("world.not_here");
+    me.ground.erase(position);
+    room_of(ctx, me.named).send({{"event", "taken"}, {"thing", thing}});
 }
 
 cs::Result taken(cs::Context &, Player &me, const cs::Result &result, const std::string &thing) {
@@ -135,23 +135,23 @@ cs::Result taken(cs::Context &, Player &me, const cs::Result &result, const std:
 }
 
 cs::Reply drop(cs::Context &ctx, Player &me, const std::string &thing) {
-    take_out(me, thing);
+    remove_from_bag(me, thing);
     return ctx.call(zone_of(ctx, me), "lay", {{"thing", thing}}, "back_if_refused");
 }
 
 void lay(cs::Context &ctx, Zone &me, const std::string &thing) {
     if (me.ground.size() >= ground_size) throw cs::Refused("world.ground_full");
     me.ground.push_back(thing);
-    around(ctx, me.named).send({{"event", "dropped"}, {"thing", thing}});
+    room_of(ctx, me.named).send({{"event", "dropped"}, {"thing", thing}});
 }
 
 cs::Reply give(cs::Context &ctx, Player &me, const cs::Ref<Player> &to, const std::string &thing) {
-    take_out(me, thing);
+    remove_from_bag(me, thing);
     return ctx.call(to, "receive", {{"thing", thing}}, "back_if_refused");
 }
 
 void receive(cs::Context &ctx, Player &me, const std::string &thing) {
-    check_room(me);
+    check_bag_space(me);
     me.bag.push_back(thing);
     ctx.tell(me, "world.received", {{"thing", thing}, {"giver", ctx.user_name()}});
 }
@@ -165,7 +165,7 @@ cs::Result back_if_refused(cs::Context &, Player &me, const cs::Result &result, 
 
 void offer(cs::Context &, Player &me, const std::string &thing, std::int64_t price) {
     if (price < 0 || me.offers.count(thing)) throw cs::Refused("trade.bad_offer");
-    take_out(me, thing);
+    remove_from_bag(me, thing);
     me.offers[thing] = price;
 }
 
@@ -192,9 +192,9 @@ cs::Reply buy(cs::Context &ctx, Player &me, const cs::Ref<Player> &seller, const
 }
 
 void hand_over(cs::Context &, Player &me, const std::string &thing, std::int64_t price) {
-    const auto found = me.offers.find(thing);
-    if (found == me.offers.end() || found->second != price) throw cs::Refused("trade.gone");
-    me.offers.erase(found);
+    const auto position = me.offers.find(thing);
+    if (position == me.offers.end() || position->second != price) throw cs::Refused("trade.gone");
+    me.offers.erase(position);
     me.gold += price;
 }
 
@@ -228,7 +228,7 @@ void think(cs::Context &ctx) {
     for (auto *npc : ctx.where<Thing>({{"npc", true}})) npc->x += ctx.uniform(-1, 1) * ctx.dt();
 }
 
-/// In schema 1, `bag` was a text with commas between the things.
+/// In schema 1, `bag` was a comma-separated string.
 cs::Fields bags_were_text(cs::Fields fields) {
     const auto *bag = fields.find("bag");
     const auto *text = bag ? bag->as<std::string>() : nullptr;

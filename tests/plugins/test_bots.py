@@ -91,7 +91,8 @@ int main() {
                     at = searching ? maze.first_step(at, to, bots::cells * 4) : maze.step_to(at, to, i);
                     ++steps;
                 }
-                if (steps != maze.to(to)[from]) return std::printf("%d to %d: %d steps", from, to, steps), 1;
+                if (steps != maze.flow_field(to)[from])
+                    return std::printf("%d to %d: %d steps", from, to, steps), 1;
                 ways += steps > 0;
             }
             if (maze.first_step(from, to, 0) != from) return std::puts("a search without end"), 1;
