@@ -164,8 +164,8 @@ def promote(
     )
     delivery = _start_delivery(services, primary)
     purger = _start_purger(services, primary, intake)
-    group.erasures.on_deleted = lambda name: log.info("user.erased", user=name)
-    primary.when_active(group.downtime.go_on)
+    group.session_services.erasures.on_deleted = lambda name: log.info("user.erased", user=name)
+    primary.when_active(group.room_services.downtime.go_on)
     own = primary.unconfirmed_outbox(services.group)
     if own:
         primary.receive_own_outbox(own)
@@ -186,13 +186,13 @@ def _start_purger(services: WorkerServices, primary: Primary, intake: Intake) ->
     def on_result(users: Sequence[ErasedUser], done: Collection[int], problem: str) -> None:
         def report() -> None:
             group.set_time(services.clock())
-            group.erasures.purged(users, done, problem)
+            group.session_services.erasures.purged(users, done, problem)
 
         with suppress(RuntimeError):  # the worker's event loop is closed
             services.loop.call_soon_threadsafe(primary.when_active, lambda: intake.run(report))
 
     purger = Purger(services.archive, lambda: KindNames.of(group.plugins), on_result)
-    group.erasures.purge = purger.start
+    group.session_services.erasures.purge = purger.start
     return purger
 
 

@@ -58,5 +58,5 @@ def report(
         held_timers=len(primary.group.timers.held),
         quarantined=active.quarantine.describe(),
         failing=primary.group.dispatcher.failing(),
-        slow=primary.group.periodic_tasks.slow(),
+        slow=primary.group.scheduler.periodic_tasks.slow(),
     )

@@ -58,7 +58,9 @@ class GatewayOutputs:
     def stream_opened(self, boot: int, received: int, now: float) -> None:
         """A gateway that has received all outputs up to op `received` has opened a stream."""
         self._group.gateway_connected(boot)
-        if received <= self._queue.commit and not self._group.missed_outputs.has_missed(boot, received):
+        if received <= self._queue.commit and not self._group.session_services.missed_outputs.has_missed(
+            boot, received
+        ):
             for op, batch in self._retained.after(boot, received):
                 self._streams.outputs(batch, self._view, op, now)
             self._receipts.received(boot, received)
@@ -96,11 +98,11 @@ class GatewayOutputs:
 
         If its stream still works, the gateway receives them nevertheless.
         """
-        if self._group.missed_outputs.has_missed(boot, op - 1):
+        if self._group.session_services.missed_outputs.has_missed(boot, op - 1):
             return  # dropped already, in an entry that has not committed yet
         log.warning("outputs.overflowed", boot=f"{boot:016x}")
         self._receipts.drop(boot, self._queue.head)
-        self._group.missed_outputs.dropped(boot, self._queue.head)
+        self._group.session_services.missed_outputs.dropped(boot, self._queue.head)
 
     def add_receipts(self, entry: Entry | None, now: float) -> Entry | None:
         """Add the pending receipts to a turn's entry. Without an entry one is made only every RECEIPTS_S."""

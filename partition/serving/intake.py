@@ -69,8 +69,8 @@ class Intake:
         """`Dispatcher.runs` when descriptors were last checked."""
         self._budgets = group.input_runs.budgets = InputBudgets()
         group.dispatcher.aligns_ticks = True
-        group.ticks.crash_guard = quarantine
-        group.ticks.clock = group.publishing.clock = stopwatch
+        group.scheduler.ticks.crash_guard = quarantine
+        group.scheduler.ticks.clock = group.sync.publishing.clock = stopwatch
 
     def requests(self, boot: int, items: Requests, turn_full: Callable[[], None]) -> Portions:
         """The requests of a gateway, to be executed in order."""
@@ -118,7 +118,7 @@ class Intake:
             if kind == _INPUT:
                 self._group.inputs.receive(boot, connection, body, OVERLOADED)
                 continue
-            known = kind == _CALL and self._group.is_repeated(boot, connection, sequence, body)
+            known = kind == _CALL and self._group.client_calls.is_repeated(boot, connection, sequence, body)
             answer = None if known else _refusal(kind, body)
             if answer is None:
                 rest.connections.append(connection)

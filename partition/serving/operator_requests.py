@@ -138,13 +138,17 @@ def _erase(group: Group, arguments: Arguments, now: float) -> Any:
     if group.dispatcher.level < Level.PRIVACY:
         raise ValueError("users cannot be erased during an upgrade: run `cs-cluster upgrade --finish` first")
     group.set_time(now)
-    group.erasures.begin(name, _text(arguments, "operator", USER_NAME_CHARS))
+    group.session_services.erasures.begin(name, _text(arguments, "operator", USER_NAME_CHARS))
     group.router.deliver_local()
     return {}
 
 
 def _erasures(group: Group, arguments: Arguments, now: float) -> Any:
-    return {"erasures": group.erasures.describe(_text(arguments, "user", USER_NAME_CHARS))[:ADMIN_ROWS]}
+    return {
+        "erasures": group.session_services.erasures.describe(_text(arguments, "user", USER_NAME_CHARS))[
+            :ADMIN_ROWS
+        ]
+    }
 
 
 def _retry(group: Group, arguments: Arguments, now: float) -> Any:
@@ -176,7 +180,7 @@ def _user(group: Group, row: Any) -> dict[str, Any]:
         "kind": row["kind"],
         "connected": any(session.binding is not None for session in sessions),
         "rooms": sorted({room for session in sessions for room in session.rooms}),
-        "roles": sorted(group.roles.of(user)),
+        "roles": sorted(group.session_services.roles.of(user)),
     }
 
 
@@ -206,7 +210,10 @@ def _roles(group: Group, arguments: Arguments, now: float) -> Any:
     group.set_time(now)
     group.change_roles(name, add, remove)
     user = named_id("user", name)
-    return {"roles": sorted(group.roles.of(user)), "known": group.dispatcher.user_name(user) is not None}
+    return {
+        "roles": sorted(group.session_services.roles.of(user)),
+        "known": group.dispatcher.user_name(user) is not None,
+    }
 
 
 def _rooms(group: Group, arguments: Arguments, now: float) -> Any:

@@ -178,7 +178,7 @@ class Primary:
         self._looks: deque[float] = deque([-inf] * MAX_LOOKS, MAX_LOOKS)
         """The loop's times of the latest looks."""
         group.turn.end_if_large = self._end_large_turn
-        group.initial_state_rates.begin(lambda: self.queue.bytes, self._intake.clock())
+        group.sync.initial_state_rates.begin(lambda: self.queue.bytes, self._intake.clock())
         self._ticker = loop.call_soon(self._tick)
 
     # --- input ---
@@ -340,7 +340,7 @@ class Primary:
                 self.when_active(partial(self._gateways.gateway_lost, boot))
             self._report_archived(now)
         # what is due stays so while it may not run; what had no time continues after the next requests
-        wait = self.group.ticks.next_due() - self._intake.clock() if may_tick else TICK_S
+        wait = self.group.scheduler.ticks.next_due() - self._intake.clock() if may_tick else TICK_S
         self._busy_since = min(self._busy_since, now)
         if wait > 0 or self._loop.time() - self._busy_since >= TICK_BATCH_S:
             self._busy_since = inf
@@ -409,7 +409,7 @@ class Primary:
             self._looked_at = self.group.now
             wait = GATHER_SENDS * interval_s
             if now - self._looks[0] >= wait:
-                wait = max(self.group.ticks.next_after_request() - self.group.now, wait)
+                wait = max(self.group.scheduler.ticks.next_after_request() - self.group.now, wait)
             self._looks.append(now)
             if wait < self._tick_at - now:
                 self._ticker.cancel()
@@ -502,7 +502,7 @@ class Primary:
         def split() -> None:
             self._pending_split = None
             self._end_turn()
-            self.group.delayed_writes.write_all()
+            self.group.scheduler.delayed_writes.write_all()
             error = ""
             try:
                 self.group.splitter.split(groups)
@@ -558,7 +558,7 @@ class Primary:
         if self._pending_split is not None:
             self._pending_split.call_off()
         self._intake.run_inputs()
-        self.group.delayed_writes.write_all()
+        self.group.scheduler.delayed_writes.write_all()
         self.draining, self._drained = True, False
         self._flush.mark()
 

@@ -149,8 +149,8 @@ class Cluster:
         )
         group.set_time(self.now)
         group.load()
-        group.downtime.gateway_connected(self._gateway)
-        group.downtime.go_on()
+        group.room_services.downtime.gateway_connected(self._gateway)
+        group.room_services.downtime.go_on()
         return group
 
     def _secret(self) -> str:
@@ -403,7 +403,7 @@ class Cluster:
         for number, group in enumerate(self.groups):
             self._causes[number].others.append("gateway lost")
             group.gateway_lost(former, self.now)
-            group.downtime.gateway_connected(self._gateway)
+            group.room_services.downtime.gateway_connected(self._gateway)
         self._resume_all()
 
     def _resume_all(self) -> None:

@@ -244,7 +244,7 @@ class TestWorld:
         shortest = min((every.period_s for every in cluster.plugins.periodic_tasks.values()), default=TICK_S)
         step, until = min(TICK_S, shortest), cluster.now + seconds
         while cluster.now < until - 1e-9:
-            due = min(group.ticks.next_due() for group in cluster.groups)
+            due = min(group.scheduler.ticks.next_due() for group in cluster.groups)
             cluster.now = min(max(cluster.now + step, due), until)
             cluster.tick()
 

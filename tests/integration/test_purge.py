@@ -69,7 +69,7 @@ def game(wall_undo="reverse") -> Plugin:
 def erase(world: TestWorld, name: str):
     """Erase a user up to the purge, and return the purge's input."""
     client, requests = world.login(name), []
-    world._cluster.groups[client.group].erasures.purge = requests.append
+    world._cluster.groups[client.group].session_services.erasures.purge = requests.append
     client.call("game.erase")
     world.advance(5)
     (users,) = requests

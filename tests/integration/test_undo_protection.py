@@ -403,7 +403,7 @@ def test_an_erased_guild_member_neither_shields_a_cheat_nor_returns(postgres: st
         shop.ann.call("game.deposit")
         if is_expelled:
             shop.ann.call("game.expel", name="throwaway")
-        world._cluster.groups[guest.group].erasures.purge = erased.extend
+        world._cluster.groups[guest.group].session_services.erasures.purge = erased.extend
         guest.call("game.leave_for_good")
         world.advance(5)
         HistoryPurge(world._cluster.archive, erased, KindNames.of(world._cluster.plugins)).run()

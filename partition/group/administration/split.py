@@ -20,38 +20,26 @@ from collections.abc import Sequence
 from connserver.cluster.messages import Image
 from connserver.protocol.ids import Groups, local_of, object_id
 from connserver.storage.kept_calls import CURSOR, OUTBOX
+from partition.group.core import Core
 from partition.group.faults.suspects import SUSPECT, inherited
-from partition.group.messaging.call_routing import CallRouter
-from partition.group.messaging.outbox import Outbox
 from partition.group.messaging.receivers import distributed
 from partition.group.rooms.downtime import Downtime
-from partition.group.rounds import Rounds
 from partition.group.scheduling.sweeps import Sweeps
-from partition.group.system_objects import SystemObjects
 from partition.objects.groups import GROUPS, GROUPS_LOCAL, NEXT, NEXT_LOCAL
 
 
 class Splitter:
     """The groups that this one knows; see the module."""
 
-    def __init__(
-        self,
-        group: int,
-        objects: SystemObjects,
-        router: CallRouter,
-        outbox: Outbox,
-        rounds: Rounds,
-        sweeps: Sweeps,
-        downtime: Downtime,
-    ) -> None:
-        self._group = group
-        self._objects = objects
-        self._router = router
-        self._outbox = outbox
-        self._rounds = rounds
+    def __init__(self, core: Core, sweeps: Sweeps, downtime: Downtime) -> None:
+        self._group = core.number
+        self._objects = core.objects
+        self._router = core.router
+        self._outbox = core.outbox
+        self._rounds = core.rounds
         self._sweeps = sweeps
         self._downtime = downtime
-        self._first = router.groups.firsts[group]
+        self._first = core.first_partition
         self._oid = object_id(self._first, GROUPS_LOCAL)
         self.known: list[int] = []
         """What other processes are told: the first partition of each group; empty until one was divided."""

@@ -124,7 +124,7 @@ def methods(group: Group, session: Session, request: PendingRequest, fields: Mes
 
 def logout(group: Group, session: Session, request: PendingRequest, fields: Message) -> Message | None:
     """End the session; the connection is closed after the reply."""
-    group.endings.logout(session, request)
+    group.session_services.endings.logout(session, request)
     return None
 
 
@@ -133,7 +133,7 @@ def login(group: Group, session: Session, request: PendingRequest, fields: Messa
 
     Without a session, the gateway handles logins and resumes.
     """
-    group.logins.again(session, request, fields)
+    group.session_services.logins.again(session, request, fields)
     return None
 
 
@@ -160,7 +160,7 @@ def room_join(group: Group, session: Session, request: PendingRequest, fields: M
             "conflict", f"this user's sessions are in {ROOMS_PER_SESSION} rooms: leave one first"
         )
     own = {name: value for name, value in fields.items() if name not in ("msg", "id", "room", "history")}
-    group.memberships.join(session, room, request, own, history=history)
+    group.session_services.memberships.join(session, room, request, own, history=history)
     return None
 
 
@@ -181,7 +181,7 @@ def _has_too_many_rooms(group: Group, session: Session, room: str) -> bool:
 def room_leave(group: Group, session: Session, request: PendingRequest, fields: Message) -> Message | None:
     """Leave a room, or give up to find one."""
     _refuse_unknown(fields)
-    group.memberships.leave(session, _room(session, fields), request)
+    group.session_services.memberships.leave(session, _room(session, fields), request)
     return None
 
 
@@ -267,7 +267,7 @@ def room_method(group: Group, session: Session, request: PendingRequest, fields:
     method = group.plugins.room_method(room, request.msg)
     if method is None:
         raise ClientError("unknown_method", f"{room} has no method {request.msg}")
-    group.memberships.call(session, room, request, fields, method)
+    group.session_services.memberships.call(session, room, request, fields, method)
 
 
 _ROOM = argument("room", str)

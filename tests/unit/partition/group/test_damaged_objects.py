@@ -43,7 +43,7 @@ def lived() -> Shards:
         shards.call(connection, "room.send", room="lobby", text="hi", id=2)
     shards.call(1, "toys.greet", name=there, id=3)
     shards.call(2, "toys.greet", name=here, id=3)
-    shards.members[0].roles.change(here, ["builder"], [])
+    shards.members[0].session_services.roles.change(here, ["builder"], [])
     shards.settle()
     shards.lost_groups.add(1)
     shards.send(1, RequestKind.CALL, {"msg": "toys.greet", "name": there, "id": 4})

@@ -126,7 +126,7 @@ def test_many_changes_are_one_snapshot_and_without_changes_there_is_none(world: 
     steps = len(world.steps)
     world.advance(20)
     assert len(world.steps) == steps
-    assert world._cluster.groups[0].delayed_writes.next_due() == float("inf")
+    assert world._cluster.groups[0].scheduler.delayed_writes.next_due() == float("inf")
 
 
 def test_transient_fields_with_defaults_are_not_stored(world: TestWorld) -> None:

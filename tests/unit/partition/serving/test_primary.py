@@ -532,7 +532,7 @@ def test_ticks_show_progress_and_an_idle_worker_notes_no_request(
 def test_a_burst_of_requests_gets_a_tick_instead_of_a_look_after_each(
     primary: PrimaryHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    ticks, events = primary.group.ticks, list[str]()
+    ticks, events = primary.group.scheduler.ticks, list[str]()
     primary.loop.run(0.1)
     monkeypatch.setattr(ticks, "next_after_request", lambda: events.append("look") or float("inf"))
     monkeypatch.setattr(ticks, "run", lambda: events.append("tick"))

@@ -140,7 +140,7 @@ def test_the_slices_of_one_round_of_ticks_are_sent_together(
     sent_after: list[int] = []
     end_turn = race.group.end_turn
     monkeypatch.setattr(race.group, "tick", lambda now: slices.append(None))
-    monkeypatch.setattr(race.group.ticks, "next_due", lambda: 0.0 if len(slices) < 3 else inf)
+    monkeypatch.setattr(race.group.scheduler.ticks, "next_due", lambda: 0.0 if len(slices) < 3 else inf)
     monkeypatch.setattr(race.group, "end_turn", lambda: (sent_after.append(len(slices)), end_turn())[1])
     race.loop.run(0.1)
     assert sent_after == [3]

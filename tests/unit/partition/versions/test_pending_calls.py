@@ -174,7 +174,7 @@ def test_a_quarantined_timer_does_not_run_before_its_plugin_changes() -> None:
     shards = players()
     assert shards.call(1, "game.alarm")["status"] == 0
     watch = Forbidding()
-    shards.members[0].ticks.crash_guard = watch
+    shards.members[0].scheduler.ticks.crash_guard = watch
     shards.advance(6)
     assert shards.call(1, "game.gold")["rung"] == 0 and {key for key, _ in watch.asked} != {0}
     assert {method for _, method in watch.asked} == {"game.ring"}

@@ -35,7 +35,7 @@ def world(*names: str) -> tuple[Shards, Notes, list[tuple[str, str]]]:
     """Plugins of these names in one group; records what ran, and under which key."""
     notes, ran = Notes(), list[tuple[str, str]]()
     shards = Shards(assemble([clockwork(name, notes, ran) for name in names]), groups=1)
-    shards.members[0].ticks.crash_guard = notes
+    shards.members[0].scheduler.ticks.crash_guard = notes
     shards.login(1, "ann")
     return shards, notes, ran
 
@@ -106,7 +106,7 @@ def test_a_session_whose_end_has_crashed_workers_ends_without_hooks_of_rooms() -
         notes = Notes()
         notes.forbidden = forbidden
         shards = Shards(assemble([plugin]), groups=1)
-        shards.members[0].ticks.crash_guard = notes
+        shards.members[0].scheduler.ticks.crash_guard = notes
         shards.login(1, "ann")
         assert shards.call(1, "room.join", room="hall")["status"] == 0
         shards.send(1, RequestKind.GONE, {})

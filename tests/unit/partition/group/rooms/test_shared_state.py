@@ -238,7 +238,7 @@ def test_fast_fields_that_were_lost_on_the_way_are_sent_again() -> None:
     world.advance(0.1)
     client.events()  # lost
     for group in world._cluster.groups:
-        group.room_states.gateway_connected(1)
+        group.sync.room_states.gateway_connected(1)
     world.advance(0.1)
     mirror(client, states)
     assert states["match"]["aims"] == {"ann": [1], "bob": [1]}

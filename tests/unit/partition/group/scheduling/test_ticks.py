@@ -178,9 +178,9 @@ def test_volatile_values_are_sent_less_often_if_that_takes_long(
         passed += took
         told.append(group.now)
 
-    monkeypatch.setattr(group.publishing, "clock", lambda: passed)
-    monkeypatch.setattr(group.room_values, "publish", publish)
-    monkeypatch.setattr(type(group.room_values), "has_changes", True)
+    monkeypatch.setattr(group.sync.publishing, "clock", lambda: passed)
+    monkeypatch.setattr(group.sync.room_values, "publish", publish)
+    monkeypatch.setattr(type(group.sync.room_values), "has_changes", True)
     for took, most, least in ((0.001, 21, 19), (0.1, 6, 5), (0.001, 21, 19)):
         told.clear()
         begin = group.now + 10.0
@@ -273,14 +273,14 @@ def test_a_quiet_day_takes_no_longer_than_what_happens_in_it() -> None:
     ann.call("alarm.set", clock=clock)
     ticks = 0
     for group in world._cluster.groups:
-        run = group.ticks.run
+        run = group.scheduler.ticks.run
 
         def count(run: Callable[[], None] = run) -> None:
             nonlocal ticks
             ticks += 1
             run()
 
-        group.ticks.run = count  # type: ignore[method-assign]
+        group.scheduler.ticks.run = count  # type: ignore[method-assign]
     world.advance(24 * 3600)
     assert world.fields(clock)["rings"] == 25 and ticks < 200
 
@@ -308,7 +308,7 @@ def test_all_rooms_get_their_turn_and_requests_too_if_there_is_too_much_to_do() 
         steps += 1
         return steps * SHARE_S / 3
 
-    group.ticks.clock = clock
+    group.scheduler.ticks.clock = clock
     for _ in range(400):
         world._cluster.now += 0.02
         world._cluster.tick()
@@ -316,7 +316,7 @@ def test_all_rooms_get_their_turn_and_requests_too_if_there_is_too_much_to_do() 
     assert len(counts) == 40 and max(counts) - min(counts) <= 1 and min(counts) > 10
     for times in runs.values():  # a room runs less often, and is told how much time has passed
         assert all(time > 0.1 for time in times[1:]) and sum(times[1:]) == pytest.approx(8, abs=1)
-    assert group.periodic_tasks.slow() == [{"method": "match.tick", "plugin": "game"}]
+    assert group.scheduler.periodic_tasks.slow() == [{"method": "match.tick", "plugin": "game"}]
 
 
 def test_the_time_in_which_a_room_is_empty_does_not_count_for_dt() -> None:

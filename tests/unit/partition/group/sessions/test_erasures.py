@@ -156,7 +156,7 @@ def test_a_failed_handler_is_retried_and_the_user_is_locked_out_until_then():
 
 def test_the_history_is_purged_in_batches_until_that_succeeds():
     world = TestWorld([game()], partitions=1)
-    erasures, purges = world._cluster.groups[0].erasures, []
+    erasures, purges = world._cluster.groups[0].session_services.erasures, []
     erasures.purge = purges.append
     for name in ("ann", "bob"):
         world.login(name).call("game.erase")

@@ -74,7 +74,7 @@ def test_calls_behind_a_join_that_waits_run_once_and_in_order(world: TestWorld) 
 def test_nobody_has_a_burst_after_a_failover(world: TestWorld) -> None:
     fill(world, "a", 10_000)
     for group in world._cluster.groups:
-        group.initial_state_rates.begin(int, world.now)
+        group.sync.initial_state_rates.begin(int, world.now)
     bob = world.login("bob")
     join_and_leave(bob, "a")
     assert received(bob) < 2 * REPLAY_BYTES
@@ -86,11 +86,11 @@ def test_nobody_has_a_burst_after_a_failover(world: TestWorld) -> None:
 def test_joins_wait_while_the_log_is_behind(world: TestWorld) -> None:
     bob = world.login("bob")
     for group in world._cluster.groups:
-        group.initial_state_rates.uncommitted = lambda: 10_000_000
+        group.sync.initial_state_rates.uncommitted = lambda: 10_000_000
     with pytest.raises(TimeoutError):
         bob.join("a")
     for group in world._cluster.groups:
-        group.initial_state_rates.uncommitted = int
+        group.sync.initial_state_rates.uncommitted = int
     world.advance(0.1)
     assert bob.call("room.send", room="a")["seq"] == 1
 

@@ -193,7 +193,7 @@ def test_a_delayed_update_has_the_time_of_its_tick() -> None:
 
 def test_an_idle_room_needs_no_wake_up() -> None:
     world, ann = joined(game(send_hz=60), "ann")
-    publishing = world._cluster.groups[0].publishing
+    publishing = world._cluster.groups[0].sync.publishing
     assert publishing.next_due() == inf
     ann.call("match.replace", room="match", key="a")
     assert publishing.next_due() <= world.now + 1 / 60
@@ -272,9 +272,11 @@ def test_updates_that_fall_behind_the_ticks_reach_all_rooms_in_turn(monkeypatch:
         send(*update)
 
     monkeypatch.setattr(TurnBuilder, "state_update", send_slowly)
-    group.ticks.clock = lambda: len(rows) * 2 * SHARE_S  # there is time for one update after each round
+    group.scheduler.ticks.clock = lambda: (
+        len(rows) * 2 * SHARE_S
+    )  # there is time for one update after each round
     run_ticks(world, 20, [0.0] * 12)
-    assert group.ticks.next_due() == 0
+    assert group.scheduler.ticks.next_due() == 0
     for client in clients:
         received = updates(client)
         assert len(received) == 4
@@ -285,7 +287,7 @@ def test_updates_that_fall_behind_the_ticks_reach_all_rooms_in_turn(monkeypatch:
 def test_updates_wait_for_the_ticks_of_other_rooms_only_while_their_outputs_do(cause: str) -> None:
     world, *_ = joined(game(20, members=(1, 1)), "ann", "bob", "cy")
     (group,), now = world._cluster.groups, world.now + 0.05
-    group.ticks.clock = lambda: group.dispatcher.runs * 2 * SHARE_S  # there is time for one tick at a time
+    group.scheduler.ticks.clock = lambda: group.dispatcher.runs * 2 * SHARE_S  # time for one tick per run
     group.tick(now)
     assert group.turn.size == 0
     if cause == "the last tick":
@@ -309,7 +311,7 @@ def test_volatile_values_that_several_slices_of_ticks_set_are_sent_in_the_same_s
 
     world, *_ = joined(plugin, "ann", "bob")
     (group,), now = world._cluster.groups, world.now + 0.05
-    group.ticks.clock = lambda: group.dispatcher.runs * 2 * SHARE_S  # there is time for one tick at a time
+    group.scheduler.ticks.clock = lambda: group.dispatcher.runs * 2 * SHARE_S  # time for one tick per run
     for _ in range(2):
         group.tick(now)
     (batch,) = group.end_turn().outputs
@@ -368,7 +370,7 @@ def test_the_whole_state_and_a_new_link_repeat_the_acknowledgement() -> None:
     ann.input("match.wait", room="match")
     world.advance(0.1)
     assert acks(ann) == [1]
-    world._cluster.groups[0].room_states.gateway_connected(world._cluster._gateway)
+    world._cluster.groups[0].sync.room_states.gateway_connected(world._cluster._gateway)
     world.advance(0.1)
     assert acks(ann) == [1]
     world.use([game(send_hz=10)])

@@ -1,0 +1,50 @@
+"""Starts the background work of callbacks, and runs its `then` callback with the result."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+
+from msgspec.structs import replace
+
+from connserver.plugin.results import Result
+from partition.callbacks.effects import Background, Caller
+from partition.group.core import Core
+from partition.group.sessions.pending_requests import PendingRequest
+from partition.group.sessions.people import People
+
+
+class BackgroundWork:
+    """Handles the `Background` effect. `submit` runs a function on one of the worker's threads."""
+
+    def __init__(self, core: Core, people: People, submit: Callable[[Background, Caller], None]) -> None:
+        self._core = core
+        self._people = people
+        self._submit = submit
+        core.outcomes.handle(Background, self._start)
+
+    def _start(self, work: Background, caller: Caller, request: PendingRequest | None) -> None:
+        if work.deferred:
+            work = replace(work, question=request)
+        if work.call is None:
+            self._submit(work, caller)
+        else:
+            self._core.calls.send_from_memory(work.call, caller, partial(self.finish, work, caller))
+
+    def finish(self, work: Background, caller: Caller, result: Result) -> None:
+        """Pass the result to the work's `then` callback or, if it has none, to the waiting client."""
+        dispatcher = self._core.dispatcher
+        if work.then:
+            with self._people.request_from(work.address):
+                outcome = dispatcher.internal(
+                    work.then,
+                    work.arguments,
+                    me=work.oid,
+                    caller=caller,
+                    now=self._core.turn.now,
+                    result=result,
+                    runs_again=work.question is not None,
+                )
+        else:
+            outcome = dispatcher.returned(work.function, result, caller)
+        self._core.outcomes.apply(outcome, caller, work.question)

@@ -1,0 +1,56 @@
+"""Builds a group's timed work, and fixes the order in which it runs."""
+
+from __future__ import annotations
+
+from partition.group.core import Core
+from partition.group.http.answers import HttpAnswers
+from partition.group.inputs.runs import InputRuns
+from partition.group.rooms.services import RoomServices
+from partition.group.scheduling.periodic_tasks import PeriodicTasks
+from partition.group.scheduling.sweeps import Sweeps
+from partition.group.scheduling.ticks import Ticks
+from partition.group.scheduling.timers import TimerRuns
+from partition.group.scheduling.upkeep import DelayedWrites, Expiry
+from partition.group.sessions.held_calls import HeldCalls
+from partition.group.sessions.services import SessionServices
+from partition.group.sync.state_sync import StateSync
+
+
+class Scheduler:
+    """Owns the time-driven objects of a group. `ticks` runs them, and those of the other subsystems."""
+
+    def __init__(
+        self,
+        core: Core,
+        *,
+        sync: StateSync,
+        rooms: RoomServices,
+        sessions: SessionServices,
+        inputs: InputRuns,
+        held_calls: HeldCalls,
+        http_answers: HttpAnswers,
+    ) -> None:
+        outcomes, router, turn = core.outcomes, core.router, core.turn
+        self.sweeps = Sweeps(core.number, core.objects, core.calls, outcomes, router, turn)
+        self.periodic_tasks = PeriodicTasks(core.rooms, inputs, sync.tick_updates, outcomes, router, turn)
+        self.delayed_writes = DelayedWrites(core.sessions, core.rooms, core.transients)
+        expiry = Expiry(rooms.members, sessions.endings, router, turn)
+        self.ticks = Ticks(
+            [
+                rooms.downtime,  # first, because it postpones timers and deadlines after an outage
+                TimerRuns(core.timers, outcomes, router, turn),
+                self.periodic_tasks,
+                sync.tick_updates,
+                rooms.members,
+                sessions.presence,
+                held_calls,
+                self.sweeps,
+                sessions.erasures,
+                sync.publishing,
+                sessions.token_roles,
+                expiry,
+                http_answers,
+                self.delayed_writes,
+            ],
+            slow=(rooms.downtime, expiry, http_answers),
+        )

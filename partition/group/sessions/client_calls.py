@@ -1,0 +1,105 @@
+"""Runs the calls of clients exactly once, by a built-in method or a plugin's."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from connserver.cluster.messages import OutputKind
+from connserver.errors import ClientError
+from connserver.protocol.model import Message, Value, unpack_checked
+from partition.group.sessions.builtins import BUILTINS, ROOM_METHOD
+from partition.group.sessions.memory_admission import memory_refusal
+from partition.group.sessions.pending_requests import PendingRequest, pack_reply, request_key
+from partition.group.sessions.session import Session, caller_of_session
+
+if TYPE_CHECKING:
+    from partition.group.group import Group
+
+_REPLY = OutputKind.REPLY  # cached, because Enum members are slow to look up in Python 3.11
+
+
+class ClientCalls:
+    """Finds the session of a call, deduplicates the call by its ID, runs the method and sends the reply."""
+
+    def __init__(self, group: Group) -> None:
+        self._group = group
+
+    def is_repeated(self, gateway: int, connection: int, sequence: int, body: bytes) -> bool:
+        """Whether this call has run or is in progress, so that it will not run again."""
+        group = self._group
+        session, request_id = group.sessions.at(gateway, connection), unpack_checked(body).get("id")
+        key = request_key(request_id, (gateway, connection, sequence))
+        return session is not None and key in session.replies
+
+    def receive(self, gateway: int, connection: int, sequence: int, body: bytes) -> None:
+        """Run a call, hold it behind a waiting join, or repeat the stored reply if it has run before."""
+        group = self._group
+        if group.inputs.receipts:
+            group.inputs.send_receipts()  # clients without ids match replies by their order
+        if group.held.calls and (gateway, connection) in group.held.calls:
+            group.held.hold((gateway, connection), sequence, body)
+            return
+        session, message = group.sessions.at(gateway, connection), unpack_checked(body)
+        msg, request_id = str(message["msg"]), message.get("id")
+        if session is None:
+            if not group.session_services.connections.awaits_confirmation(gateway, connection):
+                self._reply_without_session(gateway, connection, sequence, msg, request_id)
+            return
+        key = request_key(request_id, (gateway, connection, sequence))
+        if key in session.replies:
+            group.reply_sender.repeat(session, key, (gateway, connection, sequence))
+            if msg == "room.join":
+                group.session_services.memberships.join_repeated(
+                    session, session.replies[key], str(message.get("room"))
+                )
+            return
+        request = PendingRequest(session.oid, key, (gateway, connection, sequence), msg, request_id)
+        if session.replies.is_expired(key):
+            error = ClientError(
+                "id_expired",
+                f"the reply to id {key} is not kept any more, or the request comes too late: it may have run",
+            )
+            group.turn.output(gateway, [connection], _REPLY, request.pack_error(error), sequence)
+            return
+        if msg == "room.join" and group.sync.initial_state_rates.must_wait(session.user):
+            group.held.hold((gateway, connection), sequence, body)
+            return
+        if group.dispatcher.memory is not None and (
+            refusal := memory_refusal(group, session, msg, len(body))
+        ):
+            group.reply_sender.reply(request, {}, refusal, durable=False)
+            return
+        self._run(session, request, message)
+
+    def _run(self, session: Session, request: PendingRequest, message: Message) -> None:
+        group = self._group
+        builtin = BUILTINS.get(request.msg)
+        if builtin is None:
+            method = group.dispatcher.plugins.methods.get(request.msg)
+            builtin = ROOM_METHOD if method is not None and method.room else None
+        if builtin is None:
+            arguments = {name: value for name, value in message.items() if name not in ("msg", "id")}
+            caller = caller_of_session(session)
+            outcome = group.dispatcher.call(
+                request.msg, arguments, me=session.user, caller=caller, now=group.turn.now
+            )
+            group.outcomes.apply(outcome, caller, request)
+            return
+        try:
+            fields = builtin.run(group, session, request, message)
+        except ClientError as error:
+            group.reply_sender.reply(request, {}, error, durable=False)
+            return
+        if fields is not None:
+            group.reply_sender.reply(request, fields, None, durable=False)
+
+    def _reply_without_session(
+        self, gateway: int, connection: int, sequence: int, msg: str, request_id: Value
+    ) -> None:
+        group = self._group
+        if msg == "methods":
+            fields: Message = {"status": 0, "methods": group.describe(frozenset(), logged_in=False)}
+        else:
+            fields = {**ClientError("unauthorized", f"{msg}: log in first").fields()}
+        body = pack_reply(msg, request_id, fields)
+        group.turn.output(gateway, [connection], _REPLY, body, sequence)

@@ -1,0 +1,53 @@
+"""Builds the objects that operate a group's sessions."""
+
+from __future__ import annotations
+
+from connserver.limits import Limits
+from partition.group.core import Core
+from partition.group.http.answers import HttpAnswers
+from partition.group.sessions.bots import Bots
+from partition.group.sessions.connections import Connections
+from partition.group.sessions.direct_messages import DirectMessages
+from partition.group.sessions.endings import Endings
+from partition.group.sessions.erasures import Erasures
+from partition.group.sessions.logins import Logins, new_user_limit
+from partition.group.sessions.memberships import Memberships
+from partition.group.sessions.missed_outputs import MissedOutputs
+from partition.group.sessions.presence import Presence
+from partition.group.sessions.profiles import Profiles
+from partition.group.sessions.roles import UserRoles
+from partition.group.sessions.token_roles import TokenRoles
+from partition.group.sync.state_sync import StateSync
+
+
+class SessionServices:
+    """Handles a session from login to logout: its connections, roles, room memberships and presence."""
+
+    def __init__(
+        self, core: Core, sync: StateSync, http_answers: HttpAnswers, limits: Limits, *, login_by_plugin: bool
+    ) -> None:
+        sessions, outcomes, router, turn = core.sessions, core.outcomes, core.router, core.turn
+        self.missed_outputs = MissedOutputs(core.objects, core.first_partition)
+        self.roles = UserRoles(core.objects, sessions)
+        profiles = Profiles(sessions, outcomes, router)
+        memberships = self.memberships = Memberships(sessions, profiles, outcomes, router)
+        self.presence = Presence(sessions, memberships, outcomes, router, turn)
+        self.endings = Endings(sessions, memberships, self.presence, outcomes, self.roles)
+        self.token_roles = TokenRoles(sessions, memberships, turn)
+        self.erasures = Erasures(
+            core.objects, outcomes, router, core.rooms, self.endings, self.roles, http_answers
+        )
+        self.logins = Logins(
+            sessions,
+            outcomes,
+            self.presence,
+            self.endings,
+            sync.user_states,
+            self.token_roles,
+            self.erasures,
+            by_plugin=login_by_plugin,
+            new_users=new_user_limit(limits, len(router.groups)),
+        )
+        self.connections = Connections(sessions, memberships, self.presence, sync.shared, router)
+        self.bots = Bots(sessions, memberships, outcomes, router)
+        self.direct_messages = DirectMessages(sessions, self.endings, outcomes, router)
