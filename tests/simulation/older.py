@@ -26,6 +26,7 @@ SHARED = ("Status", "Write", "Publish", "SendTo", "SendToWorker", "ReplicaAlert"
 """What the simulator compares by identity."""
 OLDER_TIMING_FIELDS = {"quiesce_after_ms": "calm_after_ms", "wake_submits": "calm_uses"}
 """The names that fields of ReplicaTiming have in that release."""
+TODAYS_COUNTERS = {"calmed": "quiesced", "stirred": "woken"}
 PACKAGES = ("connserver", "gossip")
 SHARED_MODULES = {"connserver.errors": errors, "connserver.messages.workers": workers}
 """Today's modules under their names in that release. The simulator catches and matches their classes."""
@@ -82,6 +83,9 @@ def _with_todays_interface(older: Any, older_timing: Any) -> Any:
         def __init__(self, node: str, restored: Any, timing: Any, *rest: Any) -> None:
             fields = {OLDER_TIMING_FIELDS.get(name, name): value for name, value in asdict(timing).items()}
             super().__init__(node, restored, older_timing(**fields), *rest)
+
+        def count(self, what: str) -> None:
+            super().count(TODAYS_COUNTERS.get(what, what))
 
         def add_group(self, group: Any, placement: Any, now: float, since: Any = None) -> None:
             super().add_group(group, placement, now)
