@@ -15,6 +15,7 @@ import pytest
 from connserver import Plugin, parts
 from connserver.auth.player_keys import player_of
 from connserver.cluster.feature_levels import Level
+from connserver.protocol import names as protocol_names
 from connserver.protocol.ids import named_id
 from partition.testing import TestWorld
 from tests.compatibility.releases import Release, output_of, run_python
@@ -75,7 +76,7 @@ def test_accounts_survive_an_upgrade_a_rollback_and_the_finished_upgrade(
 
 def released_plugin(release: Release, provider: IdentityProvider) -> Plugin:
     """The game with the release's `Accounts`, on today's server."""
-    with patch.dict(sys.modules):
+    with patch.dict(sys.modules, {"connserver.names": protocol_names}):  # its path in the release
         for name in ("naming", "passwords", "identity_providers", "accounts"):
             module = sys.modules[f"connserver.parts.{name}"] = ModuleType(f"connserver.parts.{name}")
             path = release.folder / "connserver" / "parts" / f"{name}.py"

@@ -26,7 +26,7 @@ from tests.support import fake_gateway
 
 ROOT = Path(__file__).parents[2]
 GENERATOR = runpy.run_path(str(ROOT / "scripts" / "api-reference"))
-TYPE_ALIASES = ("connserver.protocol.model", "connserver.plugin.context")
+TYPE_ALIASES = ("connserver.model", "connserver.plugin.context")
 """Modules from which the reference documents only type aliases, which need no example."""
 ENTRIES = {
     (section.module, definition.name): [definition, *GENERATOR["members_of"](definition, page).values()]
