@@ -1,7 +1,6 @@
 """Ready-made game features, each added to a plugin with one line.
 
-Parts use only the public plugin API, so a game can copy a part's source file and modify it, or write its own
-subclass of `Part`.
+Most are subclasses of `Part`, which games can also use for their own features (see docs/parts.md).
 
 * `Accounts`: persistent guest accounts, with optional login by password or `IdentityProvider`.
 * `Chat`: moderated chat channels. `Moderation`: mutes, bans and reports for a custom chat.

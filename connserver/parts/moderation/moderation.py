@@ -97,6 +97,7 @@ class Moderation(Part):
         self._evidence.record_speech(ctx, me, text[:MAX_LINE_CHARS])
 
     def _close_case(self, ctx: Context, player: str) -> None:
+        """Forward to the reports, which cannot be passed to the penalties because they are created later."""
         self._reports.close_case(ctx, player)
 
     # --- the waiting time for new players ---
