@@ -1,10 +1,11 @@
 """The configuration of a cluster and of this host.
 
-Begin at `load_cluster` in `load`. `schema` defines the settings, `reading` converts TOML values to them,
-`positions` finds the line of a setting for error messages, `checks` refuses combinations that cannot
-work, `local` reads the settings of this host only, `machine` finds its node, `ports` assigns TCP ports, and
-`locations` has the paths of files and sockets.
-A module is imported when one of its names is needed first (`connserver.util.lazy`).
+Start reading at `load_cluster` in `load`. `schema` defines the settings, `reading` converts TOML values to
+them, `positions` finds a setting's line for error messages, and `checks` rejects combinations that cannot
+work. `local` reads the host's own settings, `machine` identifies its node, `ports` assigns TCP ports, and
+`locations` has the paths of files and sockets. `shared`, `in_force` and `differences` support changing the
+settings of a running cluster. Submodules are imported on first use (`connserver.util.lazy`).
+
 Invariant: a process starts only with a configuration that has passed every check.
 """
 

@@ -1,6 +1,6 @@
-"""How a setting can change while the cluster runs.
+"""Classifies how each setting can change while the cluster runs.
 
-Each setting says it where it is declared, in the metadata of its field, and `cs-cluster apply` acts on it.
+A setting declares this in its field's metadata, and `cs-cluster apply` acts on it.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ T = TypeVar("T")
 
 
 class Change(Enum):
-    """What a change of a setting needs."""
+    """What it takes to apply a change to a setting."""
 
     ROLLING = "processes read it at their start, and nodes can differ in it: restart one after the other"
     STOPPED = "it says which cluster or node this is, or the stored state depends on it: stop all"
@@ -30,16 +30,16 @@ FOLLOWED: Final[Mapping[str, Change]] = {KEY: Change.FOLLOWED}
 
 
 def rolling(default: T) -> T:
-    """A field that can be changed on one node after the other."""
+    """Declare a field that a rolling restart can change."""
     return field(default=default, metadata=ROLLING)
 
 
 def stopped(default: T) -> T:
-    """A field that can be changed only while all nodes are stopped."""
+    """Declare a field that can change only while all nodes are stopped."""
     return field(default=default, metadata=STOPPED)
 
 
 def change_of(item: Field[Any], section: Field[Any] | None = None) -> Change | None:
-    """What a change of this field needs; if it does not say so, what its section says. None: neither does."""
+    """Return how a field can change, falling back to its section's metadata; None if neither declares it."""
     found: Change | None = item.metadata.get(KEY)
     return found if found is not None or section is None else section.metadata.get(KEY)

@@ -20,8 +20,7 @@ from connserver.config.schema import JWT_SHARED, ClusterConfig, Endpoint, NodeCo
 from connserver.util.addresses import is_loopback, is_wildcard
 
 NODES: Final = 64
-"""Every gossip process sends heartbeats to every other one, 50 per second by default; this does not scale
-to more nodes."""
+"""Every gossip process sends heartbeats to every other, which does not scale beyond this many nodes."""
 SECRET_BYTES: Final = 32
 """Minimum length of a shared secret: the output size of HMAC-SHA-256 (RFC 2104, section 3)."""
 SECRET_FILE_BYTES: Final = 65_536
@@ -116,7 +115,7 @@ def _console_endpoint(config: ClusterConfig) -> Iterator[Problem]:
 
 
 def _host_endpoint(config: ClusterConfig, section: str, listen: str, what: str) -> Iterator[Problem]:
-    """Whether something else uses an address of the host. `what`: for what it is."""
+    """Check that a host-wide listen address is not otherwise in use. `what` names its purpose."""
     if not listen:
         return
     own = Endpoint.parse(listen)

@@ -1,5 +1,7 @@
-"""What `cs-cluster dev` changes in a configuration: logins need no credentials, and only this machine and the
-network that the developer names reach the gateways.
+"""The configuration overrides of `cs-cluster dev`.
+
+Logins need no credentials, so the gateways listen only on loopback and on an address that the developer
+names.
 """
 
 from __future__ import annotations
@@ -16,8 +18,11 @@ LOCAL: Final = "127.0.0.1"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Developer:
-    """`host`: the address at which the gateways listen, too, or "". `origins`: those of the page that `dev`
-    serves. `lag_ms`: the round-trip delay to simulate."""
+    """The options of `cs-cluster dev` that affect the configuration.
+
+    `host`: an additional listen address for the gateways, or "". `origins`: the origins of the page that
+    `dev` serves. `lag_ms`: the round-trip delay to simulate.
+    """
 
     host: str = ""
     origins: tuple[str, ...] = ()
@@ -46,7 +51,7 @@ def for_developer(config: ClusterConfig, developer: Developer) -> ClusterConfig:
 
 
 def _gateways(given: Iterable[Endpoint], host: str, *, is_public: bool) -> tuple[Endpoint, ...]:
-    """`is_public`: the file lets anyone log in from other machines, too."""
+    """Return the listen addresses for `dev`. `is_public`: the file already allows remote anonymous logins."""
     found: dict[Endpoint, None] = {}
     for endpoint in given:
         own = endpoint if endpoint.loopback or is_public else replace(endpoint, host=LOCAL)
@@ -58,7 +63,7 @@ def _gateways(given: Iterable[Endpoint], host: str, *, is_public: bool) -> tuple
 
 
 def _lacks_key(auth: AuthConfig) -> bool:
-    """Whether the key for tokens is not on this machine: a developer may not have that of the players."""
+    """Whether the token key is missing on this machine, as a developer may not have the production key."""
     if auth.provider not in ("hmac", "jwt") or auth.jwks:
         return False
     return auth.secret_file is None or not auth.secret_file.exists()

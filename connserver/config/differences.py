@@ -1,4 +1,4 @@
-"""Compares the settings that a node runs with and those of a changed cluster.toml. Pure."""
+"""Compares a node's running settings with those of a modified cluster.toml. Pure."""
 
 from __future__ import annotations
 
@@ -11,13 +11,13 @@ from connserver.config.reading import shown
 from connserver.config.schema import ClusterConfig
 
 NOT_COMPARED: Final = frozenset({"file", "local"})
-"""Fields of the configuration that are no sections of cluster.toml."""
+"""Fields of ClusterConfig that are not sections of cluster.toml."""
 SECRET: Final = "(not shown)"
 
 
 @dataclass(frozen=True, slots=True)
 class Difference:
-    """One setting that differs, such as `limits.burst`, with both values as in JSON."""
+    """A setting that differs, such as `limits.burst`, with both values as JSON values."""
 
     setting: str
     old: Any
@@ -49,7 +49,7 @@ def differences(old: ClusterConfig, new: ClusterConfig) -> list[Difference]:
 
 
 def _tables(name: str, old: tuple[Any, ...], new: tuple[Any, ...]) -> Iterator[Difference]:
-    """Those of `[[nodes]]` or `[[plugins]]`, whose first key names the table."""
+    """Compare the tables of `[[nodes]]` or `[[plugins]]`, which are identified by their first key."""
     if not old and not new:
         return
     key = fields((old or new)[0])[0]
@@ -78,7 +78,7 @@ def _difference(
 
 
 def _plain(value: Any) -> Any:
-    """A value as in JSON."""
+    """Convert a setting to a JSON value."""
     if isinstance(value, tuple | list):
         return [_plain(item) for item in value]
     return value if value is None or isinstance(value, bool | int | str) else str(value)
@@ -91,5 +91,5 @@ def _text(value: Any) -> str:
 
 
 def listed(names: Sequence[str]) -> str:
-    """The names as in a sentence."""
+    """Join names for a sentence: "a, b and c"."""
     return " and ".join(filter(None, [", ".join(names[:-1]), *names[-1:]]))

@@ -1,9 +1,9 @@
-"""How many partition groups a cluster has if its cluster.toml does not say it.
+"""Determines the number of partition groups when cluster.toml does not set it.
 
-Several machines must find the same number without seeing each other, so it is the default of the setting. On
-one machine, a new cluster has one group, which costs least, unless a plugin names groups. A cluster that was
-started before on one machine keeps the one of its stored placement, also if others can reach it now. Groups
-that came from divisions do not count there.
+Several machines must agree without communicating, so they use the setting's default. On one machine a new
+cluster has one group, which is cheapest, unless a plugin names specific groups. A cluster that first ran on
+one machine keeps the initial number in its stored placement (excluding groups created by splits), even after
+its node gets a public address.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ PLACEMENT_BYTES: Final = 1 << 20
 
 
 def groups_without_setting(config: ClusterConfig) -> int:
-    """The number of partition groups; `config` has the state folder of this host."""
+    """Return the initial number of partition groups. `config` must have this host's state directory."""
     is_alone = is_one_machine(config.nodes)
     if is_alone or len(config.nodes) == 1:
         groups, divided = _stored(config)
@@ -31,14 +31,15 @@ def groups_without_setting(config: ClusterConfig) -> int:
 
 
 def present_groups(config: ClusterConfig) -> int:
-    """The number of partition groups after divisions, as far as this host has stored it."""
+    """Return the number of partition groups including splits, according to this host's stored placement."""
     return _stored(config)[0] or config.cluster.partition_groups
 
 
 def _stored(config: ClusterConfig) -> tuple[int, int]:
-    """The number of groups in the placement that a node of this host has stored, and how many of them came
-    from divisions; 0 if there is none. It is written by `gossip.placement.node_folder`, and the gossip
-    process reports a damaged one."""
+    """Return the number of groups in this host's stored placement and how many came from splits, or zeros.
+
+    `gossip.placement.node_folder` writes the file, and the gossip process reports it if it is damaged.
+    """
     folder = config.local.state_dir / config.cluster.name
     found = (0, 0)
     for node in config.nodes:

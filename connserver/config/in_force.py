@@ -1,10 +1,10 @@
-"""The settings in force: the shared settings that all nodes use, with a number that each change raises.
+"""The cluster's active settings: the shared settings that all nodes use, with a version number.
 
-Each node stores them in its folder, with what its cluster.toml said at the last start. So a file that has
-changed since can be told from one that is only older than the settings.
+Each node stores them in its directory, together with the contents of its cluster.toml at the last start. This
+distinguishes a file that was edited from one that is merely older than the active settings.
 
-A changed file counts at once if this host runs the whole cluster. Otherwise the nodes compare their files
-(`gossip.membership.settings_book`), and until these are equal, the settings in force stay.
+An edited file takes effect at once if this host runs the whole cluster. Otherwise the nodes compare their
+files (`gossip.membership.settings_book`), and the active settings stay until all files are equal.
 """
 
 from __future__ import annotations
@@ -22,15 +22,18 @@ from connserver.config.schema import ClusterConfig
 from connserver.config.shared import digest_of, with_shared
 
 FILE: Final = "settings"
-"""In a node's folder. JSON with `format` 1 and the fields of NodeSettings."""
+"""The file in a node's directory: JSON with `format` 1 and the fields of NodeSettings."""
 FORMAT: Final = 1
 FILE_BYTES: Final = 1 << 24
 
 
 @dataclass(frozen=True)
 class InForce:
-    """Settings in force. `number`: 0 if the nodes have not agreed on any yet, and each uses its own file.
-    `text`: see `shared`. `former`: the text before, for `cs-cluster apply --undo`."""
+    """One version of the active settings.
+
+    `number` is 0 until the nodes have agreed on settings; until then each uses its own file. `text` is their
+    serialized form (see `shared`), and `former` the previous one, for `cs-cluster apply --undo`.
+    """
 
     number: int = 0
     text: str = ""
@@ -38,25 +41,29 @@ class InForce:
 
     @cached_property
     def digest(self) -> str:
-        """Names the text."""
+        """A hash of `text`."""
         return digest_of(self.text)
 
     @property
     def rank(self) -> tuple[int, str]:
-        """Of two settings in force the one with the greater rank counts, on all nodes."""
+        """The sort key of versions. The greater one wins on all nodes."""
         return self.number, self.digest
 
     def followed_by(self, text: str) -> InForce:
-        """The next settings."""
+        """Return the next version, with these settings."""
         return InForce(self.number + 1, text, self.text)
 
 
 @dataclass(frozen=True)
 class NodeSettings:
-    """What a node knows of the settings. `file`: those of its cluster.toml. `is_edited`: the file has changed
-    since the settings came into force. `led`: the groups to which the node was primary when it restarted for
-    new settings. `is_failed`: its gossip process could not start with those in force, so it uses the former
-    ones. `is_removed`: earlier settings named the node, and these do not."""
+    """A node's stored state of the settings.
+
+    * `file`: the shared settings in its cluster.toml.
+    * `is_edited`: the file has changed since the settings became active.
+    * `led`: the groups whose primary it was when it restarted for new settings.
+    * `is_failed`: its gossip process could not start with the active settings, so it uses the previous ones.
+    * `is_removed`: earlier settings listed the node, and the active ones do not.
+    """
 
     in_force: InForce = InForce()
     file: str = ""
@@ -66,22 +73,22 @@ class NodeSettings:
     is_removed: bool = False
 
     def adopt(self, newer: InForce) -> NodeSettings:
-        """Other settings are in force. The file was read before them."""
+        """Return the state with newer active settings, which supersede any edit of the file."""
         return replace(self, in_force=newer, is_edited=False, is_failed=False)
 
     @property
     def text(self) -> str:
-        """The settings with which the node starts; "" if only its cluster.toml has them."""
+        """The settings that the node starts with, or "" if it must use its cluster.toml."""
         return self.in_force.former if self.is_failed else self.in_force.text
 
     def start(self, file: str) -> NodeSettings:
-        """The node starts with this file."""
+        """Return the state after the node starts with these contents of cluster.toml."""
         is_edited = self.is_edited or (bool(self.file) and file != self.file)
         return replace(self, file=file, is_edited=is_edited and file != self.in_force.text)
 
 
 def begin(stored: Mapping[str, NodeSettings], file: str, *, is_alone: bool) -> dict[str, NodeSettings]:
-    """What the nodes of a host know when they start with this file. `is_alone`: no other host has nodes."""
+    """Return the state of a host's nodes after a start with this file. `is_alone`: it is the only host."""
     newest = max((node.in_force for node in stored.values()), key=lambda found: found.rank)
     nodes = {name: (node if node.in_force == newest else node.adopt(newest)) for name, node in stored.items()}
     nodes = {name: node.start(file) for name, node in nodes.items()}
@@ -96,7 +103,7 @@ def begin(stored: Mapping[str, NodeSettings], file: str, *, is_alone: bool) -> d
 
 
 def stored_settings(folder: Path) -> NodeSettings:
-    """What the node with this folder has stored. Without a usable file it asks the other nodes."""
+    """Read a node's stored settings. If they are unusable, the node gets them from the other nodes."""
     try:
         with (folder / FILE).open("rb") as file:
             document = json.loads(file.read(FILE_BYTES))
@@ -111,8 +118,7 @@ def stored_settings(folder: Path) -> NodeSettings:
 
 
 def active_config(config: ClusterConfig) -> ClusterConfig:
-    """The configuration with the newest settings that this host's nodes know, even if they have not restarted
-    with them yet."""
+    """Return the configuration with the newest settings known on this host, even before a restart."""
     folder = config.local.state_dir / config.cluster.name
     known = (stored_settings(folder / node.name).in_force for node in config.host_nodes)
     text = max(known, key=lambda settings: settings.rank).text
@@ -120,7 +126,7 @@ def active_config(config: ClusterConfig) -> ClusterConfig:
 
 
 def store_settings(folder: Path, settings: NodeSettings) -> None:
-    """Replace the file in one step. OSError if that fails."""
+    """Replace the node's settings file atomically. Raises OSError."""
     document: dict[str, Any] = {"format": FORMAT, **asdict(settings)}
     new = folder / f"{FILE}.new"
     descriptor = os.open(new, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)

@@ -31,7 +31,7 @@ from connserver.transport.security import read_secrets
 from connserver.util.text_file import decode_text, dsn_of
 
 SECRET_FILE: Final = "cluster.secret"
-"""The file beside cluster.toml with the secret between the cluster's machines, unless another is named."""
+"""The default file, beside cluster.toml, for the secret that the cluster's machines share."""
 JWKS_ALGORITHMS: Final = ("RS256", "ES256")
 """The default with `jwks`. These are what identity providers sign with."""
 FILE_BYTES: Final = 1 << 20
@@ -55,7 +55,7 @@ class Faults:
             self.found.append((place, fault))
 
     def place(self, file: str, text: str | None, problems: Iterable[Problem]) -> None:
-        """Add problems, with their line numbers if there is a text (not for variables and flags)."""
+        """Add problems, with line numbers if they come from a file (`text`) and not a variable or flag."""
         positions = Positions(text or "")
         for problem in problems:
             self.add(file, 0 if text is None else positions.line(problem.where), problem.message)
@@ -69,7 +69,7 @@ class Faults:
 
 @dataclass(frozen=True, slots=True)
 class Document:
-    """One TOML file. `whole`: no line of it had a syntax error."""
+    """A parsed TOML file. `whole`: it has no syntax errors."""
 
     name: str
     text: str
@@ -119,8 +119,7 @@ def load_cluster(
 
 
 def host_secrets(path: Path, environ: Mapping[str, str] | None = None) -> SecretFiles:
-    """The secret files that variables and the local.toml beside this cluster.toml name. Neither file must
-    exist."""
+    """Return the secret files named by variables and by local.toml. Neither TOML file has to exist."""
     faults = Faults()
     sources = [*from_environment(os.environ if environ is None else environ), *_local_file(path, faults)]
     for source in sources:
@@ -130,7 +129,7 @@ def host_secrets(path: Path, environ: Mapping[str, str] | None = None) -> Secret
 
 
 def find_secret_file(path: Path, environ: Mapping[str, str] | None = None) -> Path:
-    """Where the secret of the cluster with this cluster.toml is, whether the files exist or not."""
+    """Return the path of the cluster secret for this cluster.toml, whether or not the files exist."""
     return host_secrets(path, environ).cluster_secret_file or path.absolute().parent / SECRET_FILE
 
 
@@ -228,7 +227,7 @@ def _with_local(config: ClusterConfig, sources: list[Source], environ: Mapping[s
 
 
 def _cluster_secret_file(config: ClusterConfig, secrets: SecretFiles) -> Path | None:
-    """None if the cluster has no secret, or needs none because it is on one machine."""
+    """Return the cluster secret's path, or None if there is none or the cluster is on one machine."""
     beside = config.file.parent / SECRET_FILE
     if is_one_machine(config.nodes):
         return None

@@ -1,5 +1,4 @@
-"""Reads the settings that belong to this host only: its node, state folder, secret files, log
-level and address for metrics.
+"""Reads this host's own settings: its node, state directory, secret files, logging and metrics address.
 
 Order of precedence: flags, `CS_…` variables, local.toml beside cluster.toml, cluster.toml, default.
 Relative paths are relative to the file that has them, or to the working folder in variables and flags.
@@ -38,7 +37,7 @@ VARIABLES: Final[Mapping[str, Where]] = {
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Overrides:
-    """Settings given as flags on the command line; None: not given. `developer`: the command is `dev`."""
+    """Settings from command-line flags; None if not given. `developer` is set by `cs-cluster dev`."""
 
     node: str | None = None
     state_dir: Path | None = None
@@ -71,7 +70,7 @@ class Source:
 
 
 def from_values(values: dict[str, Any], base: Path, name: str, text: str | None = None) -> Source:
-    """Read the values of a local.toml (with its text), or the same structure made of a variable or flag."""
+    """Read the values of local.toml, or an equivalent structure built from a variable or flag."""
     reader = Reader(base)
     secrets = values.get("secrets", {})
     if not isinstance(secrets, dict):

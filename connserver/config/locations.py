@@ -24,7 +24,7 @@ FALLBACK_DIR: Final = Path("/tmp")
 
 
 class Locations:
-    """Folders and endpoints of one cluster on this host. Reading a folder's path creates the folder."""
+    """The directories and endpoints of one cluster on this host. Directories are created on access."""
 
     def __init__(self, config: ClusterConfig, *, fallback_dir: Path = FALLBACK_DIR) -> None:
         self._config = config
@@ -94,8 +94,9 @@ class Locations:
         return self._tcp(node, self._config.node(node).gossip_port + 1)
 
     def worker_endpoint(self, node: str, group: int) -> str:
-        """Where a worker listens for requests; see `connserver.transport.channels`. If no port is left for
-        it, the system chooses one. The worker sends the address to its gossip process.
+        """The address at which a worker listens for requests (see `connserver.transport.channels`).
+
+        If no port is left for it, the system picks one. The worker reports the address to its gossip process.
         """
         if self.is_one_machine:
             return f"pipe://{self.run_dir()}/w-{node}-{group}.sock"
@@ -125,7 +126,7 @@ def _make(path: Path, mode: int) -> Path:
         if not path.is_dir():
             path.mkdir(parents=True, exist_ok=True)
             path.chmod(mode)  # the umask would reduce a mode given to mkdir
-            if os.geteuid() == 0:  # a command of root must not lock out the account that runs the cluster
+            if os.geteuid() == 0:  # a command run as root must not lock out the cluster's account
                 parent = path.parent.stat()
                 os.chown(path, parent.st_uid, parent.st_gid)
     except OSError as error:

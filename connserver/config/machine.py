@@ -1,4 +1,4 @@
-"""Finds out which nodes of cluster.toml belong to this machine, by its addresses."""
+"""Identifies this machine's nodes in cluster.toml by its network addresses."""
 
 from __future__ import annotations
 
@@ -10,10 +10,10 @@ from connserver.util.resolver import RESOLVER, UNKNOWN_HOST, is_address
 
 
 def node_of_this_machine(config: ClusterConfig) -> str | None:
-    """The node that this machine runs; None if it runs all of them.
+    """Return the node that this machine runs, or None if it runs all of them.
 
-    A node that was selected with `--node`, CS_NODE or local.toml counts. ConfigError if the addresses do not
-    decide it, or if others could not connect to the node.
+    A node selected with `--node`, CS_NODE or local.toml takes precedence. Raises ConfigError if the addresses
+    are ambiguous, or if other machines could not connect to the node.
     """
     if config.local.node is not None or is_one_machine(config.nodes):
         return config.local.node
@@ -22,7 +22,7 @@ def node_of_this_machine(config: ClusterConfig) -> str | None:
     own = _own_addresses()
     for node in config.nodes:
         if not is_address(node.host):
-            RESOLVER.look_up(node.host)  # all at the same time
+            RESOLVER.look_up(node.host)  # start all lookups concurrently
     found = {node.name: RESOLVER.find(node.host) for node in config.nodes}
     here = [name for name, addresses in found.items() if any(_is_own(each, own) for each in addresses)]
     if len(here) == len(config.nodes):
@@ -44,7 +44,7 @@ def node_of_this_machine(config: ClusterConfig) -> str | None:
 
 
 def has_moved(before: NodeConfig, now: NodeConfig) -> bool:
-    """Whether the host of a node was another one `before`, and only the present one is this machine."""
+    """Whether a node's `host` has changed, and only the new one is an address of this machine."""
     if before.host == now.host:
         return False
     own = _own_addresses()

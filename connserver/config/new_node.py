@@ -10,10 +10,10 @@ from connserver.util.addresses import is_wildcard
 
 
 def new_node(config: ClusterConfig, name: str, host: str, port: int | None, groups: int) -> NodeConfig:
-    """A node on this host with gateways like those of the first node. `groups`: how many there are now.
+    """Return a node on `host` with gateways like the first node's. `groups` is the current number of groups.
 
-    `port`: its `gossip_port`; by default the usual one or, if other nodes are on the same host, one behind
-    theirs.
+    `port` is its `gossip_port`. The default is the standard port or, if the host has other nodes, the port
+    after theirs.
     """
     first = config.nodes[0]
     neighbours = [node for node in config.nodes if node.host == host]

@@ -1,4 +1,4 @@
-"""Changes the text of a cluster.toml for other nodes. All other lines stay. Pure."""
+"""Edits the `[[nodes]]` tables in the text of a cluster.toml, preserving all other lines. Pure."""
 
 from __future__ import annotations
 
@@ -16,16 +16,16 @@ LEAVING_KEY: Final = re.compile(r"""\s*["']?leaving["']?\s*=""")
 
 
 def with_node(text: str, node: NodeConfig) -> str:
-    """The text with a table for this node behind the others."""
+    """Append a table for this node after the existing ones."""
     names = names_of(text)
-    if not names:  # the file has the only node by default
+    if not names:  # the default node must be written out before another is added
         text, names = _inserted(text, len(text.splitlines()), _table(ONE_NODE[0])), [ONE_NODE[0].name]
     _, end = _lines(text, len(names) - 1)
     return _checked(_inserted(text, end, _table(node)), [*names, node.name])
 
 
 def with_groups(text: str, groups: int) -> str:
-    """The text with the number of partition groups, unless it has one, or new machines take the same one."""
+    """Add `partition_groups`, unless it is set already or equals the default that new machines assume."""
     document = tomllib.loads(text)
     if "partition_groups" in document.get("cluster", {}) or groups == ClusterSection().partition_groups:
         return text
@@ -38,7 +38,7 @@ def with_groups(text: str, groups: int) -> str:
 
 
 def with_leaving(text: str, name: str) -> str:
-    """The text with `leaving = true` in the table of this node."""
+    """Set `leaving = true` in this node's table."""
     names = names_of(text)
     begin, end = _lines(text, names.index(name))
     lines = text.splitlines(keepends=True)
@@ -48,7 +48,7 @@ def with_leaving(text: str, name: str) -> str:
 
 
 def without_node(text: str, name: str) -> str:
-    """The text without the table of this node, and without the comment right above that."""
+    """Remove this node's table and the comment directly above it."""
     names = names_of(text)
     begin, end = _lines(text, names.index(name))
     lines = text.splitlines(keepends=True)
@@ -61,7 +61,7 @@ def without_node(text: str, name: str) -> str:
 
 
 def names_of(text: str) -> list[str]:
-    """The names in the tables of nodes."""
+    """Return the names in the `[[nodes]]` tables."""
     return [str(table["name"]) for table in tomllib.loads(text).get("nodes", ())]
 
 

@@ -1,8 +1,8 @@
-"""The TCP ports on which other machines connect to the processes of a node.
+"""Assigns the TCP ports on which other machines connect to a node's processes.
 
-These are `gossip_port`, the next one, and one for the worker of each partition group. All processes compute
-them from cluster.toml alone, and no two nodes on the same machine get the same one. A group keeps its ports
-when later ones are made by divisions.
+A node uses `gossip_port`, the next port, and one port for each partition group's worker. Every process
+computes them from cluster.toml alone, and two nodes on one machine never get the same port. A group keeps its
+ports when splits add more groups.
 """
 
 from __future__ import annotations
@@ -18,12 +18,12 @@ LOWEST, HIGHEST = 1_024, 65_535
 
 
 def worker_ports(config: ClusterConfig, node: str, groups: int = 0) -> tuple[int, ...]:
-    """The port of each partition group's worker, by the number of the group.
+    """Return the worker port of each partition group, indexed by group.
 
-    `groups`: how many there are after divisions; by default those with which the cluster begins. Their ports
-    follow the gossip ports, and then come those of later groups. Skipped are the ports of gateways, and those
-    of other nodes with another `gossip_port`, because these nodes can be on the same machine; nodes with the
-    same one cannot. If too few ports are left, the last groups have none.
+    `groups` is the number of groups including splits, by default the initial number. The initial groups'
+    ports follow the gossip ports, and later groups come after them. Gateway ports are skipped, and so are the
+    ports of nodes with a different `gossip_port`, which may share this machine; nodes with the same one
+    cannot. If the ports run out, the last groups get none.
     """
     own = config.node(node).gossip_port
     starts = sorted({each.gossip_port for each in config.nodes})
@@ -48,7 +48,7 @@ def node_ports(config: ClusterConfig, node: str, groups: int = 0) -> list[int]:
 
 
 def ranges(ports: Iterable[int]) -> str:
-    """Ascending port numbers as text, such as `9400-9405, 9500`."""
+    """Format ascending port numbers as ranges, such as `9400-9405, 9500`."""
     found: list[list[int]] = []
     for port in ports:
         if found and port == found[-1][1] + 1:

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from tree_sitter import Node
 
 SYNTAX_FAULTS: Final = 20
-"""Syntax errors reported of one file."""
+"""The maximum number of syntax errors reported per file."""
 
 Where = tuple[str | int, ...]
 """The path of a value in a document: keys and list indices, outermost first."""
@@ -75,13 +75,13 @@ def _read_around(text: str, error: tomllib.TOMLDecodeError) -> Reading:
 
 
 def _lookalike(line: str) -> str:
-    """A hint at a character from a web page or word processor that looks like one of TOML, or ""."""
+    """Return a hint if the line has a typographic quote or space, as pasted from a web page; else ""."""
     found = _LOOKALIKE.search(line)
     return f"; it contains {found[0]!a}, which only looks like a plain blank or quote" if found else ""
 
 
 def _stands_alone(line: str) -> bool:
-    """Whether the lines after this one mean the same without it: it is no header and opens no bracket."""
+    """Whether removing this line keeps the meaning of later lines: it is no header and opens nothing."""
     opened = sum(line.count(char) for char in "[{") - sum(line.count(char) for char in "]}")
     return not line.lstrip().startswith("[") and opened == 0 and '"""' not in line and "'''" not in line
 
@@ -128,7 +128,7 @@ class Positions:
         return 1
 
     def tables(self, name: str) -> list[tuple[int, int]]:
-        """For each `[[name]]` its line, and the one after its last key, counted from 0."""
+        """Return the zero-based line range of each `[[name]]`, from its header to just past its last key."""
         return [
             (
                 node.start_point[0],

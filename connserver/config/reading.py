@@ -32,8 +32,9 @@ class Problem:
 
 
 class Unusable(Exception):
-    """A key does not accept its value. In a list, `at` is the index of the wrong item, and `more` has the
-    errors of other items."""
+    """A value is invalid for its key. In a list, `at` is the item's index, and `more` holds other items'
+    errors.
+    """
 
     def __init__(self, message: str, at: Where = ()) -> None:
         super().__init__(message)
@@ -47,7 +48,7 @@ class Reader:
 
     base: Path
     whole: bool = True
-    """False if some lines had syntax errors: then missing keys are not reported, as they may be there."""
+    """False after a syntax error. Missing keys are then not reported, as they may be on the broken lines."""
     problems: list[Problem] = field(default_factory=list)
     faulty: set[str] = field(default_factory=set)
     """Sections and keys (`auth.provider`) with a fault; checks that read them are skipped."""
@@ -199,7 +200,7 @@ def nearest(word: str, known: list[str], cutoff: float = 0.6) -> list[str]:
 
 
 def shown(value: Any) -> str:
-    """A value as in TOML, shortened for a message."""
+    """Format a value as TOML, shortened for a message."""
     text = (
         str(value).lower()
         if isinstance(value, bool)

@@ -1,8 +1,8 @@
 """The settings of cluster.toml: one frozen dataclass per section, with defaults and ranges.
 
-Each key is defined only here (`[limits]` in `connserver.limits.Limits`): the reader, its "did you mean", the
-digest and the test of the shipped cluster.toml derive from these classes. The last word of a key is its
-unit. Each says with `rolling`, `stopped` or metadata how it can change (`changes`).
+Each key is defined only here (`[limits]` in `connserver.limits.Limits`). The reader, its "did you mean"
+hints, the digest and the test of the shipped cluster.toml all derive from these classes. A key's last word is
+its unit. `rolling`, `stopped` or field metadata declare how a key can change (see `changes`).
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ class Range:
 
 @dataclass(frozen=True, slots=True)
 class Form:
-    """The form of a string: a test, and its description for messages."""
+    """A string format: a predicate, and its description for error messages."""
 
     accepts: Callable[[str], object]
     words: str
@@ -71,7 +71,7 @@ FILE_HEADER: Final = Form(
 
 
 def _is_jwks(text: str) -> bool:
-    """An address must be https, except on this machine, because anyone in between could replace the keys."""
+    """Accept a path or an https URL. Plain http only on loopback: an attacker could replace the keys."""
     if "://" not in text:
         return text.isprintable()
 
@@ -143,8 +143,10 @@ class ClusterSection:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeConfig:
-    """One `[[nodes]]`: a gossip process, its workers and its gateways. `leaving`: it gives its groups to the
-    others and gets none."""
+    """One `[[nodes]]` table: a gossip process with its workers and gateways.
+
+    A `leaving` node hands its groups to the other nodes and receives no new ones.
+    """
 
     name: Annotated[str, NAME] = field(metadata=ROLLING)
     host: Annotated[str, HOST] = rolling("127.0.0.1")
@@ -175,7 +177,7 @@ class GatewayConfig:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ReplicationConfig:
-    """`[replication]`: when an entry is committed, and when a silent node is taken for crashed.
+    """`[replication]`: when an entry is committed, and when a silent node is suspected to have crashed.
 
     Heartbeats are sent at least three times in `suspicion_ms`, whatever `heartbeat_ms` says.
     """
@@ -195,9 +197,12 @@ class ReplicationConfig:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StorageConfig:
-    """`[storage]`: where PostgreSQL is. An empty `dsn` means the embedded one. If `dsn_file` is set, `dsn` is
-    the content of that file. `idle_s`: the cluster disconnects after so long without changes; 0: never.
-    `history_days`: how long it is kept who has changed what; 0: not at all."""
+    """`[storage]`: the PostgreSQL database.
+
+    An empty `dsn` selects the embedded server. If `dsn_file` is set, `dsn` holds that file's content. The
+    cluster disconnects after `idle_s` without changes (0: never). `history_days` is the retention of the
+    change history (0: disabled).
+    """
 
     dsn: str = field(default="", repr=False, metadata=STOPPED)
     dsn_file: Path | None = rolling(None)
@@ -208,9 +213,10 @@ class StorageConfig:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AuthConfig:
-    """`[auth]`: how logins are checked, and how long sessions last. 0 in `session_max_age_s`: for ever.
+    """`[auth]`: how logins are verified, and how long sessions last (`session_max_age_s` 0: forever).
 
-    `jwks` is an address: if the file has a path there, `load_cluster` makes it the `secret_file`."""
+    `jwks` is always a URL here: `load_cluster` moves a path to `secret_file`.
+    """
 
     provider: Literal["anonymous", "hmac", "jwt", "plugin"] = rolling("anonymous")
     allow_anonymous: bool = rolling(False)
@@ -229,10 +235,10 @@ class AuthConfig:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RoomsConfig:
-    """`[rooms]`: rooms that no plugin has declared as a kind.
+    """`[rooms]`: rooms whose kind no plugin declares.
 
-    `open`: clients can join them and speak there; otherwise only the plugins decide that. `idle_s`: how long
-    an empty one keeps its history and its count of events.
+    If `open`, clients can join them and send messages; otherwise only plugins decide that. An empty room
+    keeps its history and event count for `idle_s`.
     """
 
     open: bool = rolling(True)
@@ -288,11 +294,12 @@ class SecretFiles:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LocalConfig:
-    """The settings of this host only, from local.toml, `CS_…` variables and flags.
+    """This host's own settings, from local.toml, `CS_…` variables and flags.
 
-    `open_login`: who sends no credentials logs in under any name. `lag_ms`: the round-trip delay that
-    gateways add. Only `cs-cluster dev` sets these two. `replaced`: the settings of cluster.toml that this
-    host has replaced, such as `log.level`, with their values there."""
+    Only `cs-cluster dev` sets `open_login` (a client without credentials can log in under any name) and
+    `lag_ms` (the round-trip delay that gateways add). `replaced` lists the settings that this host overrides,
+    such as `log.level`, with their values in cluster.toml.
+    """
 
     node: str | None = stopped(None)
     state_dir: Path = stopped(Path("/var/lib/connserver"))
@@ -339,7 +346,7 @@ class ClusterConfig:
 
     @property
     def groups(self) -> Groups:
-        """The partition groups with which the cluster begins."""
+        """The cluster's initial partition groups."""
         return even_groups(self.cluster.partition_groups)
 
     @property
@@ -351,7 +358,7 @@ class ClusterConfig:
 
     @property
     def digest(self) -> str:
-        """A hash (32 hex digits) of the settings that say which cluster a node belongs to."""
+        """A hash (32 hex digits) of the settings that identify the cluster."""
         fixed = [self._canonical(getattr(self, name), only=Change.STOPPED) for name in CLUSTER_SECTIONS]
         return _hash(repr(fixed))
 
@@ -366,9 +373,9 @@ class ClusterConfig:
         return {name: _hash(self._canonical(getattr(self, name))) for name in SHARED_SECTIONS}
 
     def _canonical(self, value: Any, only: Change | None = None) -> str:
-        """The same text for equal values; `only`: of the settings that change in this way.
+        """Return a canonical string for hashing. `only` restricts it to settings of that change class.
 
-        Settings that have their default are left out, so that a release that adds one has the same hashes.
+        Defaults are omitted, so that a release that adds a setting computes the same hashes.
         """
         if isinstance(value, tuple):
             return f"[{','.join(filter(None, (self._canonical(item, only) for item in value)))}]"
@@ -395,7 +402,7 @@ SHARED_SECTIONS: Final = (
     "plugins",
 )
 CLUSTER_SECTIONS: Final = ("cluster", "storage")
-"""Those with settings that say which cluster a node belongs to."""
+"""The sections with settings that identify the cluster."""
 HOST_KEYS: Final = frozenset({"tls_certificate_file", "tls_key_file", "secret_file", "dsn_file"})
 STATIC_FILE_KEYS: Final = frozenset({"files", "fallback_page", "file_headers"})
 """Shared, but not hashed. A gateway that joins from another machine serves no files, and restarts whenever
@@ -424,7 +431,7 @@ OTHER_LIMIT: Final = Range(1, 1 << 31)
 
 
 def settings_of(sections: Mapping[str, str]) -> str:
-    """A hash of all settings that can be equal on all nodes, made of those of their sections."""
+    """Combine the section digests into one hash of all shared settings."""
     return _hash(repr(sorted(sections.items())))
 
 

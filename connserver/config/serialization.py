@@ -1,4 +1,4 @@
-"""Writes a checked configuration as text, in which the supervisor gives it to the processes it starts.
+"""Serializes a validated configuration, which the supervisor passes to the processes that it starts.
 
 Invariant: all processes of a node run with the same configuration. Changes of the files take effect with
 `cs-cluster apply`, or at the next `up`.
@@ -20,14 +20,13 @@ def to_text(config: ClusterConfig) -> str:
 
 
 def from_text(text: str) -> ClusterConfig:
-    """The configuration that `to_text` was given, also in another release: settings that this one does not
-    know are left out, and those that the other did not know have their default."""
+    """Parse the output of `to_text`, from any release. Unknown keys are ignored, and missing ones default."""
     config: ClusterConfig = _build(ClusterConfig, json.loads(text))
     return config
 
 
 def without_secrets(config: ClusterConfig) -> ClusterConfig:
-    """Without a DSN that was read from a file, as it may contain a password."""
+    """Return the configuration without a DSN read from a file, which may contain a password."""
     if config.storage.dsn_file is None:
         return config
     return replace(config, storage=replace(config.storage, dsn=""))

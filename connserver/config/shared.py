@@ -1,10 +1,10 @@
-"""The settings that all nodes of a cluster share, as one text: a cluster.toml in JSON.
+"""Serializes the settings that all nodes share: the structure of cluster.toml as one JSON string.
 
-Each host uses this text together with settings of its own: local.toml, the paths of secret files, and the
-folder of cluster.toml, in which the paths of plugins begin. Not in it: what says which cluster this is, and
-the DSN, which can contain a password.
+Each host combines this string with its own settings: local.toml, the paths of secret files, and the directory
+of cluster.toml, which plugin paths are relative to. The cluster's identity is not included, nor is the DSN,
+which may contain a password.
 
-Settings that have their default are left out, and unknown ones are ignored, so two releases can share it.
+Defaults are omitted and unknown keys are ignored, so that two releases can exchange the string.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ NOT_SHARED: Final = frozenset({"file", "local"})
 
 
 def shared_text(config: ClusterConfig) -> str:
-    """The shared settings of this configuration. Equal texts mean equal settings."""
+    """Serialize a configuration's shared settings. Equal strings mean equal settings."""
     for key, value in config.local.replaced:
         config = _with(config, key, value)
     document = {name: _document(config, section, getattr(config, name)) for name, section in _sections()}
@@ -33,7 +33,7 @@ def shared_text(config: ClusterConfig) -> str:
 
 
 def with_shared(config: ClusterConfig, text: str) -> ClusterConfig:
-    """The configuration of this host with other shared settings. ValueError if the text has none."""
+    """Return this host's configuration with the shared settings in `text`. Raises ValueError if invalid."""
     try:
         document = json.loads(text)
         hints = get_type_hints(ClusterConfig)
@@ -61,23 +61,23 @@ def with_shared(config: ClusterConfig, text: str) -> ClusterConfig:
 
 
 def changes(old: str, new: str) -> list[Difference]:
-    """The settings in which two such texts differ."""
+    """Return the differences between two serialized settings."""
     return differences(with_shared(ClusterConfig(), old), with_shared(ClusterConfig(), new))
 
 
 def nodes_in(text: str) -> tuple[str, ...]:
-    """The names of the nodes in such a text."""
+    """Return the node names in serialized settings."""
     return tuple(node["name"] for node in json.loads(text)["nodes"]) if text else ()
 
 
 def address_in(text: str, name: str) -> tuple[str | None, int | None] | None:
-    """The `host` and `gossip_port` of a node as such a text has them; None if it does not name the node."""
+    """Return a node's `host` and `gossip_port` in serialized settings, or None if it is not listed."""
     nodes = json.loads(text)["nodes"] if text else ()
     return next(((node.get("host"), node.get("gossip_port")) for node in nodes if node["name"] == name), None)
 
 
 def leaving_in(text: str) -> frozenset[str]:
-    """The nodes in such a text that must give away their groups."""
+    """Return the nodes in serialized settings that must hand off their groups."""
     return (
         frozenset(node["name"] for node in json.loads(text)["nodes"] if node.get("leaving"))
         if text
@@ -86,17 +86,17 @@ def leaving_in(text: str) -> frozenset[str]:
 
 
 def holders_in(text: str) -> frozenset[str]:
-    """The nodes in such a text that may have groups."""
+    """Return the nodes in serialized settings that may host groups."""
     return frozenset(nodes_in(text)) - leaving_in(text)
 
 
 def read_at_start(config: ClusterConfig) -> str:
-    """The shared settings without those that a running node follows."""
+    """Serialize only the shared settings that take a restart to apply."""
     return shared_text(replace(config, nodes=tuple(replace(node, leaving=False) for node in config.nodes)))
 
 
 def digest_of(text: str) -> str:
-    """Names a text of shared settings: 16 hex digits."""
+    """Return a hash of serialized settings, as 16 hex digits."""
     return blake2b(text.encode(), digest_size=8, person=b"connserver").hexdigest()
 
 
@@ -110,7 +110,7 @@ def _is_shared(section: Field[Any], item: Field[Any]) -> bool:
 
 
 def _document(config: ClusterConfig, section: Field[Any], value: Any) -> Any:
-    """A section as in cluster.toml, or the tables of one."""
+    """Convert a section, or a list of tables, to its form in cluster.toml."""
     if isinstance(value, tuple):
         return [_document(config, section, table) for table in value]
     shared = [item for item in fields(value) if _is_shared(section, item)]
@@ -119,7 +119,7 @@ def _document(config: ClusterConfig, section: Field[Any], value: Any) -> Any:
 
 
 def _written(config: ClusterConfig, value: Any) -> Any:
-    """A value as in cluster.toml."""
+    """Convert a value to its form in cluster.toml."""
     if isinstance(value, tuple):
         return [_written(config, item) for item in value]
     if isinstance(value, Path) and value.is_relative_to(config.file.parent):
@@ -128,7 +128,7 @@ def _written(config: ClusterConfig, value: Any) -> Any:
 
 
 def _known(hint: Any, document: Any) -> Any:
-    """Without the settings of a later release."""
+    """Drop the keys that only a later release knows."""
     if isinstance(document, list):
         return [_known(get_args(hint)[0], table) for table in document]
     names = {item.name for item in fields(hint)}

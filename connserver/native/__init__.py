@@ -1,5 +1,5 @@
-"""Plugins in C++: the C interface, its C++ wrapper, the sources of the host, and the compilation of both.
+"""Native plugins: the C interface, its C++ wrapper, the host library's sources, and their compilation.
 
-The host is a small library between Python and plugins. It is compiled when it is first needed on a machine,
-and kept in the user's cache folder. So only users of plugins in C++ need a compiler; Python.h is not needed.
+The host is a small library between Python and the plugins. It is compiled on first use and cached in the
+user's cache directory, so only users of native plugins need a compiler. Python.h is not required.
 """

@@ -1,8 +1,8 @@
-"""Finds a compiler, and compiles plugins in C++ and the host that loads them.
+"""Finds a compiler, and compiles C++ plugins and the host library that loads them.
 
-Invariants: commands are lists of arguments and never pass through a shell. A library gets its name only when
-it is complete, so a worker never loads a part of one. The host is loaded only from a folder that no other
-user can write to.
+Invariants: commands are argument lists and never pass through a shell. A library is renamed into place only
+when it is complete, so a worker never loads a partial one. The host is loaded only from a directory that no
+other user can write to.
 """
 
 from __future__ import annotations
@@ -165,7 +165,7 @@ def host_library() -> Path:
     except PluginLoadError as error:
         raise PluginLoadError(f"plugins in C++ need a C compiler once, to build {library}: {error}") from None
     with _locked(folder / "lock"):
-        if not library.is_file():
+        if not library.is_file():  # another worker may have built it while this one waited for the lock
             sources = [os.fspath(HERE / name) for name in HOST_SOURCES]
             _compile([*compiler.command, *HOST_FLAGS, *sources, "-ldl"], library)
     return library
@@ -177,8 +177,10 @@ def _require_linux() -> None:
 
 
 def cache_folder() -> Path:
-    """The folder for the compiled host, created if missing: $CS_NATIVE_CACHE, else `connserver` in
-    $XDG_CACHE_HOME or ~/.cache. PluginLoadError if other users can write to it.
+    """Return the directory for the compiled host, creating it if necessary.
+
+    It is $CS_NATIVE_CACHE, or `connserver` in $XDG_CACHE_HOME or ~/.cache. Raises PluginLoadError if other
+    users can write to it.
     """
     given = os.environ.get("CS_NATIVE_CACHE")
     folder = Path(given) if given else _user_cache() / "connserver"
@@ -205,7 +207,7 @@ def _user_cache() -> Path:
 
 
 def _fingerprint() -> str:
-    """A hash of all that the compiled host depends on: sources, compiler flags, processor and libc."""
+    """Hash everything that the compiled host depends on: sources, flags, CPU architecture and libc."""
     digest = hashlib.sha256(f"{platform.machine()} {platform.libc_ver()} {HOST_FLAGS}".encode())
     for name in (*HOST_SOURCES, *HOST_HEADERS):
         digest.update((HERE / name).read_bytes())
@@ -232,7 +234,7 @@ def _compile(command: list[str], library: Path) -> str:
 
 
 def _run(command: list[str], building: Path | None) -> str:
-    """The output of a command; PluginLoadError with the output if it fails. `building`: for the error."""
+    """Run a command and return its output, or raise PluginLoadError with it. `building` names the target."""
     purpose = f" while it built {building}" if building else ""
     try:
         done = subprocess.run(

@@ -83,7 +83,7 @@ static PyObject *run_method(PyObject *self, PyObject *const *given, Py_ssize_t c
 typedef PyObject *(*fast_function)(PyObject *, PyObject *const *, Py_ssize_t);
 
 static PyCFunction as_function(fast_function function) {
-    /* PyMethodDef stores functions of METH_FASTCALL under the type of ordinary ones */
+    /* PyMethodDef declares METH_FASTCALL functions as PyCFunction, hence the cast */
     union {
         fast_function fast;
         PyCFunction usual;
@@ -106,7 +106,7 @@ PyObject *method_function(const struct method *method) {
 typedef const cs_plugin *(*entry_point)(const cs_host *);
 
 /* open(path, operations): load a library, and return the tuple of read_plugin. The library is never unloaded,
- * because its table points into it, and it can have threads; only a refused one is. */
+ * because its table points into it, and it can have threads; only a rejected library is unloaded. */
 static PyObject *open_library(PyObject *self, PyObject *const *given, Py_ssize_t count) {
     (void)self;
     if (count != 2) {

@@ -6,11 +6,11 @@
  * connserver.hpp instead.
  *
  * Rules:
- *   - Values are passed as MessagePack: nil, booleans, integers within +-(2^53-1), float64, UTF-8 text,
- *     bytes, arrays, and maps whose keys are text. Extension types are refused.
- *   - A method call is one transaction over one partition. If it returns anything but CS_OK, or if a function
- *     of the host failed during the call, it changes and sends nothing.
- *   - After a function of the host has failed, all others return CS_FAILED for the rest of the call, and the
+ *   - Values are passed as MessagePack: nil, booleans, integers within +-(2^53-1), float64, UTF-8 strings,
+ *     bytes, arrays, and maps with string keys. Extension types are refused.
+ *   - A method call is one transaction over one partition. If it returns anything but CS_OK, or if a host
+ *     function failed during the call, its changes and messages are discarded.
+ *   - After a host function has failed, all others return CS_FAILED for the rest of the call, and the
  *     call fails with the first error, whatever the method returns.
  *   - A cs_context is valid only on the thread of its call, and until the call returns. The same holds for
  *     views that the host returns and for memory from `alloc`. The plugin's tables, and everything that they
@@ -39,7 +39,7 @@ extern "C" {
 
 /* --- values ------------------------------------------------------------------------------------------- */
 
-/* Bytes that the receiver must not free. Text is UTF-8 and need not end with a NUL. */
+/* Bytes that the receiver must not free. Strings are UTF-8 and need not be NUL-terminated. */
 typedef struct cs_view {
     const void *data;
     size_t size;
@@ -52,7 +52,7 @@ enum {
     CS_OK = 0,
     CS_NONE = 1,    /* from `get`: the object does not exist; not an error */
     CS_REFUSED = 2, /* from a method: the request is refused; call `refuse` first */
-    CS_FAILED = 3   /* from a method: it failed; call `fail` first. From the host: the call failed; return */
+    CS_FAILED = 3   /* from a method: it failed; call `fail` first. From the host: return at once */
 };
 
 enum { CS_DEBUG = 0, CS_INFO = 1, CS_WARNING = 2, CS_ERROR = 3 };
@@ -65,7 +65,7 @@ typedef struct cs_object {
     cs_view fields;
 } cs_object;
 
-/* Facts about a call, as `about` returns them. Set `size` to sizeof(cs_about) first. */
+/* Information about a call, as `about` returns them. Set `size` to sizeof(cs_about) first. */
 typedef struct cs_about {
     uint32_t size;
     uint32_t partition;
@@ -74,12 +74,12 @@ typedef struct cs_about {
     uint64_t user;     /* the user object of the calling client; 0 without a client, for example in a timer */
     uint64_t session;  /* the session of the calling client, or 0 */
     cs_view user_name;
-    cs_view roles;     /* an array of text */
+    cs_view roles;     /* an array of strings */
 } cs_about;
 
 /* --- functions of the host ------------------------------------------------------------------------------ */
 
-/* Every function returns CS_OK or CS_FAILED, `get` also CS_NONE. Ids of objects have 64 bits and are not 0. */
+/* Every function returns CS_OK or CS_FAILED, `get` also CS_NONE. Object ids are nonzero 64-bit integers. */
 typedef struct cs_host {
     uint32_t size;
     uint32_t abi;
@@ -92,7 +92,7 @@ typedef struct cs_host {
     int32_t (*create)(cs_context *context, cs_view kind, cs_view name, cs_view fields, uint64_t *oid);
     int32_t (*remove)(cs_context *context, uint64_t oid);
 
-    /* many objects with one call, for example in a periodic method */
+    /* batch operations, for example in a periodic method */
     /* Get the objects of a kind whose fields have the values in `match` (a map, or empty).
      * `objects`: an array of [oid, name, fields]. */
     int32_t (*where)(cs_context *context, cs_view kind, cs_view match, cs_view *objects);
@@ -125,7 +125,7 @@ typedef struct cs_host {
     int32_t (*tell)(cs_context *context, uint64_t user, cs_view event, cs_view fields);
     /* Send the event room.message to all members of a room. */
     int32_t (*room_send)(cs_context *context, cs_view room, cs_view fields);
-    /* Set a volatile value of the calling user in a room. `value`: nil removes it. `at`: its place as two
+    /* Set a volatile value of the calling user in a room. `value`: nil removes it. `at`: its position as two
      * numbers, or NULL. */
     int32_t (*room_update)(cs_context *context, cs_view room, cs_view key, cs_view value, const double *at);
     int32_t (*room_join)(cs_context *context, cs_view room, uint64_t user);
@@ -140,27 +140,27 @@ typedef struct cs_host {
     /* Write a line to the log at once, even if the call fails later. `facts`: a map, or empty. */
     int32_t (*log)(cs_context *context, int32_t level, cs_view text, cs_view facts);
     int32_t (*about)(cs_context *context, cs_about *about);
-    /* Get a random number from 0 to 1. A test that runs again gets the same ones. */
+    /* Get a random number from 0 to 1. The sequence is reproducible in tests. */
     int32_t (*random)(cs_context *context, double *number);
     /* Memory that is freed when the call ends; at most 64 MiB per call. If it fails, it returns NULL, and the
      * call fails. */
     void *(*alloc)(cs_context *context, size_t size);
 
-    /* Functions of later versions. Check with `size` of this table that the host has them. */
-    /* Limit the volatile values with a place that the calling session receives to those within `radius` of
-     * `center` (two numbers); NULL removes the limit. Fails if the method was not called by a client. */
+    /* Added in later versions. Check this table's `size` before calling them. */
+    /* Set the calling session's area of interest: it receives positioned volatile values only within `radius`
+     * of `center` (two numbers). NULL removes the limit. Fails unless a client called the method. */
     int32_t (*view_set)(cs_context *context, const double *center, double radius);
 } cs_host;
 
 /* --- declarations of a plugin --------------------------------------------------------------------------- */
 
 /* The `type` of a field or argument is one of: text, integer, number, boolean, bytes, reference, any,
- * "list of T", "map of T", "T or null". The value of a reference is text of 16 hex digits. */
+ * "list of T", "map of T", "T or null". The value of a reference is a string of 16 hex digits. */
 
 enum {
-    CS_TRANSIENT = 1, /* not in the log: cheap to change, but up to half a second old after a failover */
-    CS_INDEX = 2,     /* `where` finds objects by this field fast */
-    CS_UNIQUE = 4     /* the values of all objects of the kind in one partition must differ */
+    CS_TRANSIENT = 1, /* not logged on every change: cheap, but up to half a second stale after a failover */
+    CS_INDEX = 2,     /* indexed for `where` */
+    CS_UNIQUE = 4     /* unique among the objects of this kind in a partition */
 };
 
 typedef struct cs_field {
@@ -192,8 +192,8 @@ enum {
     CS_INTERNAL = 2,  /* called by plugins and timers; its name has no dot, and callers use "plugin.name" */
     CS_EVERY = 3,     /* runs periodically in each partition that has objects of `kind`; `me` is 0 */
     CS_ON_JOIN = 4,   /* runs on the user object after a session of the user began */
-    CS_ON_LEAVE = 5,  /* the same after a logout or a kick by an operator */
-    CS_ON_EXPIRE = 6  /* the same after a lost session was not resumed in time */
+    CS_ON_LEAVE = 5,  /* runs on the user object after a logout or a kick by an operator */
+    CS_ON_EXPIRE = 6  /* runs on the user object after a lost session was not resumed in time */
 };
 
 enum {
@@ -215,15 +215,15 @@ typedef struct cs_method {
                          or NULL: of any kind of the plugin */
     const cs_argument *arguments;
     const char *const *roles; /* CS_CLIENT: the client needs one of them; ends with NULL. NULL: needs none */
-    double rate_hz;   /* CS_CLIENT: most calls per second and user, 0: no limit. CS_EVERY: runs per second */
+    double rate_hz;   /* CS_CLIENT: rate limit per user, 0 for none. CS_EVERY: the tick rate */
     cs_view where;    /* CS_EVERY: only objects with these indexed fields count; a map, or empty */
     cs_run run;
     void *data;       /* passed to `run` */
 } cs_method;
 
 /* Converts an object's fields from schema to-1 to schema `to`, or from to+1 if `down` is 1. `run` gets the
- * array [fields] and must pass the new fields to `reply`. Of the host, it can call only `reply`, `fail` and
- * `alloc`. */
+ * array [fields] and must pass the new fields to `reply`. The only host functions it may call are `reply`,
+ * `fail` and `alloc`. */
 typedef struct cs_migration {
     uint32_t size;
     uint32_t to;
@@ -238,12 +238,12 @@ enum {
     CS_CLOSED = 1 /* clients cannot join by themselves; `room_join` lets a user in */
 };
 
-/* A kind of room, in which only plugins send and update anything. The rooms "arena" and "arena:…" are of the
+/* A kind of room in which only plugins can send and update. The rooms "arena" and "arena:…" are of the
  * kind "arena". */
 typedef struct cs_room {
     uint32_t size;
     uint32_t flags;
-    const char *name; /* of no other kind of room or object in the plugin */
+    const char *name; /* unique among the plugin's room kinds and object kinds */
 } cs_room;
 
 typedef struct cs_plugin {
@@ -253,13 +253,13 @@ typedef struct cs_plugin {
     uint32_t kind_count;
     uint32_t method_count;
     uint32_t migration_count;
-    const char *name;    /* the same as in plugin.toml */
-    const char *version; /* the same as in plugin.toml */
+    const char *name;    /* must match plugin.toml */
+    const char *version; /* must match plugin.toml */
     const cs_kind *kinds;
     const cs_method *methods;
     const cs_migration *migrations;
 
-    /* Members of later versions. The host reads them if `size` includes them. */
+    /* Added in later versions. The host reads them only if `size` includes them. */
     const cs_room *rooms;
     uint32_t room_count;
     uint32_t reserved;

@@ -43,7 +43,7 @@ public:
         : host_(host), raw_(raw), me_(me), plugin_(plugin) {}
     Context(const Context &) = delete;
 
-    // facts about the call
+    // information about the call
     std::uint64_t me() const { return me_; }
     double now() { return about().now; }
     double dt() { return about().dt; }
@@ -55,7 +55,7 @@ public:
         Reader reader(about().roles);
         return Type<std::vector<std::string>>::read(reader);
     }
-    /// A random number. A test that runs again gets the same ones.
+    /// A random number. The sequence is reproducible in tests.
     double uniform(double from, double to) {
         double number = 0;
         check(host_.random(raw_, &number));
@@ -155,13 +155,13 @@ public:
         check(host_.tell(raw_, user.oid, view(event), packed.view()));
     }
     Room room(const std::string &name);
-    /// Limit the volatile values with a place (`Room::update` with x and y) that the calling session receives
-    /// to those within this circle.
+    /// Set the calling session's area of interest: it receives positioned volatile values (`Room::update`
+    /// with x and y) only within this circle.
     void set_view(double x, double y, double radius) {
         const double center[2] = {x, y};
         set_view(center, radius);
     }
-    /// Remove this limit.
+    /// Remove the calling session's area of interest.
     void clear_view() { set_view(nullptr, 0); }
     /// Run an internal method on an object of this partition later. Replaces the object's timer of the same
     /// name. Timers survive failovers.
@@ -254,15 +254,15 @@ private:
 class Room {
 public:
     Room(Context &context, std::string name) : context_(context), name_(std::move(name)) {}
-    /// Send the event room.message with these fields to all members, who receive all in one order.
+    /// Send the event room.message with these fields to all members, in the same order for everyone.
     void send(const Fields &fields) {
         Writer packed;
         write_fields(packed, fields);
         context_.check(context_.host().room_send(context_.raw(), view(name_), packed.view()));
     }
-    /// Set the volatile value `key` of the calling user, of which members receive the latest state.
+    /// Set the calling user's volatile value `key`. Members receive only its latest state.
     void update(const std::string &key, const Value &value) { update(key, value, nullptr); }
-    /// The same with a place; members with a view receive it only if the place is inside.
+    /// Set a volatile value with a position. A member with a view receives it only if it is inside the view.
     void update(const std::string &key, const Value &value, double x, double y) {
         const double at[2] = {x, y};
         update(key, value, at);

@@ -19,7 +19,7 @@ public:
     std::string code, reason;
 };
 
-/// A function of the host failed, and the call fails with its error. Do not catch this exception.
+/// A host function failed, and the call fails with its error. Do not catch this exception.
 struct HostFailed : std::exception {
     const char *what() const noexcept override { return "a function of the host failed"; }
 };
@@ -80,7 +80,7 @@ struct Reply {
     std::uint32_t call;
 };
 
-/// The result of a call, which its `then` gets. Return it to send the same reply as the called method.
+/// The result of a call, passed to its `then`. Return it to send the same reply as the called method.
 struct Result {
     bool ok = false;
     Value value;

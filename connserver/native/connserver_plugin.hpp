@@ -1,4 +1,4 @@
-// Part of connserver.hpp: declares a plugin, and makes the table that the host reads.
+// Part of connserver.hpp: declares a plugin, and builds the table that the host reads.
 //
 // The declared types of arguments and fields are derived from their C++ types when the library is loaded.
 #ifndef CONNSERVER_PLUGIN_HPP
@@ -188,13 +188,13 @@ public:
         fresh.fields(field);
     }
 
-    /// Declare a kind of room, in which only plugins send and update anything. `ctx.room("arena:red")` is of the
+    /// Declare a kind of room, in which only plugins can send and update. `ctx.room("arena:red")` is of the
     /// kind "arena". `CS_CLOSED`: clients cannot join by themselves, and `cs::Room::join` lets users in.
     void room(std::string name, std::uint32_t flags = 0) {
         room_table_.push_back({sizeof(cs_room), flags, texts_.emplace_back(std::move(name)).c_str()});
     }
 
-    /// Declare a method that clients call as "topic.action". `names`: of the function's arguments, in order.
+    /// Declare a method that clients call as "topic.action". `names`: the argument names, in order.
     template <class F, class... Names> Method &method(std::string name, F function, Names... names) {
         return add(CS_CLIENT, std::move(name), std::move(function), {Argument(names)...});
     }

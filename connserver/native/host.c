@@ -1,6 +1,6 @@
 /* The functions of cs_host: each checks the arguments from the plugin, and calls a Python function.
  *
- * Invariants: sizes, text and contexts from the plugin are checked. An error in one of these functions, also
+ * Invariants: sizes, strings and contexts from the plugin are checked. An error in one of these functions, also
  * from an expired time limit, fails the call, whatever the method returns.
  */
 #include "host.h"
@@ -56,7 +56,7 @@ static PyObject *number_of(uint64_t number) {
     return PyLong_FromUnsignedLongLong(number);
 }
 
-/* Call a Python function with the context and these arguments, whose references it takes. If an argument is
+/* Call a Python function with the context and these arguments, stealing their references. If an argument is
  * NULL, an exception must be set, and the call fails with it. */
 static PyObject *call_python(cs_context *context, enum operation operation, PyObject *const *given, int count) {
     PyObject *arguments = PyTuple_New(count + 1), *answer = NULL;
@@ -77,7 +77,7 @@ static PyObject *call_python(cs_context *context, enum operation operation, PyOb
     return answer;
 }
 
-/* The same for Python functions whose return value is not used. */
+/* Call a Python function and discard its return value. */
 static int32_t run_python(cs_context *context, enum operation operation, PyObject *const *given, int count) {
     PyObject *answer = call_python(context, operation, given, count);
     if (answer == NULL) return CS_FAILED;
@@ -95,7 +95,7 @@ static int32_t run_python(cs_context *context, enum operation operation, PyObjec
 
 /* --- from Python to C ----------------------------------------------------------------------------------- */
 
-/* Keep an object until the call ends, because views point into it. Takes the reference. */
+/* Keep an object until the call ends, because views point into it. Steals the reference. */
 static int keep(cs_context *context, PyObject *object) {
     if (context->kept == NULL) context->kept = PyList_New(0);
     int added = context->kept != NULL && PyList_Append(context->kept, object) == 0;
@@ -223,7 +223,7 @@ static int32_t host_refuse(cs_context *context, cs_view code, cs_view reason) {
 static int32_t host_fail(cs_context *context, cs_view text) {
     if (!usable(context)) return CS_FAILED;
     if (!view_fits(text)) return failed(context);
-    /* the text of a C++ exception need not be UTF-8, but the operator must see it */
+    /* the message of a C++ exception need not be UTF-8, but the operator must see it */
     PyObject *words = PyUnicode_DecodeUTF8(text.size ? text.data : "", (Py_ssize_t)text.size, "replace");
     if (words == NULL) return failed(context);
     replace(&context->failure, words);

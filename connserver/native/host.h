@@ -17,7 +17,7 @@
 #define MAX_MIGRATIONS 4096u
 #define MAX_ROOMS 1024u
 
-/* The Python functions that carry out the functions of cs_host: their positions in the tuple `operations`. */
+/* Indices into the tuple `operations` of the Python functions that implement cs_host. */
 enum operation {
     OP_GET,
     OP_PUT,
@@ -68,7 +68,7 @@ struct cs_context {
     uint32_t answering_call;
     PyObject *fields;  /* of ANSWER_FIELDS */
     PyObject *refusal; /* (code, reason) */
-    PyObject *failure; /* text */
+    PyObject *failure; /* str */
     PyObject *error_type, *error_value, *error_traceback;
     struct cs_context *outer;
 };

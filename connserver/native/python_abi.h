@@ -1,4 +1,4 @@
-/* The functions of Python that the host calls, all of the stable ABI of Python 3.11 and later.
+/* The Python C API functions that the host calls, all in the stable ABI of Python 3.11 and later.
  *
  * They are declared here, because Python.h is in a separate package that many machines with a compiler do not
  * have. On machines that have it, a test compiles both files together, so that the compiler compares them.

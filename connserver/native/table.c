@@ -1,6 +1,6 @@
 /* Converts a plugin's table into Python values.
  *
- * A table of another version or a damaged one is refused with a reason: sizes and counts are checked before the
+ * An incompatible or corrupt table is rejected with a reason: sizes and counts are checked before the
  * data behind them is read. Python checks names and types (partition/native/table.py).
  */
 #define _POSIX_C_SOURCE 200809L
@@ -13,7 +13,7 @@ static PyObject *refuse(const char *what, const char *why) {
     return PyErr_Format(PyExc_ValueError, "%s: %s", what, why);
 }
 
-/* Text as bytes, of at most MAX_TEXT_CHARS. With `may_be_null`, NULL is empty text. */
+/* A C string as bytes, at most MAX_TEXT_CHARS long. With `may_be_null`, NULL becomes empty bytes. */
 static PyObject *text(const char *what, const char *from, int may_be_null) {
     if (from == NULL) {
         return may_be_null ? PyBytes_FromStringAndSize("", 0) : refuse(what, "the text is NULL");
@@ -30,7 +30,7 @@ static PyObject *bytes(const char *what, cs_view view) {
     return PyBytes_FromStringAndSize(view.size ? view.data : "", (Py_ssize_t)view.size);
 }
 
-/* A tuple of these items, whose references it takes; NULL if one of them is NULL. */
+/* A tuple of these items, whose references it steals; NULL if one of them is NULL. */
 static PyObject *tuple(PyObject *const *items, int count) {
     PyObject *made = PyTuple_New(count);
     int complete = made != NULL;
@@ -50,7 +50,7 @@ static PyObject *number(uint32_t value) {
     return PyLong_FromUnsignedLongLong(value);
 }
 
-/* --- arrays of tables: each table begins with its size, which is also the distance to the next one --------- */
+/* --- arrays of tables: each table begins with its size, which is also the array's stride ------------------- */
 
 typedef PyObject *(*reader)(const void *item, PyObject *operations);
 

@@ -1,7 +1,9 @@
-"""PostgreSQL, in which committed objects are archived.
+"""Access to PostgreSQL, where committed objects are archived.
 
-`connection` connects to it, `schema` creates its tables, `ownership` lets only one cluster use them, `eras`
-and `ranges` are about partition groups in it. `world` and `kept_calls` find out from which moment a whole
-cluster can continue, and `backup_file` reads a backup. `embedded` runs the server that is used if no other
-one is configured, with `account`, `lock` and `orphans`. `programs` finds PostgreSQL, `fetch` downloads it.
+* The database: `connection`, `schema` with its `migrations`, and `tables`. `ownership` restricts it to one
+  cluster.
+* Its contents: `eras` and `ranges` per partition group, and `amounts`. `world` and `kept_calls` find a
+  consistent state for a recovery, and `backup_file` reads a backup.
+* The embedded server, used unless a DSN is configured: `embedded`, with `account`, `lock` and `orphans`.
+  `programs` finds PostgreSQL's binaries, and `fetch` downloads them.
 """

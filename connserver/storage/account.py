@@ -1,4 +1,4 @@
-"""The user account with which the embedded PostgreSQL runs.
+"""The operating system account that runs the embedded PostgreSQL.
 
 PostgreSQL refuses to run as root, so root starts it as the system account `connserver-pg`.
 """
@@ -22,16 +22,17 @@ from connserver.errors import StorageError
 ACCOUNT_NAME: Final = "connserver-pg"
 """The system account under which a root supervisor runs PostgreSQL."""
 ACCOUNT_TRIES: Final = 20
-"""Attempts to create the account, because another program can hold the lock of the user database."""
+"""Creating the account is retried, because another program may hold the lock on the user database."""
 ENVIRONMENT: Final = {"PATH": "/usr/local/bin:/usr/bin:/bin", "LC_ALL": "C", "TZ": "UTC"}
 """The environment of PostgreSQL's programs. They inherit no PG* variables and no secrets, and TZ saves initdb
 the search for the time zone."""
 
 
 class Account(Struct, frozen=True):
-    """The account that PostgreSQL runs as; `foreign`: not the account of this process.
+    """The account that PostgreSQL runs as.
 
-    `nameless`: /etc/passwd has no entry for it, as in containers that run under a number.
+    `foreign`: it differs from this process's account. `nameless`: it has no entry in /etc/passwd, as in a
+    container that runs under a numeric uid.
     """
 
     name: str
@@ -41,11 +42,11 @@ class Account(Struct, frozen=True):
     nameless: bool = False
 
     def drop(self) -> dict[str, Any]:
-        """The arguments with which `subprocess` starts a child as this account."""
+        """Return the `subprocess` arguments that start a child as this account."""
         return {"user": self.uid, "group": self.gid, "extra_groups": []} if self.foreign else {}
 
     def run(self, command: Sequence[str | Path]) -> subprocess.CompletedProcess[bytes]:
-        """Run a program as this account and wait for its end, at most 30 s."""
+        """Run a program as this account, with a timeout of 30 s."""
         return subprocess.run(
             command,
             check=False,
@@ -59,7 +60,7 @@ class Account(Struct, frozen=True):
 
 
 def this_account() -> Account:
-    """The account of this process, also if it is root. Programs other than the server can run as that."""
+    """Return this process's account, even if it is root, which only the server itself refuses."""
     uid = os.geteuid()
     try:
         name = pwd.getpwuid(uid).pw_name
@@ -69,7 +70,7 @@ def this_account() -> Account:
 
 
 def own_account() -> Account:
-    """The account of this process; for root the system account, which is created if it is missing."""
+    """Return the account for the server: this process's or, for root, the system account, created on demand."""
     if os.geteuid() != 0:
         return this_account()
     for _ in range(ACCOUNT_TRIES):
@@ -105,7 +106,7 @@ def create_account(name: str) -> str:
 
 @functools.cache
 def death_signal_program() -> str | None:
-    """The path of `setpriv`, if it can make the kernel kill a child with its parent; else None."""
+    """Return the path of `setpriv` if it can set a child's parent-death signal, else None."""
     program = shutil.which("setpriv", path="/usr/bin:/bin:/usr/sbin:/sbin")
     if program is None:
         return None

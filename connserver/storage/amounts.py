@@ -31,14 +31,14 @@ READ_RANGES: Final = (
 
 
 class Contents(Struct, frozen=True):
-    """`objects`: those of plugins, without system objects such as sessions."""
+    """Row counts. `objects` excludes system objects such as sessions."""
 
     objects: int
     history_rows: int
 
 
 def count_contents(connection: BoundedConnection, groups: Sequence[int] | None = None) -> Contents:
-    """What the archive has of these groups, or of all."""
+    """Count the archived objects and history rows of these groups, by default of all."""
     has_history = "history" in own_tables(connection)
     objects = history_rows = 0
     for partitions in connection.execute(READ_RANGES, (groups is None, list(groups or ()))).fetchall():
@@ -51,13 +51,13 @@ def count_contents(connection: BoundedConnection, groups: Sequence[int] | None =
 
 
 def count_history(connection: BoundedConnection, older_than_days: int) -> int:
-    """The number of rows of the history that are older than this."""
+    """Count the history rows that are older than the given number of days."""
     if "history" not in own_tables(connection):
         return 0
     return int(connection.execute(COUNT_OLD_HISTORY, (older_than_days,)).fetchall()[0][0])
 
 
 def newest_images(connection: BoundedConnection, kind: str) -> Iterator[Image]:
-    """The newest archived state of each object of a kind."""
+    """Yield the latest archived state of each object of a kind."""
     for _, oid, data in connection.cursor().stream(NEWEST, {"kinds": [kind]}):
         yield Image(from_bigint(oid), kind, 0, data)

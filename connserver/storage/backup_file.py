@@ -1,7 +1,7 @@
-"""Reads a backup: a file that `pg_dump -Fc` has written of a cluster's database.
+"""Reads a backup, which is a `pg_dump -Fc` archive of a cluster's database.
 
-pg_restore only converts it to text here. Of that text just the rows of known tables are used, never its SQL,
-so a file from elsewhere cannot run anything in the database.
+pg_restore only converts the file to text. The rows of known tables are taken from that text and its SQL is
+ignored, so an untrusted file cannot execute anything in the database.
 
 Earlier releases dumped the whole database, so a file can also contain other applications' tables with the
 same names. Only the PostgreSQL schema (here: `namespace`) that has ConnServer's version table is read.
@@ -29,9 +29,9 @@ SIGNATURE: Final = b"PGDMP"
 """The first bytes of the custom format."""
 TABLES: Final = ("cluster", "partition_groups", "newer", "objects")
 ERROR_BYTES: Final = 1_000
-"""So much of pg_restore's messages is shown."""
+"""The maximum length of pg_restore's output in an error message."""
 PORTION_BYTES: Final = 256 << 10
-"""Rows are sent to PostgreSQL in portions of this size."""
+"""Rows are sent to PostgreSQL in batches of this size."""
 
 _COPY = re.compile(rb'COPY (\w+|"(?:[^"]|"")+")\.\w+ \((\w+(?:, \w+)*)\) FROM stdin;\n')
 _escape = re.compile(r"\\(.)")
@@ -39,7 +39,7 @@ _END: Final = b"\\.\n"
 
 
 class Table(Struct, frozen=True):
-    """A table of a backup. `rows`: as lines of COPY's text format, to be read before the next table."""
+    """A table in a backup. `rows` are lines in COPY text format, valid until the next table is read."""
 
     namespace: str
     name: str
@@ -47,14 +47,16 @@ class Table(Struct, frozen=True):
     rows: Iterator[bytes]
 
     def values(self) -> Iterator[dict[str, str | None]]:
-        """Each row as column → text, None for NULL."""
+        """Yield each row as a dict of column name to string, with None for NULL."""
         for row in self.rows:
             yield dict(zip(self.columns, map(_text, row[:-1].split(b"\t")), strict=True))
 
 
 class BackupFile(Struct, frozen=True):
-    """A backup that this program can read. `name`, `groups`: of the cluster; `schema`: the version of the
-    tables."""
+    """A backup that this release can read.
+
+    `name` and `groups` describe the cluster. `schema` is the schema version, and `layout` the image format.
+    """
 
     path: Path
     programs: Path
@@ -66,9 +68,9 @@ class BackupFile(Struct, frozen=True):
 
     @classmethod
     def open(cls, path: Path, programs: Path, cluster: str = "") -> BackupFile:
-        """Read the head of the file. StorageError if it is damaged, no backup, or of a newer ConnServer.
+        """Read the file's metadata. Raises StorageError if it is damaged, not a backup, or too new.
 
-        `programs`: the folder of PostgreSQL's programs. `cluster`: whose world to read if there are several.
+        `programs` is the directory of PostgreSQL's binaries. `cluster` selects a world if there are several.
         """
         if not has_signature(path):
             raise StorageError(f"{path} is not a backup: `cs-cluster backup FILE` writes one")
@@ -91,17 +93,20 @@ class BackupFile(Struct, frozen=True):
         return backup
 
     def tables(self) -> Iterator[Table]:
-        """All tables, in the order of TABLES. StorageError as soon as the file is found to be damaged."""
+        """Yield the tables in the order of TABLES. Raises StorageError on reaching a damaged part."""
         for name in TABLES:
             yield from _tables(self.path, self.programs, name, self.namespace)
 
     def unreadable(self, table: Table) -> StorageError:
-        """The error for a row that makes no sense."""
+        """Return the error for a malformed row."""
         return StorageError(f"{self.path} is damaged: a row of its table {table.name} cannot be read")
 
     def load(self, connection: BoundedConnection, on_progress: Callable[[int], None]) -> None:
-        """Create the tables as they were, in the present transaction. `on_progress` gets the rows so far."""
-        logging.getLogger("psycopg").setLevel(logging.ERROR)  # its warnings about a damaged file have rows
+        """Create and fill the tables in the current transaction, then migrate them to the newest schema.
+
+        `on_progress` receives the number of rows loaded so far.
+        """
+        logging.getLogger("psycopg").setLevel(logging.ERROR)  # its warnings would leak row values
         apply_migrations(connection, upto=self.schema)
         count = 0
         for table in self.tables():
@@ -153,7 +158,7 @@ def _worlds(path: Path, programs: Path) -> Iterator[BackupFile]:
 
 
 def _portions(rows: Iterator[bytes]) -> Iterator[tuple[bytes, int]]:
-    """The rows in portions, each with their number."""
+    """Group rows into batches, and yield each batch with its row count."""
     portion: list[bytes] = []
     size = 0
     for row in rows:
@@ -192,7 +197,7 @@ def _tables(path: Path, programs: Path, name: str, namespace: str = "") -> Itera
                 owner, columns = (part.decode() for part in header.groups())
                 rows = _rows(process.stdout, damage)
                 yield Table(_unquoted(owner), name, tuple(columns.split(", ")), rows)
-                for _ in rows:  # what the caller has not read
+                for _ in rows:  # skip the rows that the caller did not read
                     pass
         if process.wait():
             raise damage()
@@ -214,7 +219,7 @@ _ESCAPED: Final = {"b": "\b", "f": "\f", "n": "\n", "r": "\r", "t": "\t", "v": "
 
 
 def _text(value: bytes) -> str | None:
-    """A value in COPY's text format."""
+    """Decode a value in COPY text format."""
     if value == b"\\N":
         return None
     text = value.decode()

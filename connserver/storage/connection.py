@@ -1,8 +1,7 @@
-"""Connects to PostgreSQL, with a timeout for every statement and error messages without secrets.
+"""Connects to PostgreSQL, with a timeout on every statement and error messages without secrets.
 
-Invariants: a statement ends within its time limit even if the server is killed, stopped or unreachable,
-because both the server and this side enforce the limit. Error messages contain neither passwords nor values
-of rows.
+Invariants: both the server and the client enforce timeouts, so a statement ends in time even if the server is
+killed, suspended or unreachable. Error messages contain neither passwords nor row values.
 """
 
 from __future__ import annotations
@@ -24,11 +23,11 @@ from connserver.errors import StorageError
 from connserver.util.resolver import RESOLVER, UNKNOWN_HOST
 
 ERROR_CHARS = 300
-"""Length of an error's text in a status line."""
+"""The maximum length of an error message in a status line."""
 CONNECT_S = 3
-"""Seconds for one attempt to connect to one host."""
+"""The timeout of one connection attempt to one host."""
 GRACE_S = 2.0
-"""This side waits for a reply this much longer than the server's time limit."""
+"""How much longer than the server's statement timeout the client waits for a reply."""
 PATH_OPTIONS: Final[dict[str, str | int | None]] = {
     "keepalives": 1,
     "keepalives_idle": 5,
@@ -44,7 +43,7 @@ NOTICE_LOST_CLIENTS: Final = (
     "SET tcp_keepalives_idle = 10; SET tcp_keepalives_interval = 5; SET tcp_keepalives_count = 3;"
     "SET tcp_user_timeout = 25000"
 )
-"""The server ends the session of a machine that is lost within half a minute, and so releases its locks."""
+"""Makes the server end the session of an unreachable client within 30 s, which releases its locks."""
 PREFER_OWN_SCHEMA: Final = (
     "SELECT set_config('search_path', relnamespace::regnamespace || ', ' || current_setting('search_path'), "
     "false) FROM pg_class WHERE oid = to_regclass('connserver_schema') "
@@ -55,7 +54,7 @@ another application's schema could hide the cluster's, and a migration would cre
 
 
 class Bounds(Struct, frozen=True):
-    """Time limits of a session in milliseconds, enforced by the server, and a little later by this side."""
+    """A session's timeouts in milliseconds. The server enforces them, and the client does after GRACE_S."""
 
     statement_ms: int = 10_000
     lock_ms: int = 3_000
@@ -78,10 +77,10 @@ class Bounds(Struct, frozen=True):
 
 
 def use_system_authorities() -> None:
-    """Let `sslrootcert=system` mean the certificate authorities that this machine trusts.
+    """Make `sslrootcert=system` use the certificate authorities that this machine trusts.
 
-    The OpenSSL inside psycopg's wheels looks for them in a folder that exists nowhere, unless these variables
-    name another.
+    The OpenSSL bundled in psycopg's wheels looks for them in a nonexistent directory unless these environment
+    variables are set.
     """
     found = ssl.get_default_verify_paths()
     for name, path in ((found.openssl_cafile_env, found.cafile), (found.openssl_capath_env, found.capath)):
@@ -89,12 +88,11 @@ def use_system_authorities() -> None:
             os.environ.setdefault(name, path)
 
 
-use_system_authorities()  # now, because other threads could read the environment later
+use_system_authorities()  # at import, before other threads can read the environment
 
 
 class BoundedConnection(psycopg.Connection[TupleRow]):
-    """A connection that waits for a reply at most `answer_s`, and never after `give_up_at` (monotonic
-    time)."""
+    """A connection that waits at most `answer_s` for a reply, and never past `give_up_at` (monotonic)."""
 
     answer_s: float = 30.0
     give_up_at: float | None = None
@@ -144,9 +142,9 @@ def connect(dsn: str, name: str, bounds: Bounds) -> BoundedConnection:
 
 
 def _addresses(options: Mapping[str, object]) -> dict[str, str]:
-    """The options with which nothing looks up the names of the hosts again, which has no time limit.
+    """Resolve the hosts and return options with `hostaddr`, because libpq's own lookup has no timeout.
 
-    OSError if no host has an address.
+    Raises OSError if no host resolves.
     """
     hosts, ports = (str(options.get(key) or "").split(",") for key in ("host", "port"))
     names = [host for host in hosts if host and not host.startswith(("/", "@"))]

@@ -1,12 +1,12 @@
-"""Runs the embedded PostgreSQL, with its data in the state folder.
+"""Runs the embedded PostgreSQL, with its data in the state directory.
 
 Invariants:
 
-* The server does not outlive the process that has started it. The kernel signals it when the thread that
-  forked it ends, so it is started from the main thread. On systems without `setpriv`, a server that
-  is left after a `kill -9` is ended by the next start.
-* A data folder gets its name only when it is complete.
-* Other users cannot reach the sockets, which are in a folder with mode 0700.
+* The server does not outlive the process that started it. The kernel signals it when the *thread* that forked
+  it exits, so it must be started from the main thread. On systems without `setpriv`, a server orphaned by
+  `kill -9` is terminated by the next start.
+* A data directory is renamed into place only when it is complete.
+* Other users cannot reach the sockets, whose directory has mode 0700.
 """
 
 from __future__ import annotations
@@ -36,19 +36,20 @@ from connserver.storage.orphans import clear_orphans, names_unknown_process
 from connserver.storage.programs import FETCHED_PREFIX, MAJOR, find_programs, initdb_for_nameless
 
 USER: Final = "connserver"
-"""The only role of the database. It needs no password, because only its user can reach the socket."""
+"""The only database role. It needs no password, because only its owner can reach the socket."""
 PORT: Final = 5432
-"""Only a part of the socket's name. It is in the DSN so that a variable PGPORT does not override it."""
+"""Only part of the socket's file name. The DSN states it so that PGPORT cannot override it."""
 SOCKET_FOLDER_BYTES: Final = 79
-"""Longest path of the folder for sockets; with the name of a socket, 108 bytes are possible on Linux and 104
-on other systems."""
+"""The longest socket directory path. Including the socket's name, Linux allows 108 bytes, other systems 104.
+"""
 POLL_S: Final = 0.01
 READY_LINE: Final = 7
-"""Line of postmaster.pid, counted from 0, that contains the server's status."""
+"""The zero-based line of postmaster.pid that contains the server's status."""
 LOG_LINES: Final = 12
 TEMPORARY_PREFIX: Final = "unfinished-"
-"""Prefix of folders that are being written. They are renamed when complete; others are deleted at the next
-start."""
+"""Prefix of directories that are being written. They are renamed when complete, and leftovers are deleted at
+the next start.
+"""
 
 SETTINGS: Final = {
     # Small, because workers have the objects in memory; this database is written in batches and rarely read.
@@ -93,11 +94,11 @@ class Stage(enum.Enum):
 
 
 class EmbeddedPostgres:
-    """A server with its data in `state_dir`. The caller must hold the lock of that folder.
+    """A server with its data in `state_dir`, whose lock the caller must hold.
 
-    `settings` are those of PostgreSQL. `launch` and `poll` do not wait for the server; `start` does. `launch`
-    waits for the programs if they have to be fetched, unless `install` has done that before. After EXITED,
-    `launch` can be called again.
+    `settings` are PostgreSQL parameters. `start` blocks until the server is ready; `launch` and `poll` do
+    not, except that `launch` downloads missing binaries unless `install` was called first. After EXITED,
+    `launch` may be called again.
     """
 
     def __init__(
@@ -123,12 +124,12 @@ class EmbeddedPostgres:
 
     @property
     def alive(self) -> bool:
-        """Whether the server's process runs, also if it is still starting."""
+        """Whether the server process is running, even if it is not ready yet."""
         return self._stage in (Stage.STARTING, Stage.READY) and self.poll() is not Stage.EXITED
 
     @property
     def pid(self) -> int | None:
-        """The pid of the server, None if it does not run."""
+        """The server's pid, or None if it is not running."""
         return self._process.pid if self._process is not None and self._stage is not Stage.INITDB else None
 
     @property
@@ -142,14 +143,14 @@ class EmbeddedPostgres:
         return self.wait_ready(timeout_s)
 
     def install(self, on_progress: Callable[[str], None]) -> None:
-        """Find the programs, and fetch them if they are missing. Any thread can call this before `launch`."""
+        """Locate the binaries, downloading them if necessary. Any thread may call this before `launch`."""
         self._account = own_account()
         self._check_reachable()
         self._check_data()
         self._programs = find_programs(self._account, self.state, on_progress)
 
     def launch(self, on_progress: Callable[[str], None] | None = None) -> None:
-        """Begin the start: end old servers, then run the server, or before the first start initdb."""
+        """Terminate orphaned servers, then start the server, or initdb if there is no data directory."""
         if threading.current_thread() is not threading.main_thread():
             raise RuntimeError("the embedded PostgreSQL must be started from the main thread")
         if self._stage in (Stage.INITDB, Stage.STARTING, Stage.READY):
@@ -184,8 +185,7 @@ class EmbeddedPostgres:
         return self._stage
 
     def wait_ready(self, timeout_s: float = 60.0) -> str:
-        """Wait until the server accepts connections; returns the DSN. After a timeout the server is
-        stopped."""
+        """Wait until the server accepts connections and return the DSN. Stops the server on timeout."""
         deadline = time.monotonic() + timeout_s
         while (stage := self.poll()) in (Stage.INITDB, Stage.STARTING):
             if time.monotonic() > deadline:
@@ -203,7 +203,7 @@ class EmbeddedPostgres:
         return self.dsn
 
     def stop(self, timeout_s: float = 10.0) -> None:
-        """Stop the server in order, else at once (it then recovers at the next start), else kill it."""
+        """Stop the server, escalating from a fast shutdown to an immediate shutdown and then SIGKILL."""
         process, self._process = self._process, None
         if process is not None:
             steps = ((signal.SIGINT, 0.6), (signal.SIGQUIT, 0.2), (signal.SIGKILL, 0.2))
@@ -213,7 +213,7 @@ class EmbeddedPostgres:
                     process.wait(timeout_s * share)
                     break
             self.exit_status = process.poll()
-        if self.exit_status:  # stopped by force, so processes of its sessions can be left
+        if self.exit_status:  # after a forced stop, backend processes may remain
             clear_orphans(self._work_folders(), self._account)
         if self._unfinished is not None:
             shutil.rmtree(self._unfinished, ignore_errors=True)
@@ -222,7 +222,7 @@ class EmbeddedPostgres:
 
     @staticmethod
     def _send(process: subprocess.Popen[bytes], number: signal.Signals) -> None:
-        """Signal the server, and continue it and its children, which may have been stopped by SIGSTOP."""
+        """Signal the server, then resume it and its children in case SIGSTOP has suspended them."""
         process.send_signal(number)
         with contextlib.suppress(psutil.Error):
             server = psutil.Process(process.pid)
@@ -236,9 +236,9 @@ class EmbeddedPostgres:
         self._sockets = self._socket_folder()
         clear_orphans(self._work_folders(), self._account)
         self._remove_temporary()
-        # No server uses this folder now: old ones were just ended, and the lock keeps out new ones. So the
-        # pid in these files is outdated, or now another program's. If that program cannot be inspected, the
-        # files stay, and PostgreSQL decides.
+        # No server uses this directory now: orphans were just terminated, and the lock keeps out new ones.
+        # The pid in these files is therefore stale, and may have been reused. If that process cannot be
+        # inspected, the files stay and PostgreSQL decides.
         for path in (self._data / "postmaster.pid", self._sockets / f".s.PGSQL.{PORT}.lock"):
             if not names_unknown_process(path, self._account):
                 path.unlink(missing_ok=True)
@@ -388,7 +388,7 @@ class EmbeddedPostgres:
 
 
 def embedded_dsn(state_dir: Path) -> str:
-    """The DSN of the server of this folder, also if it does not run yet."""
+    """Return the DSN of the embedded server in this directory, whether or not it is running."""
     return _dsn(_socket_place(Path(state_dir).resolve(), own_account()))
 
 

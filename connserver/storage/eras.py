@@ -1,7 +1,7 @@
-"""Reads and raises the era of a partition group in the archive; `recover` raises it.
+"""Reads a partition group's era (its recovery epoch) in the archive, and raises it for `recover`.
 
-Invariant: the era never decreases, and after it was raised, archivers of older eras cannot write. Both
-functions wait for PostgreSQL, so they must be called from a thread.
+Invariant: the era never decreases, and raising it fences off the archivers of older eras. Both functions
+block on PostgreSQL, so they must not be called from the event loop.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from connserver.storage.connection import BoundedConnection, Bounds, connect, st
 from connserver.storage.ownership import ArchiveAccess, Owner, read_owner
 
 BOUNDS: Final = Bounds(statement_ms=3_000, lock_ms=2_000, idle_in_transaction_ms=3_000, transaction_ms=5_000)
-"""Short, because an administrator waits for it; a failed attempt is repeated."""
+"""Short, because an operator is waiting; a failed attempt is retried."""
 
 
 class ArchivedGroup(Struct, frozen=True):
@@ -28,15 +28,15 @@ class ArchivedGroup(Struct, frozen=True):
 
 
 def archived_group(access: ArchiveAccess, group: int) -> ArchivedGroup:
-    """Read the state of a group, whichever cluster owns the archive; StorageError if that fails."""
+    """Read a group's state, whichever cluster owns the archive. Raises StorageError."""
     with connect(access.dsn, "gossip", BOUNDS) as connection, storage_errors(access.dsn):
         return _read(connection, access, group)
 
 
 def raise_era(access: ArchiveAccess, group: int, era: int) -> ArchivedGroup:
-    """Raise the era of a group, unless it is as high already, and return the group's state then.
+    """Raise a group's era to at least `era`, and return the resulting state.
 
-    The view is reset, because each era counts its views from the beginning. StorageError if it fails.
+    The view is reset, because views are numbered per era. Raises StorageError.
     """
     with access.connect("gossip", BOUNDS) as connection, storage_errors(access.dsn):
         connection.execute(

@@ -1,12 +1,12 @@
-"""Fetches PostgreSQL from conda-forge: `python -m connserver.storage.fetch [FOLDER]`.
+"""Downloads PostgreSQL from conda-forge: `python -m connserver.storage.fetch [FOLDER]`.
 
-Without a folder, for example while an image is built, it is the one in which this Python environment has it.
+The default folder is inside this Python environment, which suits building a container image.
 
-The packages are those of `postgresql.lock`, and their hashes are checked. For a processor that it does not
-have, the newest ones are taken, with the hashes of conda-forge's index. Scripts of packages are not run.
+`postgresql.lock` pins the packages and their hashes. On a platform that it does not cover, the newest
+packages are used, verified against conda-forge's index. Package scripts are never run.
 
-This is a process of its own, because the client for these packages needs 150 MB of memory. It prints its
-progress, and at last the reason if it fails.
+This runs as a separate process because the conda client needs 150 MB of memory. It prints its progress and,
+on failure, the reason as its last line.
 """
 
 from __future__ import annotations
@@ -39,11 +39,11 @@ from connserver.storage.programs import FETCHED_PREFIX, LOCK, MAJOR, environment
 
 CHANNEL: Final = "conda-forge"
 UNUSED: Final = ("ncurses", "readline")
-"""Only psql needs them, and they have half of all files."""
+"""Only psql needs these packages, and they account for half of all files."""
 
 
 class Progress(InstallerReporter):
-    """Prints how much is downloaded. Packages that the user's cache has are not counted."""
+    """Prints the download progress. Packages in the user's cache are not counted."""
 
     def __init__(self, total: int) -> None:
         self._total = total // 1_000_000
@@ -51,7 +51,7 @@ class Progress(InstallerReporter):
         self._shown = 0
 
     def on_download_start(self, cache_entry: int) -> int:
-        """Return the number of the download."""
+        """Return the index of the new download."""
         self._bytes.append(0)
         return len(self._bytes) - 1
 
@@ -65,7 +65,7 @@ class Progress(InstallerReporter):
 
 
 def locked_packages(lock: str, platform: str) -> list[RepoDataRecord]:
-    """The packages of the lock for a platform such as `linux-64`; none if it does not have that."""
+    """Return the locked packages for a platform such as `linux-64`; empty if it is not covered."""
     base = Channel(CHANNEL).base_url
     found = []
     for line in lock.splitlines():
@@ -86,7 +86,7 @@ async def newest_packages(
     platform: Subdir | None = None,
     system: Sequence[GenericVirtualPackage | VirtualPackage] | None = None,
 ) -> list[RepoDataRecord]:
-    """The newest packages in the index of conda-forge, for this machine or for another platform."""
+    """Resolve the newest packages in conda-forge's index, for this machine or another platform."""
     found = await solve(
         [CHANNEL],
         [f"postgresql {MAJOR}.*"],
@@ -98,7 +98,7 @@ async def newest_packages(
 
 
 async def fetch(folder: Path, target: Path, lock: str) -> None:
-    """Write the programs into `folder`, which will be renamed to `target`."""
+    """Install the binaries into `folder`, which the caller then renames to `target`."""
     cache = folder.with_name(f"{folder.name}-cache")
     try:
         packages = locked_packages(lock, str(Subdir.current())) or await newest_packages(
@@ -107,7 +107,7 @@ async def fetch(folder: Path, target: Path, lock: str) -> None:
         await install(
             packages,
             folder,
-            # The client's own cache is in the home folder. It saves the next environment the download.
+            # Prefer the client's cache in the home directory, which other environments share.
             cache_dir=None if os.access(os.environ.get("HOME", ""), os.W_OK) else cache,
             client=Client.default_client(),
             execute_link_scripts=False,
@@ -116,17 +116,17 @@ async def fetch(folder: Path, target: Path, lock: str) -> None:
         )
     finally:
         shutil.rmtree(cache, ignore_errors=True)
-    for path in folder.rglob("*"):  # packages can have files that a whole group may change
+    for path in folder.rglob("*"):  # packages may contain group-writable files
         if not path.is_symlink():
             path.chmod(path.stat().st_mode & ~0o022)
 
 
 def main() -> None:
-    """Fetch the programs, unless another process has just done it."""
+    """Download the binaries, unless a concurrent process has already done so."""
     target = Path(sys.argv[1]) if len(sys.argv) > 1 else environment_folder()
     target.parent.mkdir(parents=True, exist_ok=True)
     lock = os.open(target.parent, os.O_RDONLY)
-    fcntl.flock(lock, fcntl.LOCK_EX)  # until this process ends
+    fcntl.flock(lock, fcntl.LOCK_EX)  # held until this process exits
     if was_moved(target):
         shutil.rmtree(target)
     if target.exists():
@@ -137,7 +137,7 @@ def main() -> None:
         asyncio.run(fetch(unfinished, target, LOCK.read_text()))
         os.sync()  # or a power failure could leave empty files in a folder that looks complete
         unfinished.rename(target)
-    except Exception as error:  # those of the client have no common class
+    except Exception as error:  # rattler's exceptions have no common base class
         sys.exit((str(error) or repr(error)).strip().splitlines()[-1].removeprefix("Caused by: "))
     finally:
         shutil.rmtree(unfinished, ignore_errors=True)

@@ -1,4 +1,4 @@
-"""Calls between groups as they are stored, and which of them are half done in given states of groups."""
+"""The stored state of calls between groups, and detection of the calls that a set of group states splits."""
 
 from __future__ import annotations
 
@@ -13,14 +13,17 @@ from connserver.protocol.ids import Groups
 OUTBOX_MESSAGE: Final = "cs.parcel"
 OUTBOX: Final = "cs.outbox"
 CURSOR: Final = "cs.cursor"
-"""Kinds of the objects that `partition.group.messaging.outbox` keeps: calls that were not confirmed, and for
-each other group the number of the last call sent to it, and received from it.
+"""The kinds that `partition.group.messaging.outbox` stores: unacknowledged messages and, for each other
+group, the sequence numbers of the last message sent and the last message received.
 """
 
 
 class CutCalls(Struct, frozen=True):
-    """Calls from group `source` to group `target` that are half done. `without`: "cause" if only their effect
-    is there, "effect" if only their cause is."""
+    """Partially applied calls from group `source` to group `target`.
+
+    `without` is "cause" if the target applied calls that the source has not sent, and "effect" if the source
+    has discarded calls that the target has not applied.
+    """
 
     source: int
     target: int
@@ -29,7 +32,7 @@ class CutCalls(Struct, frozen=True):
 
 
 def cut_calls(objects: Iterable[tuple[str, int, dict[str, Any]]], groups: Groups) -> list[CutCalls]:
-    """The calls that are half done, from (kind, id, fields) of the objects that say which ones are kept."""
+    """Find the partially applied calls, given (kind, id, fields) of all outbox objects of the groups."""
     last: Counter[tuple[int, int]] = Counter()
     unconfirmed: Counter[tuple[int, int]] = Counter()
     received: Counter[tuple[int, int]] = Counter()

@@ -1,8 +1,8 @@
-"""The lock of a state folder, so that only one cluster uses it.
+"""The lock that restricts a state directory to one cluster.
 
-Invariant: a process must hold this lock while it changes files in the state folder. The kernel releases it
-when the process ends, also after `kill -9`. The pid in the lock file is only for error messages; it can be
-outdated, so no process is signalled because of it.
+Invariant: a process holds this lock while it changes files in the state directory. The kernel releases it
+when the process exits, even after `kill -9`. The pid in the lock file may be stale, so it is never signalled
+without verification (see `holder`).
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ class StateLock:
 
     @property
     def in_place(self) -> bool:
-        """Whether the lock is held and its file is still in the folder; otherwise the folder was replaced."""
+        """Whether the lock is held and its file still exists. False if the directory was replaced."""
         if self._descriptor is None:
             return False
         try:
@@ -103,8 +103,7 @@ class StateLock:
 
 
 def is_locked(file: Path) -> bool:
-    """Whether a process holds the lock with this file, also if it belongs to another account. True if that
-    cannot be found out."""
+    """Whether any process, of any account, holds the lock on this file. True if that cannot be determined."""
     try:
         with file.open() as opened:
             fcntl.flock(opened, fcntl.LOCK_SH | fcntl.LOCK_NB)
@@ -137,7 +136,7 @@ def make_state_folder(path: Path) -> Path:
 
 
 def _write_pid(descriptor: int, pid: str) -> None:
-    """Always of one length, so that the file keeps its space on a disk that becomes full."""
+    """Write the pid padded to a fixed length, so that the file keeps its space when the disk fills up."""
     os.ftruncate(descriptor, PID_BYTES)
     os.pwrite(descriptor, pid.encode().ljust(PID_BYTES - 1) + b"\n", 0)
 
@@ -148,7 +147,7 @@ def _holder(descriptor: int) -> str:
 
 
 def holder(lock: Path) -> psutil.Process:
-    """The process that holds the lock. The pid in the file can be outdated, so its open files are checked."""
+    """Return the process that holds the lock. The pid may be stale, so its open files are checked."""
     import psutil
 
     try:

@@ -1,8 +1,8 @@
-"""Ends PostgreSQL servers that a killed supervisor has left.
+"""Terminates PostgreSQL servers that a killed supervisor left running.
 
-Invariant: a process is ended only if its working folder is one of this cluster's data folders and its program
-is PostgreSQL's. Pids in files are not used, because another program can have the same pid now. The caller
-holds the lock of the state folder, so a server that is found has no supervisor.
+Invariant: a process is signalled only if its working directory is one of this cluster's data directories and
+its executable is PostgreSQL's. Pid files are not trusted, because pids are reused. The caller holds the state
+directory's lock, so any server found is an orphan.
 """
 
 from __future__ import annotations
@@ -23,16 +23,17 @@ from connserver.storage.account import Account
 
 PROGRAMS: Final = frozenset({"postgres", "initdb"})
 STEP_S: Final = (8.0, 3.0, 4.0)
-"""Seconds to wait after asking for an orderly stop, after asking for an immediate one, and after SIGKILL."""
+"""Seconds to wait after requesting a fast shutdown, after requesting an immediate one, and after SIGKILL."""
 
 POLL_S: Final = 0.02
-"""Interval for checking whether they have exited. Waiting for a pid would not end for a zombie that is not
-reaped."""
+"""Exits are detected by polling, because waiting for a pid would hang on an unreaped zombie."""
 
 
 def clear_orphans(folders: Iterable[Path], account: Account) -> int:
-    """End every server whose working folder is one of `folders`; returns their number. StorageError if one
-    cannot be ended."""
+    """Terminate every server whose working directory is in `folders`, and return the number of processes.
+
+    Raises StorageError if a process does not exit.
+    """
     wanted = frozenset(str(folder) for folder in folders)
     found = list(_servers(wanted, account))
     ended = len(found)
@@ -66,8 +67,10 @@ def names_unknown_process(pid_file: Path, account: Account) -> bool:
 
 
 def _signals(found: list[psutil.Process], step: int) -> Iterator[tuple[psutil.Process, signal.Signals]]:
-    """The signal for each process. A postmaster ends its children, so these are signalled only if it is gone,
-    or in the last step."""
+    """Yield each process to signal in this step, with its signal.
+
+    A postmaster terminates its own children, so they are signalled only if it is gone, or in the last step.
+    """
     if step == 2:
         yield from ((process, signal.SIGKILL) for process in found)
         return

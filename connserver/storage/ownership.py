@@ -1,11 +1,11 @@
-"""Which cluster the archive belongs to: the one whose id is in the table `cluster`.
+"""Restricts the archive to its owner: the cluster whose id is in the table `cluster`.
 
-Invariant: a session that loads or writes the archive holds a shared advisory lock on its cluster's id until
-it ends, and takes it before it checks the owner. The owner is only changed under the exclusive lock on its
-id. So it cannot change while one of its sessions exists, and each session checks it once.
+Invariant: a session that loads or writes the archive takes a shared advisory lock on its cluster's id before
+it checks the owner, and holds the lock until it ends. The owner changes only under the exclusive lock on the
+current owner's id. The owner therefore cannot change during a session, and one check is enough.
 
-A cluster without log entries is new. It does not claim an archive that has objects, because they may be those
-of a cluster that an older version of ConnServer runs; `cs-cluster recover` decides that.
+A cluster without log entries is new. It does not claim an archive that contains objects, because they may
+belong to a cluster on a release without cluster ids; `cs-cluster recover` decides that case.
 """
 
 from __future__ import annotations
@@ -24,11 +24,12 @@ from connserver.storage.tables import own_tables
 from connserver.storage.world import go_back
 
 WATCH_S: Final = 8.0
-"""How long a takeover waits for sessions of the owner. An archiver that has lost its connection notices it
-and connects again within this time."""
+"""How long a takeover watches for the owner's sessions. An archiver that has lost its connection reconnects
+within this time.
+"""
 POLL_INTERVAL_S: Final = 0.25
 TAKE_BOUNDS: Final = Bounds(statement_ms=120_000, lock_ms=10_000, transaction_ms=600_000)
-"""Long, because a statement deletes the objects of a group."""
+"""Long, because a single statement deletes all objects of a group."""
 
 CLAIM: Final = (
     "UPDATE cluster SET id = %s WHERE id IS NULL "
@@ -44,7 +45,7 @@ OTHER_ARCHIVERS: Final = (
     "WHERE datname = current_database() AND application_name LIKE 'connserver %%archive of group %%' "
     "AND NOT starts_with(application_name, %s) ORDER BY 1"
 )
-"""Also finds archivers of versions without cluster ids, and those that wait for the lock."""
+"""Also finds archivers of releases without cluster ids, and archivers that are waiting for the lock."""
 
 
 class ForeignArchive(StorageError):
@@ -52,8 +53,11 @@ class ForeignArchive(StorageError):
 
 
 class Owner(Struct, frozen=True):
-    """The cluster that owns the archive. `cluster_id`: "" if none has claimed it. `last_write`: "" if there
-    was none. `addresses`: from which archivers of other clusters than the asking one are connected."""
+    """The cluster that owns the archive.
+
+    `cluster_id` is "" if the archive is unclaimed, and `last_write` is "" if it was never written.
+    `addresses` are the client addresses of connected archivers, excluding the calling cluster's.
+    """
 
     cluster_id: str
     last_write: str
@@ -68,7 +72,10 @@ class ArchiveAccess(Struct):
     has_log: bool = False
 
     def connect(self, name: str, bounds: Bounds) -> BoundedConnection:
-        """A session in the cluster's own archive. ForeignArchive if it is another cluster's; StorageError."""
+        """Open a session in the cluster's own archive.
+
+        Raises ForeignArchive if another cluster owns it, and StorageError for other failures.
+        """
         if not self.cluster_id:
             raise StorageError("this node does not know its cluster yet")
         connection = connect(self.dsn, f"{self.cluster_id} {name}", bounds)
@@ -81,7 +88,7 @@ class ArchiveAccess(Struct):
         return connection
 
     def _enter(self, connection: BoundedConnection) -> None:
-        # a pooler may give this session the locks of an earlier one
+        # A connection pooler may hand over a session that still holds an earlier client's locks.
         connection.execute("SELECT pg_advisory_unlock_all()")
         connection.execute("SELECT pg_advisory_lock_shared(%s)", (_key(self.cluster_id),))
         owner = connection.execute("SELECT id FROM cluster").fetchone()
@@ -93,7 +100,7 @@ class ArchiveAccess(Struct):
 
 
 def read_owner(connection: BoundedConnection, dsn: str, asking: str) -> Owner:
-    """The owner of the archive; `asking` is the id of the cluster that wants to know."""
+    """Read the archive's owner. `asking` is the id of the calling cluster."""
     row = connection.execute(READ_OWNER).fetchone()
     if row is None:
         raise StorageError(f"PostgreSQL ({whereabouts(dsn)}): the table cluster is empty; restore a backup")
@@ -108,11 +115,11 @@ def take_over(
     back: bool = False,
     watch_s: float | None = None,
 ) -> None:
-    """Make the cluster the owner of the archive, which belongs to cluster `owner`, and empty groups in it.
+    """Transfer the archive from cluster `owner` to this cluster, and clear the groups in `empty`.
 
-    `owner`: "" if none has claimed it, None if it is the cluster's already. The cluster's workers write the
-    groups `empty` again. All other groups keep the objects of the previous owner; with `back`, those of the
-    last moment that all groups have in common. StorageError if the owner is running or has changed.
+    `owner` is "" if the archive is unclaimed, and None if this cluster already owns it. The workers rewrite
+    the cleared groups. All other groups keep the previous owner's objects; with `back`, as of the last
+    consistent snapshot. Raises StorageError if the owner is still running or has changed.
     """
     dsn, own = access.dsn, access.cluster_id
     with connect(dsn, f"{own} takeover", TAKE_BOUNDS) as connection, storage_errors(dsn):
@@ -168,9 +175,9 @@ def drop_tables(connection: BoundedConnection) -> None:
 
 
 def _living(connection: BoundedConnection, own: str, owner: str, watch_s: float) -> tuple[str, ...] | None:
-    """From where the owner is connected, if it has a session or gets one within `watch_s`; None if not.
+    """Return the owner's client addresses if it has a session or opens one within `watch_s`, else None.
 
-    Takes the exclusive lock.
+    Also takes the exclusive lock, which keeps the owner out for the rest of this session.
     """
     alone = not owner or connection.execute("SELECT pg_try_advisory_lock(%s)", (_key(owner),)).fetchone() == (
         True,
@@ -186,7 +193,7 @@ def _living(connection: BoundedConnection, own: str, owner: str, watch_s: float)
 
 
 def living(owner: str, addresses: Iterable[str]) -> str:
-    """Why the archive of a cluster that is running is not taken over."""
+    """Return the message that refuses to take over the archive of a running cluster."""
     where = " and ".join(addresses) or "a process that loads it"
     return (
         f"the archive belongs to cluster {owner or 'without an id'}, which is running: it is connected from "
@@ -206,7 +213,7 @@ def _empty(connection: BoundedConnection, group: int) -> None:
         connection.execute("DELETE FROM newer WHERE oid BETWEEN %s AND %s", (low, high))
         connection.execute("DELETE FROM history WHERE oid BETWEEN %s AND %s", (low, high))
     connection.execute("DELETE FROM history_groups WHERE group_id = %s", (group,))
-    # there is no common moment until all groups have been archived again
+    # There is no consistent snapshot until all groups have been archived again.
     connection.execute("UPDATE cluster SET complete = 0")
 
 
@@ -216,7 +223,7 @@ def _refusal(owner: Owner) -> str:
             "this database has the objects of a cluster without an id, and this cluster is new. To continue "
             "from them, run `cs-cluster recover --all`; otherwise give this cluster a database of its own"
         )
-    # a time that changes with each write would make a new alert of it each time
+    # Omit the time while the owner is connected: a changing message would raise a new alert on every write.
     state = f"last wrote at {owner.last_write}" if owner.last_write else "has written nothing"
     if owner.addresses:
         state = f"is connected from {' and '.join(owner.addresses)}"

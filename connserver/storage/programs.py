@@ -1,8 +1,8 @@
-"""Finds the programs of PostgreSQL, and fetches them if this machine has none.
+"""Locates PostgreSQL's binaries, and downloads them if this machine has none.
 
-An installed PostgreSQL comes first. What is fetched belongs to this Python environment. If that cannot be
-changed, or PostgreSQL's account cannot reach it, as below /root, it is in the state folder. Permissions of
-existing folders are never changed.
+An installed PostgreSQL is preferred. Downloads go into this Python environment, or into the state directory
+if the environment is read-only or PostgreSQL's account cannot reach it (under /root, for example). The
+permissions of existing directories are never changed.
 """
 
 from __future__ import annotations
@@ -22,11 +22,11 @@ from connserver.errors import StorageError
 from connserver.storage.account import Account, death_signal_program
 
 MAJOR: Final = 18
-"""Data folders are of this version. It is also the first with `RETURNING old.…`, which fences the archive."""
+"""The major version of the data directories. It is the first with `RETURNING old.…`, which the fence uses."""
 LOCK: Final = Path(__file__).with_name("postgresql.lock")
-"""The packages that are fetched."""
+"""The pinned packages to download."""
 FETCHED_PREFIX: Final = "programs-"
-"""Prefix of the folders of fetched programs. The rest of the name changes with the packages."""
+"""Prefix of the directories of downloaded binaries. The suffix is a hash of the lock file."""
 SYSTEM_FOLDERS: Final = (
     f"/usr/lib/postgresql/{MAJOR}/bin",
     f"/usr/pgsql-{MAJOR}/bin",
@@ -42,9 +42,9 @@ _PREFIX = re.compile(rb"'--prefix=(/[^\0]*?/%b[0-9a-f]{8})'" % FETCHED_PREFIX.en
 def find_programs(
     account: Account, state: Path, on_progress: Callable[[str], None] = lambda text: None
 ) -> Path:
-    """The folder of programs that the account can run. Takes minutes if they are fetched over a slow network.
+    """Return a directory of binaries that the account can run. A download can take minutes.
 
-    `state`: the state folder of the server. StorageError if there are none.
+    `state` is the server's state directory. Raises StorageError if no usable binaries can be obtained.
     """
     shared = environment_folder()
     own = state / shared.name
@@ -69,7 +69,7 @@ def find_programs(
 
 
 def environment_folder() -> Path:
-    """Where this Python environment has the programs if they were fetched."""
+    """Return the download location inside this Python environment."""
     name = FETCHED_PREFIX + hashlib.sha256(LOCK.read_bytes()).hexdigest()[:8]
     return Path(sysconfig.get_path("data")) / "lib" / "connserver" / name
 
@@ -90,17 +90,19 @@ def was_moved(fetched: Path) -> bool:
 
 
 def _installed() -> Iterator[Path]:
-    """Folders that can have an installed PostgreSQL, of any version."""
+    """Yield the directories that may contain an installed PostgreSQL of any version."""
     found = shutil.which("postgres")
     if found:
         yield Path(found).resolve().parent
-    yield Path(sysconfig.get_path("scripts"))  # an environment of conda has it beside Python
+    yield Path(sysconfig.get_path("scripts"))  # a conda environment installs it beside Python
     yield from map(Path, SYSTEM_FOLDERS)
 
 
 def _is_safe(folder: Path) -> bool:
-    """Whether no other account than root and this one has made the folder. Root also uses clusters of other
-    accounts, but does not run their programs."""
+    """Whether the directory belongs to root or to this account.
+
+    Root can operate on other accounts' clusters, but must not run their binaries.
+    """
     return folder.exists() and folder.stat().st_uid in (0, os.geteuid())
 
 
@@ -116,7 +118,7 @@ def _can_run(account: Account, folder: Path) -> bool:
 
 
 def _fetch(target: Path, on_progress: Callable[[str], None]) -> None:
-    """Fetch the programs into a folder, or wait for another process that does so."""
+    """Download the binaries into `target`, or wait for another process that is doing so."""
     on_progress(f"fetching PostgreSQL {MAJOR} (first start only)")
     command = [sys.executable, "-P", "-m", "connserver.storage.fetch", str(target)]
     setpriv = death_signal_program()
@@ -138,10 +140,10 @@ def _fetch(target: Path, on_progress: Callable[[str], None]) -> None:
 
 
 def initdb_for_nameless(programs: Path, target: Path) -> Path:
-    """Make a copy of initdb in `target` that runs under an account without a name; returns its folder.
+    """Copy initdb into `target`, patched to run under a uid without a name; return the copy's directory.
 
-    initdb and the `postgres` that it calls exit if getpwuid() finds no name, although they get another one
-    with -U. In the copies getpwent() replaces it, which returns the first entry of /etc/passwd.
+    initdb and the `postgres` that it runs exit if getpwuid() fails, even though -U supplies a name. The
+    copies call getpwent() instead, which returns the first entry of /etc/passwd.
     """
     folder = target / "bin"
     folder.mkdir()

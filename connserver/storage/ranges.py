@@ -1,4 +1,4 @@
-"""The ranges of ids that partition groups have in PostgreSQL.
+"""Maps partitions to ranges of object ids in PostgreSQL.
 
 Object ids are unsigned, but `bigint` is signed, so ids of partitions from 32,768 are negative there. A group
 that has both partition 32,767 and 32,768 therefore has two ranges.
@@ -14,13 +14,13 @@ FIRST_NEGATIVE_PARTITION = PARTITIONS // 2
 
 
 def stored_groups(connection: BoundedConnection) -> Groups:
-    """The groups of the world in a database."""
+    """Read the partition groups from the database."""
     rows = connection.execute("SELECT first_partition FROM partition_groups ORDER BY group_id")
     return Groups(tuple(first for (first,) in rows))
 
 
 def bigint_ranges(first_partition: int, last_partition: int) -> tuple[tuple[int, int], ...]:
-    """The ranges (first and last id, signed) of these partitions, in the order of partitions."""
+    """Return the inclusive ranges of signed ids that cover these partitions, in partition order."""
     if not first_partition <= last_partition:
         raise ValueError(f"partitions {first_partition}..{last_partition}: the last is before the first")
     parts = [(first_partition, last_partition)]

@@ -1,11 +1,11 @@
-"""Creates, migrates and checks the tables of the archive at every start.
+"""Creates, migrates and checks the archive's tables at every start.
 
-* A database belongs to one cluster, and its number of partition groups is fixed at the first start. Here only
-  the cluster's name is compared; its id follows when a worker connects (`ownership`).
-* The level that the cluster uses decides its schema, so that two releases can share a database. One with a
-  newer schema than this program knows is refused.
-* Several hosts can start at the same time: a migration takes a lock in the database, checks again what is
-  to do, and is one transaction.
+* A database belongs to one cluster, and its initial number of partition groups is fixed at the first start.
+  Only the cluster's name is compared here; its id is checked when a worker connects (`ownership`).
+* The cluster's feature level determines the schema, so that two releases can share a database. A schema that
+  is newer than this release knows is refused.
+* Several hosts can start at once. A migration takes an advisory lock, reads the version again, and runs in
+  one transaction.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ CHECK_BOUNDS: Final = Bounds()
 MIGRATION_BOUNDS: Final = Bounds(
     statement_ms=600_000, lock_ms=120_000, idle_in_transaction_ms=60_000, transaction_ms=600_000
 )
-"""Long, because another host can be migrating, and a migration can rewrite a large table."""
+"""Long, because another host may be migrating, and a migration may rewrite a large table."""
 
 
 class SchemaInfo(Struct, frozen=True):
@@ -63,9 +63,9 @@ def ensure_schema(
     on_progress: Callable[[str], None] | None = None,
     level: int | None = KNOWN,
 ) -> SchemaInfo:
-    """Create or migrate the tables of this cluster; StorageError if the database belongs to another one.
+    """Create or migrate this cluster's tables. Raises StorageError if another cluster uses the database.
 
-    `level`: the one that the cluster uses; None if this host does not know it, because it is new.
+    `level` is the cluster's feature level, or None if this host is new and does not know it yet.
     """
     if not 1 <= groups <= PARTITIONS:
         raise StorageError(f"partition_groups = {groups} is not between 1 and {PARTITIONS}")
@@ -99,7 +99,7 @@ def _check_server(connection: BoundedConnection, dsn: str) -> None:
 
 
 def _found_version(connection: BoundedConnection) -> str | None:
-    """The version of the database's schema, None for a new database."""
+    """Return the database's schema version, or None for a new database."""
     try:
         row = connection.execute(f"SELECT version_num FROM {VERSION_TABLE}").fetchone()
     except psycopg.errors.UndefinedTable:
@@ -129,7 +129,7 @@ def _check_cluster(connection: BoundedConnection, dsn: str, name: str, groups: i
 
 
 def _create(dsn: str, name: str, groups: int, needed: str, on_progress: Callable[[str], None]) -> bool:
-    """Create the tables in one transaction; False if another host has done it meanwhile."""
+    """Create the tables in one transaction. Returns False if another host created them first."""
     with storage_errors(dsn), _migration_session(dsn) as session:
         lock_tables(session)
         if _has_version_table(session) and _found_version(session) is not None:
@@ -148,12 +148,12 @@ def _create(dsn: str, name: str, groups: int, needed: str, on_progress: Callable
 
 
 def lock_tables(connection: BoundedConnection) -> None:
-    """Let no other process create or migrate the tables until the end of the present transaction."""
+    """Keep other processes from creating or migrating the tables until the current transaction ends."""
     connection.execute("SELECT pg_advisory_xact_lock(%s)", (MIGRATION_LOCK,))
 
 
 def apply_migrations(connection: BoundedConnection, after: str = "", upto: str = VERSION) -> None:
-    """Execute the statements of all versions after one, up to another."""
+    """Execute the statements that migrate schema version `after` to `upto`."""
     for statement in statements_between(after, upto):
         connection.execute(statement)
 
@@ -189,7 +189,7 @@ def _migrate(dsn: str, name: str, groups: int, needed: str, on_progress: Callabl
 
 def _migration_session(dsn: str) -> BoundedConnection:
     session = connect(dsn, "migration", MIGRATION_BOUNDS)
-    session.autocommit = False  # so that all is one transaction
+    session.autocommit = False  # the whole migration is one transaction
     return session
 
 
@@ -218,7 +218,7 @@ def _enter_cluster(connection: BoundedConnection, name: str, groups: int) -> Non
 
 
 def enter_groups(connection: BoundedConnection, groups: int, *, era: int, op: int) -> None:
-    """Insert the rows of the first groups, as they are archived after operation `op` of this era."""
+    """Insert the rows of the initial groups, marked as archived up to operation `op` of `era`."""
     numbers = even_groups(groups)
     ranges = [numbers.partitions(group) for group in numbers]
     connection.execute(

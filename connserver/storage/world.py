@@ -1,8 +1,8 @@
-"""The worlds in the archive from which a whole cluster can continue.
+"""Finds the consistent states in the archive from which a whole cluster can be recovered.
 
-`objects` is all groups at one moment; `newer` has what each group has changed since. The newest images of all
-groups are one world, too, if no call between groups is half done in them: such as after an orderly stop, or
-when nothing was going on. `partition.archive.rounds` explains how the tables are written.
+`objects` is a consistent snapshot of all groups, and `newer` holds each group's later changes. The latest
+images of all groups are consistent too if no call between groups is partially applied in them, as after a
+graceful shutdown or in an idle cluster. `partition.archive.rounds` explains how the tables are written.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from connserver.storage.kept_calls import CURSOR, OUTBOX, OUTBOX_MESSAGE, CutCal
 from connserver.storage.ranges import stored_groups
 
 BOUNDS: Final = Bounds(statement_ms=300_000, transaction_ms=300_000)
-"""Long, because the kinds of all objects are read."""
+"""Long, because the query scans all objects."""
 
 READ: Final = (
     "SELECT complete > 0, "
@@ -39,14 +39,15 @@ GO_BACK: Final = (
     "DELETE FROM newer",
     "UPDATE partition_groups SET era = era + 1, view = 0, round = 0, changed = 0, exact = 0",
 )
-"""Raises the eras, so that no archiver from before can write."""
+"""Also raises the eras, which fences off all existing archivers."""
 
 
 class ArchivedWorld(Struct, frozen=True):
-    """`cut`: calls that are half done in the newest images of all groups.
+    """The states that the archive offers for a recovery.
 
-    `complete_at`: the moment of `objects` in UTC, "" if it is not of one moment yet. `behind_s`: how much
-    older it is than the last write. `groups`: how many it has.
+    `cut`: the calls that are partially applied in the latest images. `complete_at`: the UTC time of the
+    snapshot in `objects`, or "" if it is not consistent yet. `behind_s`: how far that snapshot lags the last
+    write. `groups`: the number of groups.
     """
 
     cut: list[CutCalls]
@@ -56,14 +57,14 @@ class ArchivedWorld(Struct, frozen=True):
 
 
 def archived_world(dsn: str) -> ArchivedWorld:
-    """Read which worlds the archive has; StorageError if that fails."""
+    """Connect and read the archive's recoverable states. Raises StorageError."""
     with connect(dsn, "recover", BOUNDS) as connection, storage_errors(dsn):
         connection.execute("BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY")
         return read_world(connection, dsn)
 
 
 def read_world(connection: BoundedConnection, dsn: str) -> ArchivedWorld:
-    """The same in the present transaction."""
+    """Read the archive's recoverable states in the current transaction."""
     row = connection.execute(READ).fetchone()
     if row is None:
         raise StorageError(f"PostgreSQL ({whereabouts(dsn)}): the table cluster is empty; restore a backup")
@@ -77,6 +78,6 @@ def read_world(connection: BoundedConnection, dsn: str) -> ArchivedWorld:
 
 
 def go_back(connection: BoundedConnection) -> None:
-    """Forget what is newer than `objects`, in the present transaction."""
+    """Discard all changes after the snapshot in `objects`, in the current transaction."""
     for statement in GO_BACK:
         connection.execute(statement)

@@ -1,7 +1,8 @@
 """The supervisor, which runs all processes of one host (`cs-cluster up`).
 
-Begin at `shell`. `plan` lists the processes of a configuration; `tree` is the state machine that decides
-starts, restarts and the order of stopping; `launcher` starts processes, usually through `forkserver`, which
-has imported everything and forks them in milliseconds; `storage_process` runs PostgreSQL.
-Invariant: whichever of these processes is killed, no process keeps running without a supervisor.
+Start reading at `shell`. `plan` lists the processes of a configuration. `tree` is the state machine that
+decides when they start, restart and stop. `launcher` starts them, on Linux through `forkserver`, which has
+preloaded their modules and forks them in milliseconds. `storage_process` runs PostgreSQL.
+
+Invariant: whichever process is killed, none keeps running without a supervisor.
 """

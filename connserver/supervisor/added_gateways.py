@@ -1,7 +1,7 @@
-"""The gateways that `cs-cluster gateway add` has added to this host.
+"""The gateways added to this host with `cs-cluster gateway add`.
 
-They are in a file in the cluster's folder, so that they start again with the host. The supervisor follows its
-changes.
+They are stored in a file in the cluster directory, so that they survive a restart of the host. The supervisor
+polls that file.
 """
 
 from __future__ import annotations
@@ -32,12 +32,12 @@ class AddedGateway(Struct, frozen=True):
 
     @property
     def name(self) -> str:
-        """The name of its process. Those of cluster.toml are numbered from 0."""
+        """The process name. It ends with the port, whereas gateways in cluster.toml are numbered from 0."""
         return f"gw-{self.node}-{Endpoint.parse(self.listen).port}"
 
 
 class AddedGateways:
-    """The gateways in the file of this folder, as the supervisor follows them."""
+    """Tracks the added gateways of the cluster in `folder` for the supervisor."""
 
     def __init__(self, folder: Path) -> None:
         self.gateways: tuple[AddedGateway, ...] = ()
@@ -46,7 +46,7 @@ class AddedGateways:
         self._read()
 
     def has_changed(self) -> bool:
-        """Read the file again if it was replaced; returns whether the gateways are others now."""
+        """Reload the file if it was replaced, and return whether the gateways changed."""
         before = self.gateways
         if self._file.has_changed():
             self._read()
@@ -75,5 +75,5 @@ def read_added(folder: Path) -> tuple[AddedGateway, ...]:
 
 
 def write_added(folder: Path, added: Sequence[AddedGateway]) -> None:
-    """Replace the file in one step."""
+    """Replace the file atomically."""
     replace_file(folder / FILE, json.dumps([asdict(gateway) for gateway in added], indent=1) + "\n")

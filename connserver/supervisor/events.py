@@ -11,7 +11,7 @@ from connserver.supervisor.plan import ProcessSpec
 LAST_LINE: Final = "; last log line: "
 """In the reason of an exit: separates the exit status from the last line of the log."""
 LEFT_DOWN: Final = "process.left_down"
-"""The event of a LogNote: a process has crashed too often, and is left down for a while."""
+"""The LogNote event for a process that crashed too often and is not restarted for now."""
 
 # --- events -------------------------------------------------------------------------------------
 
@@ -44,7 +44,7 @@ class Waiting(Struct, frozen=True):
 
 
 class Exited(Struct, frozen=True):
-    """The process has exited, or could not be started (pid 0); `reason` is for people.
+    """The process has exited, or could not be started (pid 0). `reason` is a message for the operator.
 
     `restart_requested`: its exit status was RESTART_STATUS.
     """
@@ -56,14 +56,16 @@ class Exited(Struct, frozen=True):
 
 
 class Replanned(Struct, frozen=True):
-    """The plan has changed: start new processes, and stop and forget those that are not in it. What has
-    changed in the entry of a running process counts at its next start."""
+    """The plan has changed: start the new processes, and stop and forget the removed ones.
+
+    A changed spec of a running process takes effect at its next start.
+    """
 
     specs: tuple[ProcessSpec, ...]
 
 
 class RestartRequested(Struct, frozen=True):
-    """Stop these processes and start them again, also those that had failed."""
+    """Restart these processes, including failed ones."""
 
     names: tuple[str, ...]
 

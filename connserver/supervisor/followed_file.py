@@ -1,7 +1,4 @@
-"""A small file in the cluster's folder through which commands give the supervisor work.
-
-Commands replace it in one step, and the supervisor looks at intervals whether they have.
-"""
+"""Control files in the cluster directory: commands replace them atomically, and the supervisor polls them."""
 
 from __future__ import annotations
 
@@ -10,14 +7,14 @@ from pathlib import Path
 
 
 class FollowedFile:
-    """Notices that a file was replaced or removed."""
+    """Detects that a file was replaced or removed."""
 
     def __init__(self, file: Path) -> None:
         self._file = file
         self._stamp = self._look()
 
     def has_changed(self) -> bool:
-        """Whether the file is another one than at the last call."""
+        """Whether the file was replaced or removed since the last call."""
         stamp, before = self._look(), self._stamp
         self._stamp = stamp
         return stamp != before
@@ -31,8 +28,7 @@ class FollowedFile:
 
 
 def replace_file(file: Path, text: str) -> None:
-    """Replace the file in one step. Only the account that runs the cluster can read it, also if root does
-    this."""
+    """Replace a file atomically. Only the cluster's account can read it, even if root is the caller."""
     new = file.with_suffix(f".{os.getpid()}")
     with os.fdopen(os.open(new, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "w") as stream:
         stream.write(text)

@@ -1,17 +1,15 @@
-"""The fork server: a process that imports all modules once and starts the others by forking.
+"""The fork server: a process that imports the modules once and starts the other processes by forking.
 
-A forked process starts in milliseconds and shares the memory of the imported code.
-Invariants:
+A forked process starts in milliseconds and shares the memory of the imported code. Invariants:
 
-* This process has nothing that does not survive a fork: no thread, ZeroMQ context or event loop.
-* No process is left behind. The kernel kills the children with this process (PDEATHSIG). When the
-  supervisor is gone or stops this process (end of file on the control socket), it ends all its descendants,
-  including orphans such as PostgreSQL's processes, which it adopts.
-* No signal but SIGKILL ends it, because its children would be killed before they have closed their logs.
+* This process holds nothing that cannot survive a fork: no thread, ZeroMQ context or event loop.
+* No process is left behind. The kernel kills the children when this process dies (PDEATHSIG). On end of file
+  on the control socket, which means that the supervisor has exited or is stopping it, this process terminates
+  all its descendants, including adopted orphans such as PostgreSQL's processes.
+* Only SIGKILL terminates it, because its children would be killed before they have closed their logs.
 
-Requests and events are lines of JSON on the control socket. Modules are given as `role=module` and imported
-in that order; a request waits until the module of its role is imported. A module given with `--on-demand`
-is imported by the child instead.
+Requests and events are JSON lines on the control socket. Each `--load role=module` is imported in order, and
+a request waits until its role's module is loaded. An `--on-demand` module is imported by the child.
 """
 
 from __future__ import annotations
@@ -38,15 +36,15 @@ if TYPE_CHECKING:
     from connserver.config import ClusterConfig
 
 GRACE_S: Final = 3.0
-"""From SIGTERM to SIGKILL when the supervisor is gone."""
+"""The time from SIGTERM to SIGKILL once the supervisor is gone."""
 SAME_EXIT_S: Final = 1.0
 """Within this time the kernel closes all descriptors of a process that has exited."""
 ORPHAN_GRACE_S: Final = 1.0
-"""After that, from SIGQUIT to SIGKILL for processes that the children have left behind."""
+"""The time from SIGQUIT to SIGKILL for orphans that remain after the children have exited."""
 LINE_BYTES: Final = 65_536
-"""Longest status line; longer ones are invalid and dropped."""
+"""The maximum length of a status line; longer ones are dropped."""
 REQUEST_BYTES: Final = 8 << 20
-"""The same for requests, which can contain a configuration: several times the largest cluster.toml."""
+"""The maximum length of a request. It may hold a configuration, so this is well above a cluster.toml."""
 
 
 class Child(Struct):
@@ -59,8 +57,10 @@ class Child(Struct):
 
 
 class ForkedChild(Struct, frozen=True):
-    """Returned by `serve` in a new process: the module and options that it must run. `config`: its
-    configuration as text, if that is not the one of the fork server."""
+    """What `serve` returns in a new child: the module to run and its options.
+
+    `config` is its serialized configuration, or None if it uses the fork server's.
+    """
 
     module: str
     options: dict[str, Any]
@@ -75,7 +75,7 @@ class Lines:
         self._rest = b""
 
     def feed(self, data: bytes) -> list[dict[str, Any]]:
-        """The objects of the lines that are complete now; other lines are dropped."""
+        """Return the JSON objects of all lines completed by `data`. Malformed lines are dropped."""
         *lines, self._rest = (self._rest + data).split(b"\n")
         self._rest = self._rest[-self._longest :]
         found = []
@@ -110,11 +110,12 @@ class ForkServer:
         self._poll = select.poll()
 
     def serve(self) -> ForkedChild | None:
-        """Run until the supervisor stops this process (returns None). Returns also in each forked child."""
-        signal.signal(signal.SIGCHLD, lambda number, frame: None)  # it only has to end `poll`
+        """Run until the supervisor stops this process, and return None. Also returns in each new child."""
+        signal.signal(signal.SIGCHLD, lambda number, frame: None)  # only needs to wake `poll`
         for number in (signal.SIGINT, signal.SIGHUP):
             signal.signal(number, signal.SIG_IGN)
-        # Blocked and not ignored: children inherit that, and handle SIGTERM once they can stop in order.
+        # Blocked, not ignored: children inherit the mask, so an early SIGTERM stays pending until they can
+        # shut down gracefully.
         signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTERM})
         signal.set_wakeup_fd(self._wake_write, warn_on_full_buffer=False)
         self._poll.register(self._control, select.POLLIN)
@@ -220,10 +221,10 @@ class ForkServer:
         return None
 
     def _become_child(self, parent: int, name: str) -> None:
-        """In the new process: ask to be killed with the fork server, and close what it has inherited."""
+        """In a new child: arrange to die with the fork server, and close the inherited descriptors."""
         system.prctl(system.PR_SET_PDEATHSIG, signal.SIGKILL)
         if os.getppid() != parent:
-            os._exit(1)  # the fork server exited before the line above
+            os._exit(1)  # the fork server died before PDEATHSIG was set
         signal.set_wakeup_fd(-1)
         signal.signal(signal.SIGCHLD, signal.SIG_DFL)
         os.setsid()
@@ -300,10 +301,13 @@ class ForkServer:
                 return
 
     def _wait_for_lifeline(self) -> None:
-        """If the supervisor has exited, the lifeline ends a moment before or after the control socket. By it
-        the children know that this is no stop in order."""
+        """Wait briefly for the lifeline to close before the children are signalled.
+
+        When the supervisor dies, the lifeline closes just before or after the control socket. A child that
+        received SIGTERM first would mistake the crash for a graceful shutdown.
+        """
         lifeline = select.poll()
-        lifeline.register(self._lifeline, 0)  # its end is always reported
+        lifeline.register(self._lifeline, 0)  # POLLHUP is always reported
         lifeline.poll(SAME_EXIT_S * 1000)
 
     def _wait_for_end(self, seconds: float) -> bool:
@@ -338,9 +342,9 @@ def descendants() -> list[int]:
 
 
 def run_child(child: ForkedChild, config: ClusterConfig) -> int:
-    """Run the role of a new child, with its output in its log file; returns the exit status.
+    """Run a new child's role with its output redirected to its log file, and return the exit status.
 
-    `config`: that of the fork server.
+    `config` is the fork server's configuration.
     """
     from connserver.config.serialization import from_text
     from connserver.runtime import process

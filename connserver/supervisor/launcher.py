@@ -1,8 +1,10 @@
-"""Starts and signals processes for the supervisor, and reports what happens to them.
+"""Starts and signals processes for the supervisor, and reports their events.
 
-`ForkLauncher` uses the fork server. `SpawnLauncher` starts each process by itself, which is slower; it is for
-systems without PDEATHSIG or a reliable fork. Both report the same events.
-Invariant: no event of a process that an earlier fork server has started reaches the tree.
+`ForkLauncher` uses the fork server. `SpawnLauncher` starts a new interpreter for each process, which is
+slower; it is for macOS, which has neither PDEATHSIG nor a safe fork without exec. Both report the same
+events.
+
+Invariant: no event from a child of an earlier fork server reaches the tree.
 """
 
 from __future__ import annotations
@@ -32,10 +34,10 @@ if TYPE_CHECKING:
     from connserver.config import ClusterConfig, Locations
 
 LAST_LINE_CHARS: Final = 500
-"""Longest part of the last log line that the reason of an exit quotes."""
+"""The maximum length of the log line that an exit reason quotes."""
 
 LAST_BYTES: Final = 1 << 14
-"""The end of a log that is searched for that line."""
+"""How much of the end of a log is searched for its last line."""
 
 _HEAD = re.compile(r"time=\S+ level=\S+ node=\S+ process=\S+ ")
 _C_STACK = (
@@ -62,7 +64,7 @@ def status_event(name: str, pid: int, status: Any) -> SupervisorEvent | None:
 
 
 class Launcher:
-    """What both launchers share: the lifeline, the log files, and noticing exits by SIGCHLD."""
+    """The base of both launchers: the lifeline pipe, the log files, and reaping on SIGCHLD."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, locations: Locations, on_event: OnEvent) -> None:
         self._loop = loop
@@ -74,7 +76,7 @@ class Launcher:
         loop.add_signal_handler(signal.SIGCHLD, self._reap)
 
     def close(self) -> None:
-        """Close the lifeline, at which processes that still run exit."""
+        """Close the lifeline, which makes the remaining processes exit."""
         self._loop.remove_signal_handler(signal.SIGCHLD)
         os.close(self._lifeline)
         os.close(self._lifeline_write)
@@ -105,7 +107,7 @@ class Launcher:
 
     @staticmethod
     def _reap_orphans() -> None:
-        """Reap processes that other ones have left: as process 1 of a container, this one inherits them."""
+        """Reap orphaned processes, which the supervisor inherits when it is PID 1 of a container."""
         with contextlib.suppress(ChildProcessError):
             while os.waitpid(-1, os.WNOHANG)[0]:
                 pass
@@ -145,14 +147,14 @@ class ForkLauncher(Launcher):
             self._start_server(to_text(config))
             return
         request = {"do": "spawn", "options": options}
-        if config != self._server_config:  # the others find it in the memory of the fork server
+        if config != self._server_config:  # otherwise the child inherits it from the fork server
             request["config"] = to_text(config)
         self._request(request)
 
     def signal(self, name: str, pid: int, *, hard: bool) -> None:
-        """Send SIGTERM to a process, or SIGKILL if `hard`; ignored if it has exited.
+        """Send SIGTERM to a process, or SIGKILL if `hard`. Does nothing if it has exited.
 
-        The fork server is stopped by the end of its requests, because it ignores SIGTERM.
+        The fork server blocks SIGTERM, so it is stopped by shutting down its control socket.
         """
         if pid != self._server:
             number = signal.SIGKILL if hard else signal.SIGTERM
@@ -164,7 +166,7 @@ class ForkLauncher(Launcher):
                 self._control.shutdown(socket.SHUT_WR)
 
     def read_again(self, pid: int) -> None:
-        """Send SIGHUP to a process that reads its files again then; ignored if it has exited."""
+        """Send SIGHUP, which makes a process reload its files. Does nothing if it has exited."""
         self._request({"do": "signal", "pid": pid, "signal": int(signal.SIGHUP)})
 
     def _start_server(self, config: str) -> None:
@@ -273,7 +275,7 @@ class SpawnLauncher(Launcher):
             os.kill(pid, signal.SIGKILL if hard else signal.SIGTERM)
 
     def read_again(self, pid: int) -> None:
-        """Send SIGHUP to a process that reads its files again then; ignored if it has exited."""
+        """Send SIGHUP, which makes a process reload its files. Does nothing if it has exited."""
         if pid in self._alive:
             os.kill(pid, signal.SIGHUP)
 
@@ -295,7 +297,7 @@ class SpawnLauncher(Launcher):
 
 
 def _innermost_call(lines: list[str]) -> str:
-    """The innermost call, if the log ends with a dump of all threads (by faulthandler); else ""."""
+    """Return the innermost frame if the log ends with a faulthandler dump, else ""."""
     lines = [line for line in lines if not line.startswith(_C_STACK)]
     if not lines or not lines[-1].startswith(('File "', "Extension modules: ")):
         return ""

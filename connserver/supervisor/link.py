@@ -1,7 +1,8 @@
-"""Sends the table of processes to the gossip processes and the process `metrics` of this host. Receives the
-placement of groups, and which node must restart now for other settings.
+"""The supervisor's connections to this host's gossip processes and its `metrics` process.
 
-Imported after the first processes are started, because importing ZeroMQ would delay them.
+It sends them the process table, and receives the placement of groups and requests to restart a node with new
+settings. The module is imported only after the first processes have started, because importing ZeroMQ would
+delay them.
 """
 
 from __future__ import annotations
@@ -26,9 +27,9 @@ if TYPE_CHECKING:
     from connserver.config import ClusterConfig, Locations
 
 REPEAT_S: Final = 2.0
-"""Interval for sending the table, so that a new gossip process gets it."""
+"""The table is resent at this interval, so that a restarted gossip process receives it."""
 CHANGE_DELAY_MS: Final = 20.0
-"""Changes within this time are sent together; a start has some sixty."""
+"""Changes within this time are coalesced; a start causes about sixty."""
 
 ROUTES_REQUEST: Final = encode(GetRoutes(process="supervisor"))
 
@@ -47,9 +48,9 @@ def storage_state(records: list[ProcessRecord]) -> dict[str, Any]:
 
 
 class ProcessReporter:
-    """Sends the table to each local gossip process, on every change and every two seconds.
+    """Sends the process table to each local gossip process, on every change and every REPEAT_S.
 
-    `low_disk`, `low_memory`: what `shortages` says of this host.
+    The supervisor sets `low_disk` and `low_memory` to the warnings from `shortages`.
     """
 
     def __init__(
@@ -120,7 +121,7 @@ class ProcessReporter:
 
 
 def placement_of(routes: Routes) -> GroupNodes:
-    """The nodes that need workers for each group; empty until they are known for all groups."""
+    """Return the nodes that need a worker for each group; empty until every group has been placed."""
     placement = {entry.group: frozenset(entry.replicas + entry.moving_to) for entry in routes.entries}
     placement |= {group: frozenset(nodes) for group, nodes in enumerate(routes.prepared, len(placement))}
     return placement if all(placement.values()) else {}

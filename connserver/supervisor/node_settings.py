@@ -1,9 +1,11 @@
-"""The settings with which the nodes of this host run.
+"""Tracks the settings that each node of this host runs with.
 
-They are in a file in the cluster's folder, which the supervisor writes. `cs-cluster apply` writes other
-settings of the host there; the shared ones are in the folder of each node (`connserver.config.in_force`). A
-node restarts with both when its gossip process says that it is its turn. Invariant: the file has no DSN that
-was read from another file, because that can contain a password."""
+The supervisor records them in a file in the cluster directory. `cs-cluster apply` writes new host settings to
+that file, while the shared settings are in each node's directory (`connserver.config.in_force`). A node
+restarts with both when its gossip process reports that its turn in the rolling restart has come.
+
+Invariant: the file never contains a DSN read from `dsn_file`, which may include a password.
+"""
 
 from __future__ import annotations
 
@@ -34,10 +36,10 @@ log = telemetry.get_logger(__name__)
 
 
 class NodeConfigs:
-    """The configurations with which the processes of this host run.
+    """The configurations that this host's processes run with.
 
-    `host`: that of processes that serve the whole host, and of the supervisor. It follows when all nodes have
-    the same one again. `outdated`: nodes that must restart, because settings of this host have changed.
+    `host` is used by the supervisor and the host-wide processes, and is updated once all nodes have the same
+    configuration again. `outdated` lists the nodes that must restart because host settings have changed.
     """
 
     def __init__(self, locations: Locations, config: ClusterConfig) -> None:
@@ -49,11 +51,11 @@ class NodeConfigs:
         self._file = FollowedFile(self._folder / FILE)
         self._wanted: dict[str, ClusterConfig] = {}
         self._untested: set[str] = set()
-        """Nodes whose gossip process has not been ready with their settings yet."""
+        """Nodes whose gossip process has not yet become ready with its new settings."""
 
     @property
     def planned(self) -> ClusterConfig:
-        """The configuration of the host with the gateways that each node has now."""
+        """The host's configuration, with each node's current gateways."""
         nodes = tuple(self.of(node.name).node(node.name) for node in self.host.nodes)
         return replace(self.host, nodes=nodes)
 
@@ -62,7 +64,7 @@ class NodeConfigs:
         return self._nodes.get(node, self.host)
 
     def write(self) -> None:
-        """Write what the nodes run with. Without it they run, but `cs-cluster apply` cannot be used."""
+        """Record the nodes' settings. A failure is only logged: it disables just `cs-cluster apply`."""
         try:
             write_settings(self._folder, {**self._nodes, **self._wanted})
         except OSError as error:
@@ -71,7 +73,7 @@ class NodeConfigs:
         self._file.has_changed()
 
     def follow(self) -> bool:
-        """Read the file again if a command has replaced it. Returns whether other nodes are outdated now."""
+        """Reload the file if a command has replaced it, and return whether `outdated` changed."""
         if not self._file.has_changed():
             return False
         before = self.outdated
@@ -90,12 +92,14 @@ class NodeConfigs:
         return without_secrets(wanted) != without_secrets(now)
 
     def removed(self) -> str:
-        """Why no node of this host runs any more, or ""."""
+        """Return a message if all nodes of this host were removed from the cluster, else ""."""
         return _removed([self._locations.node_dir(node) for node in self._nodes])
 
     def renew(self, node: str) -> bool:
-        """It is the turn of this node to restart: use the settings in its folder for it, and those that are
-        wanted of the host. Returns whether it has others now."""
+        """Adopt a node's stored shared settings and the pending host settings, before it restarts.
+
+        Returns whether its configuration changed.
+        """
         if node not in self._nodes:
             return False
         config = self._wanted.get(node, self._nodes[node])
@@ -114,19 +118,21 @@ class NodeConfigs:
         others = [self._nodes[name] for name in named if name in self._nodes]
         if all(without_secrets(other) == without_secrets(config) for other in others):
             self.host = config
-            self._nodes = dict.fromkeys(named, config)  # nodes of one machine can have come and gone
+            self._nodes = dict.fromkeys(named, config)  # local nodes may have been added or removed
             self._wanted = {name: wanted for name, wanted in self._wanted.items() if name in named}
         self.outdated = tuple(name for name in self.outdated if name != node and name in self._nodes)
         self.write()  # last, because commands learn from the file which nodes run here
         return True
 
     def worked(self, node: str) -> None:
-        """The gossip process of a node is ready."""
+        """Record that a node's gossip process has become ready with its settings."""
         self._untested.discard(node)
 
     def failed(self, node: str) -> bool:
-        """The gossip process of a node does not start. Returns whether the node must try the settings from
-        before the last change, so that it can learn of better ones."""
+        """Revert a node to its previous settings if its gossip process cannot start with new ones.
+
+        Without a gossip process the node could never receive a correction. Returns whether it was reverted.
+        """
         folder = self._locations.node_dir(node)
         known = stored_settings(folder)
         if node not in self._untested or known.is_failed or not known.in_force.former:
@@ -136,9 +142,11 @@ class NodeConfigs:
 
 
 def begin_with(config: ClusterConfig, locations: Locations) -> ClusterConfig:
-    """The configuration with which the processes of this host start: with the shared settings that are in
-    force, which can be others than those of `config`, from its cluster.toml. A machine that has got another
-    address uses its cluster.toml, because it cannot listen at the former one."""
+    """Return the configuration that this host's processes start with.
+
+    The cluster's active shared settings take precedence over `config`, which comes from cluster.toml. A
+    machine whose address has changed uses its cluster.toml, because it cannot listen on the old address.
+    """
     if config.local.open_login:
         return config
     folders = {node.name: locations.node_dir(node.name) for node in config.host_nodes}
@@ -161,7 +169,7 @@ def begin_with(config: ClusterConfig, locations: Locations) -> ClusterConfig:
 
 
 def _removed(folders: Sequence[Path]) -> str:
-    """That all nodes with these folders were removed from the cluster, and what to do; else ""."""
+    """Return a message with the remedy if all nodes in these directories were removed, else ""."""
     if not all(stored_settings(folder).is_removed for folder in folders):
         return ""
     names = " and ".join(folder.name for folder in folders)
@@ -190,14 +198,14 @@ def read_settings(folder: Path) -> dict[str, ClusterConfig]:
 
 
 def write_settings(folder: Path, nodes: Mapping[str, ClusterConfig]) -> None:
-    """Replace the file."""
+    """Replace the settings file atomically."""
     texts = {node: to_text(without_secrets(config)) for node, config in nodes.items()}
     document = {"version": release(), "level": KNOWN, "nodes": texts}
     replace_file(folder / FILE, json.dumps(document, indent=1) + "\n")
 
 
 def with_dsn(config: ClusterConfig) -> ClusterConfig:
-    """The configuration with the DSN, if that is in a file; ClusterError if the file cannot be read."""
+    """Return the configuration with the DSN read from `dsn_file`, if set. Raises ClusterError."""
     file = config.storage.dsn_file
     if file is None:
         return config

@@ -1,8 +1,8 @@
-"""Lists the processes of a host, and what each waits for. Pure functions.
+"""Lists the processes of a host and their start dependencies. Pure.
 
-A node has a worker for each partition group that it has, or that is moving to it. The gossip processes know
-which these are. With one or three nodes every node has every group, so workers can start before that is
-received.
+A node runs a worker for each partition group that it hosts or is about to receive, as reported by the gossip
+processes. With one or three nodes every node hosts every group, so workers can start without waiting for the
+placement.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ GroupNodes = Mapping[int, frozenset[str]]
 """The nodes that need a worker for each group."""
 
 FULL_PLACEMENT_NODES: Final = (1, 3)
-"""Numbers of nodes for which every node has every group."""
+"""Cluster sizes at which every node hosts every group."""
 
 FORK_SERVER: Final = "forkserver"
 STORAGE: Final = "storage"
@@ -37,14 +37,14 @@ STOP_RANKS: Final = {
     WORKER: 2,
     "gateway": 3,
 }
-"""Order of stopping: the highest rank first; the next one when all of that rank have exited."""
+"""The shutdown order: the highest rank stops first, and the next one when all its processes have exited."""
 
 
 class ProcessSpec(Struct, frozen=True, kw_only=True):
     """One process to run.
 
-    `after`: processes that must have been ready once before this one starts. `after_role`: the same for all
-    processes of a role, but one that has crashed is not waited for.
+    It starts only after each process in `after` has been ready once, and each process with the role
+    `after_role` has either been ready or exited.
     """
 
     name: str
@@ -57,7 +57,7 @@ class ProcessSpec(Struct, frozen=True, kw_only=True):
 
     @property
     def rank(self) -> int:
-        """The position in the order of stopping."""
+        """The position in the shutdown order."""
         return STOP_RANKS[self.role]
 
 
@@ -77,7 +77,7 @@ def group_of_worker(name: str) -> int:
 def plan(
     config: ClusterConfig, placement: GroupNodes, added: Sequence[AddedGateway] = (), console: str = ""
 ) -> tuple[ProcessSpec, ...]:
-    """All processes of this host, in the order of starting. `console`: where one listens, if it is wanted."""
+    """Return this host's processes in start order. `console` is the console's address, or "" for none."""
     here = config.host_nodes
     specs = [
         ProcessSpec(name=FORK_SERVER, role=FORK_SERVER, node=here[0].name),

@@ -1,8 +1,8 @@
-"""Rotates the log files of a host, so that they do not fill the disk.
+"""Rotates a host's log files, so that they do not fill the disk.
 
-A file that is too large is copied to `NAME.log.1` and truncated. Processes open their logs for appending, so
-they need not reopen them. A line written between copy and truncation is lost, at most once per 16 MiB.
-If the disk has no space for the copy, there is none.
+An oversized file is copied to `NAME.log.1` and truncated. Processes open their logs in append mode, so they
+need not reopen them. Lines written between the copy and the truncation are lost, at most once per 16 MiB. If
+the disk has no room for the copy, the file is only truncated.
 """
 
 from __future__ import annotations

@@ -69,12 +69,12 @@ MODULES: Final = {
 ON_DEMAND_ROLES: Final = (CONSOLE,)
 """Roles that few hosts run. The fork server does not preload their modules, which saves memory."""
 PRELOADED: Final = ("connserver.telemetry", "msgpack", "orjson", "zmq", "uvloop", "psycopg")
-"""Packages that processes import only when they run; the fork server imports them before."""
+"""Packages that the processes import lazily, and that the fork server should preload anyway."""
 STARTS_PER_CORE: Final = 4
-"""Workers that start at the same time, per processor core."""
+"""The number of workers that may start concurrently, per CPU core."""
 ROTATION_S: Final = 5.0
 FOLLOW_S: Final = 1.0
-"""Interval for looking what commands have written: gateways, the console, and settings."""
+"""The polling interval of the control files for added gateways, the console and settings."""
 
 SUCCESS: Final = describe_exit(0)
 
@@ -96,9 +96,9 @@ class Task(Struct):
 class Supervisor:
     """Runs all processes of this host.
 
-    `modules`: the module of each role, whose `main` is run. `on_change` is called when the table of processes
-    has changed, `on_note(event, process, text)` for what an operator should read, and `on_settings` when the
-    supervisor itself must use another configuration.
+    `modules` maps each role to the module whose `main` it runs. `on_change` is called when the process table
+    changes, `on_note(event, process, text)` with messages for the operator, and `on_settings` when the
+    supervisor's own configuration changes.
     """
 
     def __init__(
@@ -120,7 +120,7 @@ class Supervisor:
         self._on_settings = on_settings
         self._forking = can_fork()
         self.removed = ""
-        """Why all processes stop, if the nodes of this host were removed from the cluster."""
+        """The reason for the shutdown if this host's nodes were removed from the cluster, else ""."""
         self._placement = default_placement(config)
         self._added = AddedGateways(locations.cluster_dir)
         self._console = FollowedConsole(locations.cluster_dir)
@@ -134,7 +134,7 @@ class Supervisor:
         self._following: asyncio.TimerHandle | None = None
         self._link: ProcessReporter | None = None
         self._full_disk = ""
-        """What is wrong if the log files have a disk of their own and it is full."""
+        """A warning if the log files are on a separate disk and it is full, else ""."""
         self._ended = loop.create_future()
         self._launcher: ForkLauncher | SpawnLauncher
         if self._forking:
@@ -147,7 +147,7 @@ class Supervisor:
     async def run(self) -> None:
         """Start all processes, and return when all have stopped."""
         self._handle(Start())
-        # Afterwards, while the fork server imports its modules.
+        # This work overlaps with the fork server's imports.
         self._connect()
         self._configs.write()
         self._rotation = self._loop.call_later(0, self._rotate)
@@ -162,7 +162,7 @@ class Supervisor:
             self._launcher.close()
 
     def stop(self, *, at_once: bool = False) -> None:
-        """Stop all processes in order; `at_once`: kill the workers and gateways."""
+        """Shut all processes down gracefully. With `at_once`, workers and gateways are killed."""
         self._handle(StopRequested(at_once))
 
     def abort(self, error: BaseException) -> None:
@@ -175,7 +175,7 @@ class Supervisor:
         self._handle(RestartRequested(names))
 
     def read_again(self) -> None:
-        """Let the gateways look now whether certificates, secrets and keys have changed."""
+        """Make the gateways reload their certificates, secrets and keys now."""
         for row in self._tree.records():
             if row.role == "gateway" and row.pid:
                 self._launcher.read_again(row.pid)
@@ -217,7 +217,7 @@ class Supervisor:
             self._handle(Replanned(self._plan()))
 
     def _connect(self) -> None:
-        """Connect to the processes that get the table, instead of those that got it before."""
+        """Connect to the processes that receive the process table, replacing any earlier connections."""
         from connserver.supervisor.link import ProcessReporter
 
         if self._link is not None:
@@ -228,14 +228,16 @@ class Supervisor:
         self._link.outdated = self._configs.outdated
 
     def _needed_schema(self) -> str:
-        """That of the tables in PostgreSQL. The storage process migrates them when it starts."""
+        """Return the database schema of the cluster's feature level."""
         nodes = self._configs.host.host_nodes
         level = stored_level(self._locations.node_dir(node.name) for node in nodes)
         return at(level or KNOWN, SCHEMAS)
 
     def _follow(self) -> None:
-        """Do what commands have written into files: see AddedGateways, FollowedConsole and NodeConfigs. Let
-        the storage process migrate the tables if the cluster uses a higher level."""
+        """Apply changes to the control files (see AddedGateways, FollowedConsole and NodeConfigs).
+
+        Also restarts the storage process if the feature level needs a newer schema: it migrates at startup.
+        """
         self._following = self._loop.call_later(until_next(self._loop.time(), FOLLOW_S), self._follow)
         schema_before, self._schema = self._schema, self._needed_schema()
         if self._schema > schema_before:
@@ -246,11 +248,11 @@ class Supervisor:
         if self._added.has_changed():
             self._handle(Replanned(self._plan()))
         if self._console.has_changed():
-            self.restart((CONSOLE,))  # if it listens elsewhere
+            self.restart((CONSOLE,))  # its address or key has changed
             self._handle(Replanned(self._plan()))
 
     def _restart_node(self, node: str) -> None:
-        """Its gossip process says that the others can do without this node now: use other settings for it."""
+        """Restart a node with its new settings, once gossip reports that the cluster can spare it."""
         before = self._configs.host
         self.removed = self._configs.removed()
         if self.removed:
@@ -259,13 +261,13 @@ class Supervisor:
             self._use_settings(node, before)
 
     def _left_down(self, spec: ProcessSpec) -> None:
-        """Without its gossip process a node does not learn of better settings."""
+        """Revert new settings that keep a gossip process from starting, since it cannot receive a fix."""
         before = self._configs.host
         if spec.role == "gossip" and self._configs.failed(spec.node):
             self._use_settings(spec.node, before)
 
     def _use_settings(self, node: str, before: ClusterConfig) -> None:
-        """Restart the processes of a node that has other settings now. `before`: those of the host."""
+        """Restart the processes of a node whose settings changed. `before` is the host's previous config."""
         if self._link is not None:
             self._link.outdated = self._configs.outdated
         specs = self._plan()
@@ -278,7 +280,7 @@ class Supervisor:
             self.restart(running)
 
     def _follow_host(self, before: ClusterConfig, config: ClusterConfig) -> list[str]:
-        """Use another configuration; returns the processes of the whole host that must start again for it."""
+        """Switch to a new host configuration, and return the host-wide processes that must restart."""
         self._on_settings(config)
         nodes_changed = {node.name for node in before.host_nodes} != {node.name for node in config.host_nodes}
         if nodes_changed or bool(before.metrics.listen) != bool(config.metrics.listen):
@@ -290,7 +292,7 @@ class Supervisor:
         return [*names, METRICS] if (before.metrics, before.log) != (config.metrics, config.log) else names
 
     def _handle(self, event: SupervisorEvent) -> None:
-        """Pass an event to the tree and perform the effects. These can cause events, which are queued."""
+        """Pass an event to the tree and perform its effects. Events that the effects cause are queued."""
         name = getattr(event, "name", "")
         if name in self._tasks or name not in self._tree:
             self._task_event(name, event)
@@ -341,7 +343,7 @@ class Supervisor:
 
     def _spawn(self, spec: ProcessSpec) -> None:
         config = self._configs.of(spec.node) if spec.role in ENTRY_MODULES else self._configs.host
-        # A worker can start while storage is away, so it gets the last known DSN.
+        # A worker can start while storage is down, so it gets the last known DSN.
         dsn = config.storage.dsn or self._tree.last_endpoint(STORAGE)
         options = {
             "role": spec.role,
@@ -381,9 +383,9 @@ class Supervisor:
 
 
 def loading_order(modules: dict[str, str], provider: str = "") -> list[str]:
-    """What the fork server imports, as `role=module`; the storage process first, as it starts slowest.
+    """Return the fork server's imports as `role=module`, starting with the slowest to start: storage.
 
-    `provider`: how users log in.
+    `provider` is the authentication provider.
     """
     first = [f"{STORAGE}={modules[STORAGE]}"]
     others = [

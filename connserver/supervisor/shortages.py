@@ -1,4 +1,4 @@
-"""Checks whether this host is short of disk space or memory, so that it is known before processes fail."""
+"""Warns that this host is running out of disk space or memory, before processes start to fail."""
 
 from __future__ import annotations
 
@@ -11,14 +11,14 @@ from connserver.runtime.free_space import free_memory
 from connserver.system import CGROUP
 
 SHARE: Final = 10
-"""Free memory, or free space on a disk, is low if it is less than this part of the whole."""
+"""Free memory or disk space is low below the total divided by this number."""
 
 
 def low_disk(folders: Iterable[Path], log_bytes: int) -> str:
-    """Which disk is nearly full, and what to do; or "".
+    """Return a warning for the first disk that is nearly full, or "".
 
-    `log_bytes`: the largest size of a node's replicated logs. Less free space than that is low, unless it is
-    a tenth of the disk.
+    The threshold is `log_bytes`, the maximum size of a node's replicated logs, or a tenth of the disk if that
+    is smaller.
     """
     for folder in folders:
         try:
@@ -34,7 +34,7 @@ def low_disk(folders: Iterable[Path], log_bytes: int) -> str:
 
 
 def low_memory(cgroup: Path = CGROUP) -> str:
-    """Whether little memory of this machine, or of the container, is free, and what to do; or ""."""
+    """Return a warning if this machine or container is low on memory, or ""."""
     free, limit, whose = free_memory(cgroup)
     if free * SHARE >= limit:
         return ""

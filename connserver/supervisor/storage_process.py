@@ -1,10 +1,9 @@
-"""The storage process of a host: runs the embedded PostgreSQL, or checks the configured one.
+"""A host's storage process: runs the embedded PostgreSQL, or monitors an external one.
 
-It is ready when the tables exist; then workers can load their groups. If the embedded server exits, this
-process exits with an error, and the supervisor restarts it. An embedded server whose disk is full, and a
-configured one that cannot be reached, are reported and tried again. This is a separate process so that
-storage cannot block the supervisor, and because the kernel kills the server when the thread that started it
-ends.
+It is ready once the tables exist, so that workers can load their groups. If the embedded server exits, this
+process exits with an error and the supervisor restarts it. A full disk, or an unreachable external server, is
+reported and retried. This is a separate process so that storage cannot block the supervisor, and because the
+kernel kills the server when the thread that started it exits.
 """
 
 from __future__ import annotations
@@ -29,16 +28,16 @@ from connserver.storage.lock import StateLock
 from connserver.util.backoff import Backoff
 
 POLL_S: Final = 0.01
-"""Interval for checking a server that starts."""
+"""The polling interval while the server starts."""
 LOCK_WAIT_S: Final = 5.0
 """A killed storage process releases its lock within this time; a lock held longer is another cluster's."""
 STOP_S: Final = 9.0
 """Time for the server to stop; the supervisor kills this process after ten seconds."""
 CHECK_S: Final = 5.0
-"""Interval for checking a configured PostgreSQL, and between attempts to start one on a full disk."""
+"""The interval between health checks of an external server, and between start attempts on a full disk."""
 NO_SPACE: Final = os.strerror(errno.ENOSPC)
 RETRY_S: Final = Backoff(0.25, CHECK_S)
-"""Delays between attempts to reach it."""
+"""The delay between attempts to reach an external server."""
 
 log = telemetry.get_logger(__name__)
 
@@ -48,7 +47,7 @@ class Stopped(Exception):
 
 
 class StorageProcess:
-    """The event loop's side of the storage process."""
+    """The main loop of the storage process."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, options: ProcessOptions) -> None:
         self._loop = loop
@@ -103,7 +102,7 @@ class StorageProcess:
                 await self._ensure_schema(dsn)
                 return dsn
             except StorageError as error:
-                # A first start that has failed also frees the space that it has used.
+                # Check the error too: a failed initdb frees its space, so the disk no longer looks full.
                 if NO_SPACE not in str(error) and not full_disk(server.state):
                     raise
                 log.error("storage.disk_full", reason=str(error))
@@ -166,7 +165,7 @@ class StorageProcess:
             except StorageError as error:
                 log.warning("storage.unreachable", reason=str(error))
                 self._lifeline.waiting(str(error))
-                ensured = False  # what returns may be another server, without tables
+                ensured = False  # the server may come back as a different one, without tables
                 failures += 1
                 await self._pause(RETRY_S.delay(failures))
 
@@ -188,7 +187,7 @@ class StorageProcess:
         self._loop.call_soon_threadsafe(self._lifeline.waiting, text)
 
     async def _in_thread(self, work: Callable[[], object]) -> None:
-        """Run blocking work in a thread, which is not waited for if this process is asked to stop."""
+        """Run blocking work in a thread, which is abandoned if this process is asked to stop."""
         done: Future[object] = Future()
         done.set_running_or_notify_cancel()
 

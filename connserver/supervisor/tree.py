@@ -59,10 +59,11 @@ BACKOFF_S = Backoff(0.1, 5.0)
 RETRY_S = 30.0
 """Interval for retrying a failed process that was ready before."""
 QUICK_RESTART_LIMIT = 20
-"""Restarts that a process can request within CRASH_WINDOW_S; further ones count as crashes. A failover
-needs one."""
+"""Restarts that a process may request within CRASH_WINDOW_S; further ones count as crashes. A failover needs
+one.
+"""
 START_SLOT_S = 3.0
-"""A starting worker holds back others for at most this time, and not at all while it waits for something."""
+"""A starting worker occupies a start slot for at most this long, and frees it if it reports a wait."""
 STOP_GRACE_S = 10.0
 """From SIGTERM to SIGKILL."""
 
@@ -81,7 +82,7 @@ class ProcessState(Enum):
 
 ALIVE = frozenset({ProcessState.STARTING, ProcessState.READY, ProcessState.STOPPING})
 SHOWN = {ProcessState.PENDING: "starting", ProcessState.STOPPING: "stopped"}
-"""Names in `cs-cluster status` of states that only this module distinguishes."""
+"""The names in `cs-cluster status` for states that only this module distinguishes."""
 
 
 class _Process(Struct):
@@ -90,14 +91,14 @@ class _Process(Struct):
     pid: int = 0
     endpoint: str = ""
     last_endpoint: str = ""
-    """Kept while the process is not ready."""
+    """The last reported endpoint, retained while the process is down."""
     reason: str = ""
     last_end: str = ""
     """The reason of the last crash."""
     starts: int = 0
     started_at: float = float("-inf")
     waits: bool = False
-    """It has reported that it waits for something else."""
+    """Whether it has reported, since its start, that it is waiting for something."""
     due: float | None = None
     """BACKOFF, FAILED: when to start again; STOPPING: when to kill."""
     crashes: list[float] = field(default_factory=list)
@@ -105,7 +106,7 @@ class _Process(Struct):
     """Times of the restarts that it has requested within the last CRASH_WINDOW_S."""
     was_ready: bool = False
     settled: bool = False
-    """It has been ready or has exited once."""
+    """Whether it has ever been ready or exited."""
     removed: bool = False
     """No longer in the plan: forgotten when it has exited."""
 
@@ -114,7 +115,7 @@ class _Process(Struct):
         return self.state in ALIVE
 
     def holds_back_until(self, now: float) -> float:
-        """Until when this starting worker holds back others; -inf: it does not."""
+        """Return until when this worker occupies a start slot, or -inf if it occupies none."""
         until = self.started_at + START_SLOT_S
         starting = self.state is ProcessState.STARTING and not self.waits and self.spec.role == WORKER
         return until if starting and until > now else float("-inf")
@@ -166,7 +167,7 @@ class ProcessTree:
     # --- queries --------------------------------------------------------------------------------
 
     def next_due(self) -> float | None:
-        """When a Ticked must follow if there is no other event before; None: never."""
+        """Return when a Ticked event is due unless another event comes first, or None."""
         dues = [process.due for process in self._processes.values()]
         return min((due for due in [*dues, self._held_until] if due is not None), default=None)
 
@@ -233,7 +234,7 @@ class ProcessTree:
             return  # the fork server that started it has exited, and the process with it
         process.pid = pid
         self._changed = True
-        if process.state is ProcessState.STOPPING:
+        if process.state is ProcessState.STOPPING:  # stopped before there was a pid to signal
             self._terminate(process, now)
 
     def _ready(self, process: _Process, pid: int, endpoint: str) -> None:
@@ -268,7 +269,7 @@ class ProcessTree:
             self._lose_children()
 
     def _may_restart_at_once(self, process: _Process, reason: str, now: float) -> bool:
-        """Whether a process that requests a restart gets it; after too many this counts as a crash."""
+        """Grant and count a requested restart, unless the process has requested too many."""
         process.quick_restarts = [at for at in process.quick_restarts if now - at < CRASH_WINDOW_S]
         if len(process.quick_restarts) >= QUICK_RESTART_LIMIT:
             return False
@@ -294,7 +295,7 @@ class ProcessTree:
         self._effects.append(LogNote("process.died", process.spec.name, reason))
 
     def _lose_children(self) -> None:
-        """The fork server has exited, and the kernel has killed its children; these are no crashes."""
+        """Handle the fork server's exit. The kernel killed its children, which does not count as crashes."""
         for process in list(self._processes.values()):
             if process.removed:
                 del self._processes[process.spec.name]

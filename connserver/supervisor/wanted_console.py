@@ -1,8 +1,8 @@
-"""The console that `cs-cluster console` has asked for.
+"""The request for a console process, made by `cs-cluster console`.
 
-A file in the cluster's folder says where it listens, and has the key that signs its logins. It counts for
-IDLE_S after its last change, then the supervisor stops the process. While the console is used, it touches the
-file.
+A file in the cluster directory holds the console's address and the key that signs its logins. The console
+touches the file while it is in use. IDLE_S after the last modification the request expires, and the
+supervisor stops the process.
 """
 
 from __future__ import annotations
@@ -26,14 +26,14 @@ IDLE_S: Final = 3_600.0
 
 
 class WantedConsole(Struct, frozen=True):
-    """`listen`: its address; `key`: the secret of its logins."""
+    """The console's address (`listen`) and the secret that signs its logins (`key`)."""
 
     listen: str
     key: str
 
 
 def read_wanted(folder: Path) -> WantedConsole | None:
-    """The console that is wanted at present; None if there is none."""
+    """Return the current request, or None if there is none or it has expired."""
     file = folder / FILE
     try:
         if time.time() - file.stat().st_mtime > IDLE_S:
@@ -45,7 +45,7 @@ def read_wanted(folder: Path) -> WantedConsole | None:
 
 
 def want(folder: Path, listen: str) -> WantedConsole:
-    """Ask for a console at this address, or keep the present one running."""
+    """Request a console at this address, or renew the existing request."""
     found = read_wanted(folder)
     if found is None or found.listen != listen:
         found = WantedConsole(listen, secrets.token_hex(32))
@@ -54,20 +54,20 @@ def want(folder: Path, listen: str) -> WantedConsole:
 
 
 def keep(folder: Path) -> None:
-    """The console was used."""
+    """Postpone the expiry of the request, because the console is in use."""
     with contextlib.suppress(OSError):
         os.utime(folder / FILE)
 
 
 def end(folder: Path) -> bool:
-    """Let the supervisor stop the console. Nobody stays logged in. Returns whether there was one."""
+    """Withdraw the request, which stops the console and logs everyone out. Returns whether there was one."""
     runs = read_wanted(folder) is not None
     (folder / FILE).unlink(missing_ok=True)
     return runs
 
 
 class FollowedConsole:
-    """The console that is wanted, as the supervisor follows it."""
+    """Tracks the console request for the supervisor."""
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
@@ -75,10 +75,10 @@ class FollowedConsole:
 
     @property
     def listen(self) -> str:
-        """Its address; "" if none is wanted."""
+        """The requested address, or "" if there is no request."""
         return self._wanted.listen if self._wanted is not None else ""
 
     def has_changed(self) -> bool:
-        """Look again; returns whether another one is wanted now."""
+        """Read the request again, and return whether it changed."""
         before, self._wanted = self._wanted, read_wanted(self._folder)
         return self._wanted != before

@@ -35,21 +35,22 @@ from partition.archive.outcomes import (
 )
 
 CHECK_S = 2.0
-"""An idle session is checked after this time: its lock shows other clusters that this one is running. It
-also learns the present round."""
+"""The interval at which an idle session is checked. The session's lock shows other clusters that this one is
+running, and the check also reads the current round.
+"""
 SETTLE_S = 5.0
-"""Idle archivers stay connected for so much longer, to take part in the rounds after the last change. The one
-that completes the rounds stays twice as long."""
+"""An idle archiver stays connected this much longer, to take part in the rounds after the last change. The
+archiver that completes the rounds stays twice as long.
+"""
 
 
 class Archiver:
-    """The archiver of one group: on a backup it collects images, on the primary it also writes them.
+    """The archiver of one group. On a backup it buffers images; on the primary it also writes them.
 
-    `archived_op`: the op of the loaded snapshot; the first operation that is added is the next one. `round_`:
-    the group's round in it.
-    `on_outcome` is called in the archiver's thread. `idle_s`: after so long without changes it disconnects.
-    `history_days`: how long the causes of changes are kept; 0: not at all. `cluster_history_days`: see
-    `HistoryExpiry`.
+    `archived_op` and `round_` are the op and round of the loaded snapshot; the first operation added must be
+    the next one. `on_outcome` is called in the archiver's thread. The archiver disconnects after `idle_s`
+    without changes. `history_days` is the retention of the history, 0 to disable it; for
+    `cluster_history_days`, see `HistoryExpiry`.
     """
 
     def __init__(
@@ -96,14 +97,14 @@ class Archiver:
         self._thread.start()
 
     def add(self, op: int, images: Sequence[Image], causes: list[Cause] | None = None) -> None:
-        """Add the images of a committed operation; must be called for every operation, in order.
+        """Add the images of a committed operation. Must be called for every operation, in order.
 
-        `causes`: why they have changed, None if that was not recorded.
+        `causes` explains the changes, and is None if they were not recorded.
         """
         with self._lock:
             self._machine.add(op, images, time.monotonic(), causes)
-            # On a backup the thread has nothing to do; waking it for each entry would cost more than the
-            # rest.
+            # Wake the thread only if it must act sooner than planned: a wakeup per entry would cost more than
+            # the rest of this method.
             if self._sleeps_until and self._machine.active:
                 wakes_at = self._machine.wakes_at()
                 if self._machine.reports or (wakes_at is not None and wakes_at < self._sleeps_until):
@@ -117,25 +118,25 @@ class Archiver:
             self._changed.notify()
 
     def stop_deferring(self) -> None:
-        """Somebody waits for the operations so far: write even the snapshots of transient fields soon."""
+        """Write deferred snapshots of transient fields soon, because a caller is waiting for them."""
         with self._changed:
             self._machine.stop_deferring(time.monotonic())
             self._changed.notify()
 
     def promote(self, view: int) -> None:
-        """This worker is primary in `view`: connect and write from now on."""
+        """Connect and start writing, because this worker is the primary in `view`."""
         with self._changed:
             self._machine.promote(view, time.monotonic())
             self._changed.notify()
 
     def demote(self) -> None:
-        """This worker is no longer primary: only collect. A write in progress may still commit."""
+        """Stop writing and only buffer. A write in progress may still commit."""
         with self._changed:
             self._machine.demote()
             self._changed.notify()
 
     def archived_by_primary(self, op: int) -> None:
-        """The primary has archived up to `op`: drop the images up to there."""
+        """Drop the images up to `op`, which the primary has archived."""
         with self._changed:
             self._machine.archived_by_primary(op)
 
@@ -150,7 +151,7 @@ class Archiver:
         return self._machine.archived
 
     def stop(self, flush_timeout_s: float = 5.0) -> ArchiveStatus:
-        """Write the remaining images for at most this long, and end the thread. Blocks."""
+        """Flush the remaining images within the timeout, and stop the thread. Blocks."""
         deadline = time.monotonic() + flush_timeout_s
         with self._changed:
             self._machine.stop(deadline)
@@ -262,12 +263,12 @@ class Archiver:
             self._in_round(present)
 
     def _expire(self) -> None:
-        """Delete some outdated rows of the history."""
+        """Delete a batch of expired history rows."""
         if self._expiry is not None and self._connection is not None:
             self._expiry.run(self._connection, time.monotonic())
 
     def _in_round(self, present: int) -> None:
-        """The cluster is in this round, unless the next one can begin now."""
+        """Report the cluster's round to the machine. The coordinating group first tries to advance it."""
         assert self._connection is not None
         lacks = ""
         if present and self._group == rounds.GROUP:

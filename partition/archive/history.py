@@ -1,11 +1,11 @@
-"""Writes the history: a row for each change of an object, with its cause and what the object was before.
+"""Writes the history: one row per change of an object, with its cause and the object's previous state.
 
 Invariants:
 
-* The rows of an operation are written in the transaction that moves the group's `archived_op` over it. So
-  they are there exactly if the images are, whichever worker writes them.
-* `history_groups` says since when the rows of a group are complete. An archiver that does not know the causes
-  of all changes begins that time anew; what another one wrote without history is noticed by its position.
+* An operation's rows are written in the transaction that advances the group's `archived_op` past it. They
+  exist if and only if its images do, whichever worker writes them.
+* `history_groups` records since when a group's rows are complete. An archiver resets that time if it lacks
+  the cause of a change, or if the recorded op shows that another archiver wrote without history.
 """
 
 from __future__ import annotations
@@ -45,9 +45,9 @@ DELETE FROM history WHERE ctid = ANY(ARRAY(
 ))
 """
 EXPIRED_ROWS: Final = 2_000
-"""So many are deleted at once, in some ten milliseconds."""
+"""The number of rows deleted per statement, which takes a few tens of milliseconds."""
 EXPIRE_S: Final = 60.0
-"""Time between two looks for outdated rows."""
+"""The interval between checks for expired rows."""
 DAY_S: Final = 86_400
 
 
@@ -70,8 +70,7 @@ class Row(NamedTuple):
 
 
 def write(connection: BoundedConnection, group: int, order: Write, before: int, at: datetime) -> None:
-    """Write the causes of the operations after `before`, up to where the group was archived until now, and
-    that since the time `at`."""
+    """Write the causes of the operations after `before`, the previous `archived_op`, archived at time `at`."""
     assert order.causes is not None
     new = [(op, causes) for op, causes in order.causes if op > before]
     rows = (row for op, causes in new for row in _rows(op, causes or []))
@@ -99,7 +98,7 @@ def _rows(op: int, causes: list[Cause]) -> Iterator[Row]:
 
 
 def _portions(rows: Iterator[Row]) -> Iterator[list[Row]]:
-    """The rows in portions for one statement each, limited by rows and bytes."""
+    """Split the rows into batches for one statement each, limited by rows and bytes."""
     portion: list[Row] = []
     size = 0
     for row in rows:
@@ -113,10 +112,10 @@ def _portions(rows: Iterator[Row]) -> Iterator[list[Row]]:
 
 
 class HistoryExpiry:
-    """Deletes rows that are older than `days`, a few at a time, so that nothing waits for their locks.
+    """Deletes rows older than `days`, in small batches so that nothing waits long for their locks.
 
-    With 0 days all are deleted, once. `cluster_days()` returns the cluster's active setting. The longer time
-    counts, because a node can become primary before it has restarted with the active settings.
+    With 0 days, all rows are deleted once. `cluster_days()` returns the cluster's active setting. The longer
+    retention applies, because a node can become primary before it has restarted with the active settings.
     """
 
     def __init__(self, days: int, cluster_days: Callable[[], int] = lambda: 0) -> None:
@@ -125,10 +124,10 @@ class HistoryExpiry:
         self._next = 0.0
 
     def run(self, connection: BoundedConnection, now: float) -> None:
-        """Delete some rows, if it is time for it. Called after each write."""
+        """Delete a batch of rows if one is due. Called after each write."""
         if now < self._next:
             return
-        # an id of an action begins with its time in milliseconds
+        # Action ids begin with their time in milliseconds, so the index on `action` finds the old rows.
         row = connection.execute("SELECT extract(epoch FROM now())::float8").fetchone()
         assert row is not None
         days = max(self._days, self._cluster_days())

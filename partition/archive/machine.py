@@ -1,18 +1,18 @@
-"""Decides which committed images the archiver of a partition group keeps, and when it writes them.
+"""Decides which committed images a group's archiver buffers, and when it writes them.
 
 Pure: `decide(now)` returns the next action, and the thread reports its result. Times are in seconds.
 
 Invariants:
 
-* The last committed image of each object is kept until it is in PostgreSQL.
-* One transaction brings the rows from one operation exactly to another, so rows and `archived_op` always
-  agree. It writes images of one round only (see `partition.objects.rounds`).
-* Archived rows and kept images together are the committed state, unless something is *missing*: the memory
-  for images is limited, and PostgreSQL may have lost rows. Then the images are dropped, and the worker must
-  add the whole group again.
+* The last committed image of each object is buffered until it is in PostgreSQL.
+* A transaction takes the rows from exactly one operation to another, so rows and `archived_op` always agree.
+  It writes the images of only one round (see `partition.objects.rounds`).
+* Archived rows plus buffered images equal the committed state, unless something is *missing*: the buffer is
+  bounded, and PostgreSQL may have lost rows. In that case the images are dropped, and the worker must add the
+  whole group again.
 * While only snapshots of transient fields change, they are written every DEFER_S. The log has them sooner.
-* An archiver that has been idle for `idle_s` disconnects until the group changes, so that a database can
-  sleep.
+* An archiver that has been idle for `idle_s` disconnects until the group changes, so that a serverless
+  database can suspend.
 * An archiver that finds a newer view or era in PostgreSQL stops writing.
 """
 
@@ -52,9 +52,9 @@ from partition.objects.kinds import SYSTEM, TIME, TRANSIENT, TRANSIENT_PART
 from partition.objects.rounds import ROUND, round_in
 
 BEHIND_S = 60.0
-"""If no round becomes complete for this time although objects change, `cs-cluster status` says so."""
+"""`cs-cluster status` reports it if objects change but no round completes for this long."""
 WAKE_S = 30.0
-"""After this time at most, idle archivers of other groups are woken, which may be the reason."""
+"""When a round is stuck, the other groups' idle archivers, a possible cause, are woken within this time."""
 DEFER_S = 5.0
 DEFERRED_KINDS = frozenset((TRANSIENT, TRANSIENT_PART, TIME))
 """Kinds that change several times a second in real-time games. They wait up to DEFER_S for another change."""
@@ -71,7 +71,7 @@ class Phase(enum.Enum):
 
 
 class ArchiveMachine:
-    """See the module's docstring. Not thread-safe: the archiver holds a lock."""
+    """The archiver's state machine. Not thread-safe: `Archiver` calls it under a lock."""
 
     def __init__(
         self,
@@ -88,7 +88,7 @@ class ArchiveMachine:
         self.round = round_
         """The group's round after `head`."""
         self._ended: deque[tuple[int, int]] = deque()
-        """Earlier rounds that are not archived completely: (round, last op in it)."""
+        """(round, last op) of each earlier round that is not completely archived."""
         self._announced = 0
         self._lacks, self._lacks_since = "", 0.0
         self.era = era
@@ -122,17 +122,17 @@ class ArchiveMachine:
         self._history = history
         self._idle_s = idle_s
         self._used_at = 0.0
-        """When the group or the round changed last."""
+        """When the group or the round last changed."""
         self._is_idle = False
-        """Disconnected because of that."""
+        """Whether the connection was closed because nothing changed for `idle_s`."""
         self._woke_at = 0.0
 
     # --- from the worker ---
 
     def add(self, op: int, images: Sequence[Image], now: float, causes: list[Cause] | None = None) -> None:
-        """Add the images of a committed operation; must be called for every operation, in order.
+        """Add the images of a committed operation. Must be called for every operation, in order.
 
-        `causes`: why they have changed, None if that was not recorded.
+        `causes` explains the changes, and is None if they were not recorded.
         """
         if op != self.head + 1:
             raise ValueError(
@@ -153,6 +153,7 @@ class ArchiveMachine:
             self.round = began
         self.head = op
         self._used_at = now
+        # A backup can apply an operation after the primary has archived it.
         if op <= self.archived or self.phase is Phase.FINISHED:
             return
         if self._dirty_since is None:
@@ -162,6 +163,7 @@ class ArchiveMachine:
             if self._deferred_until > now + self._interval:
                 self._deferred_until = now + self._interval
         elif op - 1 == (self.archived if self._write is None else self._write.op):
+            # Only the first unwritten operation starts the delay, so later ones cannot extend it.
             self._deferred_until = now + DEFER_S
         self._dirty.put(op, images, self.round)
         if is_split:
@@ -174,7 +176,7 @@ class ArchiveMachine:
     def readd_all(self, op: int, images: Sequence[Image], now: float) -> None:
         """Add the complete committed state as of `op`, the last operation added or a later one.
 
-        The images are not looked at, as there may be millions, and the worker waits.
+        The images are not inspected, because there may be millions and the worker is waiting.
         """
         if op < self.head:
             raise ValueError(f"the state of operation {op} was added after operation {self.head}")
@@ -187,11 +189,11 @@ class ArchiveMachine:
         self._write_at = self._deferred_until = now
 
     def stop_deferring(self, now: float) -> None:
-        """Somebody waits for the operations so far: write them without the delay of DEFERRED_KINDS."""
+        """Cancel the delay for DEFERRED_KINDS, because a caller is waiting for these operations."""
         self._deferred_until = min(self._deferred_until, now)
 
     def promote(self, view: int, now: float) -> None:
-        """This worker is primary in `view`: write from now on."""
+        """Start writing, because this worker is the primary in `view`."""
         if view < self.view:
             raise ValueError(f"view {view} is older than {self.view}")
         self.view = view
@@ -202,12 +204,12 @@ class ArchiveMachine:
         self._request_state()
 
     def demote(self) -> None:
-        """This worker is no longer primary: only collect."""
+        """Stop writing and only buffer."""
         self.active = self._deposed = False
         self._error = ""
 
     def archived_by_primary(self, op: int) -> None:
-        """The primary has archived up to `op`: drop the images up to there."""
+        """Drop the images up to `op`, which the primary has archived."""
         if not self.active and self._write is None and op > self.archived:
             self._advance(op)
 
@@ -260,7 +262,10 @@ class ArchiveMachine:
         self._check_row(row, now)
 
     def present_round(self, number: int, now: float, lacks: str = "") -> None:
-        """The cluster is in this round, says PostgreSQL. `lacks`: which changes are in no complete one."""
+        """Record the cluster's round as read from PostgreSQL.
+
+        `lacks` describes the changes that no complete round contains, or is "".
+        """
         if lacks != self._lacks:
             self._lacks, self._lacks_since = lacks, now
         may_idle = self._idle_s < inf
@@ -281,12 +286,12 @@ class ArchiveMachine:
         self._request_state()
 
     def refused(self, row: GroupRow | None, now: float) -> None:
-        """The fence has matched no row; `row` was read again after that."""
+        """The fence matched no row. `row` is the group's row, read afterwards."""
         self._end_write(keep=True)
         self._check_row(row, now)
 
     def went_back(self, archived_op: int) -> None:
-        """PostgreSQL has less than before, up to `archived_op`, and nothing was written."""
+        """PostgreSQL has regressed to `archived_op`, and nothing was written."""
         self._end_write(keep=True)
         self._go_back(archived_op)
 
@@ -311,7 +316,7 @@ class ArchiveMachine:
         return ArchiveStatus(state, self.archived, lag, objects, size, error)
 
     def check_invariants(self) -> None:
-        """What must hold between two calls."""
+        """Assert the invariants that hold between calls."""
         self._dirty.check_invariants()
         assert all(self.archived < op <= self.head for op, _ in self._dirty.by_key.values())
         assert self._dirty.size + self._in_flight.size <= self._limit, "the memory for images is limited"
@@ -364,7 +369,7 @@ class ArchiveMachine:
         return write
 
     def _end_write(self, *, keep: bool) -> Write:
-        """The write has ended; `keep`: it may not have committed, so its images are still needed."""
+        """Finish the write in flight. `keep` requeues its images, because it may not have committed."""
         write, self._write = self._write, None
         assert write is not None and self.phase is Phase.WRITING
         self.phase = Phase.OPEN
@@ -391,6 +396,7 @@ class ArchiveMachine:
         elif row.archived_op < self.archived:
             self._go_back(row.archived_op)
         elif row.archived_op > self.archived:
+            # A commit whose reply was lost, or the previous primary, has advanced the archive.
             self._advance(row.archived_op)
             behind = row.archived_op > self.head
             self.reports.append(Behind(row.archived_op) if behind else Flushed(row.archived_op))
@@ -406,7 +412,7 @@ class ArchiveMachine:
             self._drop_images(WentBack(archived_op))
 
     def _advance(self, archived_op: int) -> None:
-        """Everything up to `archived_op` is in PostgreSQL."""
+        """Record that everything up to `archived_op` is in PostgreSQL."""
         self.archived = archived_op
         self._dirty.drop_upto(archived_op)
         while self._ended and self._ended[0][1] <= archived_op:
@@ -419,7 +425,7 @@ class ArchiveMachine:
             self._dirty_since = None
 
     def _drop_images(self, why: Overflowed | WentBack) -> None:
-        """Drop the images, which are too many or not enough, and request the whole group."""
+        """Drop the buffered images, which overflowed or no longer suffice, and request the whole group."""
         self._dirty = PendingImages()
         self._ended.clear()
         self._whole = None

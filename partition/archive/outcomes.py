@@ -11,8 +11,9 @@ from connserver.cluster.messages import Image
 from partition.archive.pending_images import Causes
 
 ArchiveState = Literal["standby", "ok", "behind", "lagging", "down", "foreign", "deposed", "stopped"]
-"""`behind`: this group is archived, but all together only as of an earlier moment. `down`: it cannot be
-reached or used. `foreign`: it belongs to another cluster."""
+"""`behind`: this group is archived, but the consistent snapshot of all groups is stale. `down`: the database
+is unreachable or unusable. `foreign`: it belongs to another cluster.
+"""
 
 
 # --- outcomes for the worker ------------------------------------------------------------------------
@@ -54,14 +55,13 @@ class Overflowed(Struct, frozen=True):
 
 
 class RoundBegan(Struct, frozen=True):
-    """The cluster is in this round (see `partition.objects.rounds`), which the group must enter."""
+    """The cluster has entered this round (see `partition.objects.rounds`), and the group must follow."""
 
     round: int
 
 
 class Woke(Struct, frozen=True):
-    """The archiver connects again after it was idle, or misses others in a round. So those of the other
-    groups must connect, too."""
+    """The other groups' archivers must connect: this one is no longer idle, or a round is waiting for them."""
 
 
 Outcome = Flushed | Deposed | Behind | Down | WentBack | Overflowed | RoundBegan | Woke
@@ -75,9 +75,9 @@ class Open(Struct, frozen=True):
 class Write(Struct, frozen=True):
     """Write these images in one fenced transaction, then call `written`, `refused`, `went_back` or `failed`.
 
-    `expected_op`: PostgreSQL must have everything up to there. `whole`: these are all objects of the group;
-    others in its range are deleted. `round`: the one to which all these images belong. `causes`: why they
-    have changed, None if no history is kept.
+    PostgreSQL must already have everything up to `expected_op`. With `whole`, the images are the entire
+    group, and other rows in its range are deleted. All images belong to `round`. `causes` explains the
+    changes, and is None if the history is disabled.
     """
 
     op: int
@@ -94,7 +94,7 @@ class Close(Struct, frozen=True):
 
 
 class Check(Struct, frozen=True):
-    """Find out whether the connection still exists. If not, call `failed`."""
+    """Check that the connection is alive, and call `failed` if it is not."""
 
 
 class Finish(Struct, frozen=True):

@@ -1,7 +1,6 @@
-"""The committed images that PostgreSQL does not have yet: the last one of each object and round. Also the
-causes of all changes, if history is kept.
+"""Buffers the committed images that PostgreSQL lacks, the latest per object and round, and their causes.
 
-They are in the order of their operations, so that dropping archived ones costs no time for the others.
+Entries are in operation order, so dropping the archived ones does not visit the rest.
 """
 
 from __future__ import annotations
@@ -14,14 +13,14 @@ from connserver.cluster.messages import Cause, Image
 from connserver.limits import ARCHIVE_ROW_BYTES, NAME_CHARS
 
 Causes = tuple[int, list[Cause] | None]
-"""An operation, and why objects changed in it; None if that is not known."""
+"""An operation and the causes of its changes, or None if they are unknown."""
 
 LARGEST_SCHEMA: Final = 2**31 - 1
 """PostgreSQL's `integer`."""
 
 
 class PendingImages:
-    """Images by (round, object id), each with its operation. `size`: bytes of everything, for the limit."""
+    """Images by (round, object id), each with its operation. `size` is the approximate total in bytes."""
 
     __slots__ = ("by_key", "causes", "size")
 
@@ -31,9 +30,9 @@ class PendingImages:
         self.size = 0
 
     def put(self, op: int, images: Iterable[Image], round_: int) -> None:
-        """Add the images of the operation `op`, which must not be older than those before."""
+        """Add the images of operation `op`, which must not precede those already added."""
         by_key, size = self.by_key, self.size
-        for image in images:  # without calls of `image_size`: each commit passes here on three nodes
+        for image in images:  # `image_size` is inlined: this runs for every commit on every replica
             key = round_, image.oid
             earlier = by_key.pop(key, None)
             size += len(image.data or b"")
@@ -42,7 +41,7 @@ class PendingImages:
         self.size = size
 
     def put_causes(self, op: int, causes: list[Cause] | None) -> None:
-        """Add why objects have changed in the operation `op`."""
+        """Add the causes of the changes in operation `op`."""
         self.causes.append((op, causes))
         self.size += causes_size(causes)
 
@@ -80,7 +79,7 @@ class PendingImages:
         self.by_key, self.causes, self.size = merged, older.causes, size
 
     def check_invariants(self) -> None:
-        """The order and the size are right."""
+        """Assert that the order and the size are correct."""
         ops = [op for op, _ in self.by_key.values()]
         assert ops == sorted(ops), "images are in the order of operations"
         images = sum(image_size(image) for _, image in self.by_key.values())
@@ -102,7 +101,7 @@ def causes_size(causes: list[Cause] | None) -> int:
 
 
 def check_image(image: Image) -> None:
-    """ValueError if PostgreSQL cannot store the image, which would block the group's archiver for ever."""
+    """Raise ValueError if PostgreSQL cannot store the image, which would block the archiver forever."""
     if not 0 <= image.oid < 1 << 64 or not 0 <= image.schema <= LARGEST_SCHEMA:
         raise ValueError(f"object {image.oid:x} of kind {image.kind!r}, schema {image.schema}: out of range")
     if not image.kind.isprintable() or len(image.kind) > NAME_CHARS:

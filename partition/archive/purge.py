@@ -1,4 +1,4 @@
-"""Removes erased users from the history, in a thread with a connection of its own.
+"""Removes erased users from the history, in a thread with its own connection.
 
 Rows stay, so that `undo` knows what it lacks, but former states that refer to the user are rewritten. If undo
 can reverse the object's kind, the user's share is cut out of the state (`redaction`): otherwise a throwaway
@@ -47,7 +47,7 @@ SCAN_PAGES: Final = 2_000
 BATCH_ROWS: Final = 500
 """Rows per transaction. The archiver deletes expired rows, and must not wait long for their locks."""
 REST: Final = 4.0
-"""The thread shares the interpreter with the game, so it rests this many times as long as it has computed."""
+"""The thread shares the GIL with the game, so it sleeps this many times as long as it has computed."""
 
 STARTED: Final = "SELECT oid FROM objects WHERE oid = ANY(%s) AND position(%s IN data) > 0"
 UNFINISHED: Final = """
@@ -152,7 +152,7 @@ class HistoryPurge:
                 self._pause()
 
     def _scan(self) -> dict[int, Candidate]:
-        """Find the candidates in one sequential scan, in portions of the table's pages."""
+        """Find the candidates in one sequential scan, a range of pages at a time."""
         row = self._connection.execute(
             "SELECT pg_relation_size('history') / current_setting('block_size')::int"
         ).fetchone()
@@ -180,7 +180,7 @@ class HistoryPurge:
         return candidates
 
     def _suspects(self, candidate: Candidate, kind: str) -> set[ErasedUser]:
-        """The users whose names count in the states of an object."""
+        """Return the users whose names must be removed from an object's states."""
         if kind in self._kinds.users:
             return candidate.cleaned_for
         distinctive = {user for user in self._users if user.is_distinctive}

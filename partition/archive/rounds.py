@@ -1,14 +1,14 @@
-"""Moves `objects` from one consistent world to the next: to how all groups were at the end of a round.
+"""Advances `objects` from one consistent snapshot to the next, at the end of each round (snapshot epoch).
 
-Archivers write what changes to `newer`, each row with its round. When all groups are archived up to the
-present round, nothing of earlier rounds can follow. Then one transaction moves these rows to `objects` and
-begins the next round, which all groups learn from the archive. So whatever reads `objects` in one
-transaction, such as `pg_dump`, finds one moment of the whole cluster.
+Archivers write changes to `newer`, each row tagged with its round. Once every group is archived up to the
+current round, no row of an earlier round can follow. One transaction then moves those rows to `objects` and
+begins the next round, which all groups learn from the archive. Any single transaction that reads `objects`,
+such as `pg_dump`, therefore sees a consistent cut of the whole cluster.
 
-The archiver of group 0 does this, because no round can be complete without that group either.
+The archiver of group 0 coordinates this, since no round can complete without that group anyway.
 
-A group that had to be written as a whole has no state from the end of earlier rounds (`exact`); these rounds
-are skipped. If nothing has changed, no round begins, so an idle cluster sleeps.
+A group that was rewritten in full has no state for the end of earlier rounds (`exact`), so those rounds are
+skipped. No round begins unless something changed, so an idle cluster writes nothing.
 """
 
 from __future__ import annotations
@@ -22,11 +22,11 @@ from connserver.storage.connection import BoundedConnection
 from partition.archive.sql import KEEP_ROUNDS, WHOLE_BOUNDS, WRITE_BOUNDS, set_bounds
 
 GROUP: Final = 0
-"""The group whose archiver does it."""
+"""The group whose archiver completes the rounds."""
 ROUND_S: Final = 1.0
-"""Shortest time of a round, with up to ENTRIES_PER_S groups."""
+"""The minimum duration of a round. It grows with more than ENTRIES_PER_S groups."""
 ENTRIES_PER_S: Final = 200
-"""Each group has a log entry in each round: this many in a second at most."""
+"""The cluster-wide rate limit of the log entries that rounds cause, one per group and round."""
 
 LOOK: Final = f"""
 SELECT cluster.round, least, latest, exact < least, least >= cluster.round AND changed > complete AND
@@ -55,7 +55,7 @@ LACKS: Final = "all groups together are archived only as of {} UTC, because grou
 
 
 class Progress(Struct, frozen=True):
-    """The cluster's `round`, and which changes `objects` lacks; "" if none."""
+    """The cluster's `round`, and a description of the changes that `objects` lacks, or ""."""
 
     round: int
     lacks: str
@@ -70,7 +70,8 @@ def advance(connection: BoundedConnection) -> Progress:
     with connection.transaction():
         connection.execute("SELECT FROM cluster FOR UPDATE")
         number, least, latest, is_exact, is_due, _, _ = _look(connection)
-        # else the archiver of a former primary was faster, or a worker reads what has changed since a round
+        # Check again under the row lock, because a deposed primary's archiver may have completed the round.
+        # KEEP_ROUNDS is unavailable while a worker preloads a group for a split.
         if is_due and connection.execute(TRY_COMPLETE, (KEEP_ROUNDS,)).fetchone() == (True,):
             if is_exact:
                 connection.execute(MOVE, (least - 1,))

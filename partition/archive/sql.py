@@ -35,7 +35,7 @@ from partition.objects.rounds import ROUND
 from partition.objects.store import FIRST_LOCAL
 
 FIRST_ROWS: Final = 16
-"""Rows that are read first: how many fit into memory depends on their size."""
+"""The size of the first fetch. Later fetches grow according to the observed row size."""
 
 FENCE: Final = (
     "UPDATE partition_groups SET view = %(view)s, archived_op = %(op)s, round = %(round)s, "
@@ -90,8 +90,9 @@ ENTER_HISTORY: Final = (
 )
 GIVE_AWAY: Final = "UPDATE partition_groups SET last_partition = %s WHERE group_id = %s"
 KEEP_ROUNDS: Final = 0x436F6E6E_526F756E
-"""The advisory lock under which no round becomes complete. Workers share it that load a group before it comes
-from a division, because they must find what has changed meanwhile."""
+"""The advisory lock that keeps rounds from completing. A worker that preloads a group before a split holds it
+shared, because it must later find the changes since then in `newer`.
+"""
 READ_NEXT: Final = """
 SELECT data FROM (
     SELECT round, data FROM newer WHERE oid = %(oid)s
@@ -105,7 +106,7 @@ READ_ROUNDS: Final = (
 BEGIN_ROUNDS: Final = (
     "UPDATE cluster SET round = 2, round_at = now(), complete = 1, complete_at = now() WHERE round = 0"
 )
-"""What the only group of a cluster has written so far is a world that `recover` can go back to."""
+"""Starts rounds at a cluster's first split. What its only group has written is a consistent snapshot."""
 
 WRITE_BOUNDS: Final = Bounds()
 WHOLE_BOUNDS: Final = Bounds(
@@ -118,13 +119,13 @@ SNAPSHOT_BOUNDS: Final = Bounds(statement_ms=60_000, idle_in_transaction_ms=60_0
 
 
 class Written(Struct, frozen=True):
-    """The transaction committed. `round`: the cluster's present one."""
+    """The transaction committed. `round` is the cluster's current round."""
 
     round: int
 
 
 class Refused(Struct, frozen=True):
-    """The fence has matched no row. `row`: the group's row, read again after that; None if it is missing."""
+    """The fence matched no row. `row` is the group's row, read afterwards, or None if it is missing."""
 
     row: GroupRow | None
 
@@ -136,14 +137,14 @@ def read_group(connection: BoundedConnection, group: int) -> GroupRow | None:
 
 
 def lacks_split(connection: BoundedConnection) -> bool:
-    """Whether the objects are of a moment before one of the groups came from a division."""
+    """Whether the archived objects predate the split that created one of the groups."""
     rows = connection.execute(READ_NEW_GROUPS).fetchall()
     oids = [to_bigint(object_id(first, GROUPS_LOCAL)) for (first,) in rows]
     return bool(oids) and connection.execute(COUNT_KNOWN, {"oids": oids}).fetchone() != (len(oids),)
 
 
 def present_round(connection: BoundedConnection) -> int:
-    """The round that the cluster is in; 0 if it has one group."""
+    """Return the cluster's current round, or 0 if it has a single group."""
     row = connection.execute("SELECT round FROM cluster").fetchone()
     return int(row[0]) if row else 0
 
@@ -184,7 +185,7 @@ def write(connection: BoundedConnection, group: int, era: int, order: Write) -> 
 
 
 def _enter_new_groups(connection: BoundedConnection, group: int, last: int, images: Sequence[Image]) -> None:
-    """If the group was divided, its last partitions belong to others, which begin with what is here now."""
+    """If the group was split, reassign its last partitions, with their rows, to the new groups."""
     if any(image.kind in (GROUPS, NEXT) for image in images):
         connection.execute(BEGIN_ROUNDS)
     known = next((image for image in images if image.kind == GROUPS), None)
@@ -217,7 +218,7 @@ def set_bounds(connection: BoundedConnection, bounds: Bounds) -> None:
 
 
 def _write_rows(connection: BoundedConnection, order: Write, ranges: tuple[tuple[int, int], ...]) -> None:
-    """Write the images: in round 0 to `objects`, else to `newer`, with rows of deleted objects, too."""
+    """Write the images: to `objects` in round 0, otherwise to `newer`, with tombstones for deletions."""
     for image in order.images:
         number = to_bigint(image.oid)
         # The fence protects only this group's rows.
@@ -250,8 +251,8 @@ def _write_rows(connection: BoundedConnection, order: Write, ranges: tuple[tuple
 def _no_longer_there(
     connection: BoundedConnection, images: Sequence[Image], ranges: tuple[tuple[int, int], ...]
 ) -> list[int]:
-    """The ids in `objects` that a whole group does not have any more. Also empties the group's `newer`."""
-    # so that no round becomes complete meanwhile, which changes `objects`
+    """Return the group's ids in `objects` that are not among `images`, and clear its rows in `newer`."""
+    # The lock keeps a round from completing, which would change `objects` during the comparison.
     connection.execute("SELECT FROM cluster FOR SHARE")
     present = {to_bigint(image.oid) for image in images}
     gone = []
@@ -265,7 +266,7 @@ def _no_longer_there(
 
 
 def statements(images: Collection[Image]) -> Iterator[list[Image]]:
-    """Split the images into portions for one statement each, limited by rows and bytes."""
+    """Split the images into batches for one statement each, limited by rows and bytes."""
     rows: list[Image] = []
     size = 0
     for image in images:
@@ -280,11 +281,11 @@ def statements(images: Collection[Image]) -> Iterator[list[Image]]:
 
 
 class Snapshot:
-    """The archived state of a group at one moment. `batches` can be read once, while it is open.
+    """A consistent view of a group's archived state. `batches` can be read once, while it is open.
 
-    `comes_from`: if the group is about to come from a division, the one that has its partitions until then.
-    `round`: the one that the group is in, 0 if there are none. `batches` can leave out what was there at the
-    beginning of a round after `unknown_upto`.
+    For a group that a pending split will create, `comes_from` is the group that still owns its partitions.
+    `round` is the group's round, or 0 if the cluster has none. `batches(since=…)` works only for rounds after
+    `unknown_upto`.
     """
 
     def __init__(self, connection: BoundedConnection, dsn: str, group: int) -> None:
@@ -294,10 +295,10 @@ class Snapshot:
         self.renew()
         if self.comes_from is not None:
             connection.execute("SELECT pg_advisory_lock_shared(%s)", (KEEP_ROUNDS,))
-            self.renew()
+            self.renew()  # a round may have completed before the lock was granted
 
     def renew(self) -> None:
-        """Look at the present moment from now on."""
+        """Start a new transaction, so that the snapshot shows the current state."""
         connection, group = self._connection, self._group
         if connection.info.transaction_status:
             connection.execute("COMMIT")
@@ -324,7 +325,7 @@ class Snapshot:
         self.lacks_split = lacks_split(connection)
 
     def fixed(self) -> list[Image]:
-        """What the division will copy to this group, as it is now."""
+        """Return the current state of the objects that the pending split will copy to this group."""
         assert self.comes_from is not None
         first, last = (to_bigint(object_id(self._comes_from_first, at)) for at in (1, FIRST_LOCAL - 1))
         found = {row[0]: row for row in self._connection.execute(READ_OBJECTS, (first, last))}
@@ -336,9 +337,9 @@ class Snapshot:
         ] + [self._groups]
 
     def batches(self, since: int = 0) -> Iterator[list[Image]]:
-        """The newest objects in portions; StorageError if the connection is lost.
+        """Yield the latest images in batches. Raises StorageError if the connection is lost.
 
-        `since`: only what has changed from this round on. Deleted objects have no data.
+        With `since`, yields only the changes from that round on, and deleted objects as images without data.
         """
         with storage_errors(self._dsn):
             for low, high in bigint_ranges(self.first_partition, self.last_partition):
@@ -364,7 +365,7 @@ class Snapshot:
 
 
 def _next_groups(connection: BoundedConnection, group: int) -> Image:
-    """The object with the groups after the next division; StorageError if this one does not come from it."""
+    """Read the planned groups of the pending split. Raises StorageError unless they include `group`."""
     oid = object_id(0, NEXT_LOCAL)
     row = connection.execute(READ_NEXT, {"oid": to_bigint(oid)}).fetchone()
     if row is not None and row[0] is not None:

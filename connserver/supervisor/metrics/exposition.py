@@ -1,4 +1,4 @@
-"""Formats the metrics of a host for Prometheus, and decides whether the host is healthy and ready. Pure.
+"""Formats a host's metrics for Prometheus, and decides whether the host is healthy and ready. Pure.
 
 Invariant: an answer of a process that does not fit the catalogue is left out; it cannot break the others.
 """
@@ -23,7 +23,7 @@ from connserver.runtime.metrics import Answer, Sample, Value
 
 OWN_LABELS = ("process", "node")
 SERVING = ("gossip", "gateway")
-"""Roles of the processes that decide whether a host can take clients."""
+"""The roles that determine whether a host can accept clients."""
 
 
 _read = record_reader(Answer)
@@ -50,7 +50,7 @@ def _fits(name: str, labels: tuple[str, ...], value: Value) -> bool:
 def families(
     processes: Iterable[ProcessRecord], answers: Mapping[str, Answer], systems: Mapping[str, list[Metric]]
 ) -> list[Metric]:
-    """All metrics of a host. `answers` and `systems` (CPU time, memory, files) by the name of the process."""
+    """Build a host's metric families. `answers` and `systems` (CPU, memory, files) are by process name."""
     found: dict[str, Metric] = {}
     for process in processes:
         own = (process.name, process.node)
@@ -92,12 +92,12 @@ def _add(found: dict[str, Metric], name: str, labels: list[str], value: Any) -> 
 
 
 def left_down(processes: Iterable[ProcessRecord]) -> list[str]:
-    """Which processes of the host are down and not restarted soon, with the reasons; for /healthz."""
+    """Describe each process that has failed and will not be restarted soon, for /healthz."""
     return [f"{process.name} is down: {process.reason}" for process in processes if process.state == "failed"]
 
 
 def why_not_ready(processes: Iterable[ProcessRecord], answers: Mapping[str, Answer]) -> list[str]:
-    """Why the host should get no clients; for /readyz."""
+    """Return the reasons why the host should not receive clients, for /readyz."""
     reasons = []
     for process in processes:
         if process.role not in SERVING:

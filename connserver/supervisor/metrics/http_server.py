@@ -1,4 +1,4 @@
-"""The pages of the process `metrics`: /metrics, /healthz and /readyz."""
+"""The HTTP endpoints of the `metrics` process: /metrics, /healthz and /readyz."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from connserver.supervisor.metrics.process import HostView
 
 FRESH_S: Final = 1.0
-"""Metrics that are younger are sent again, and not read again."""
+"""Collected metrics are cached for this long."""
 TEXT: Final = "text/plain; charset=utf-8"
 
 Response = tuple[HTTPStatus, str, bytes]
@@ -33,7 +33,7 @@ Response = tuple[HTTPStatus, str, bytes]
 
 
 class Pages:
-    """The content of the three pages. All methods run in threads of the server."""
+    """Produces the three responses. All methods run in the server's threads."""
 
     def __init__(self, host: HostView, loop: asyncio.AbstractEventLoop) -> None:
         self._host = host
@@ -45,7 +45,7 @@ class Pages:
         self._system = ProcessCollector(pid=lambda: self._pid, registry=None)
 
     def page(self, path: str, accept: str) -> Response:
-        """The response to a request. `accept`: the formats that its client accepts."""
+        """Return the response for a path. `accept` is the request's Accept header."""
         match path:
             case "/metrics":
                 encode, kind = choose_encoder(accept)
@@ -67,7 +67,7 @@ class Pages:
         return HTTPStatus.OK, TEXT, b"ok\n"
 
     def _current(self) -> Collector:
-        """One thread reads the metrics, and others that wait get the same."""
+        """Return the cached metrics, refreshed if stale. Concurrent requests share one refresh."""
         with self._lock:
             if time.monotonic() - self._read_at >= FRESH_S:
                 processes, answers = self._read("gossip", "worker", "gateway")

@@ -1,7 +1,7 @@
-"""The process `metrics` of a host: serves /metrics, /healthz and /readyz for all processes of the host.
+"""A host's `metrics` process: serves /metrics, /healthz and /readyz for all processes of the host.
 
-It receives the table of processes from the supervisor, and reads the metrics of each process from its socket
-when they are requested. It is a process of its own so that its clients cannot hold up any other one.
+It receives the process table from the supervisor, and reads each process's metrics from its socket on
+request. It is a separate process so that its clients cannot delay any other.
 """
 
 from __future__ import annotations
@@ -25,12 +25,12 @@ if TYPE_CHECKING:
     from connserver.runtime.metrics import Answer
 
 ANSWERS_S: Final = 4.0
-"""Processes that have not answered by then are left out. Prometheus waits for 10 s."""
+"""Processes that do not answer within this time are omitted. Prometheus times out after 10 s."""
 ANSWER_BYTES: Final = 16 << 20
 READS: Final = 16
-"""Processes that are read at the same time."""
+"""The maximum number of processes that are read concurrently."""
 SILENCE_S: Final = 5.0
-"""The supervisor sends its table once a second."""
+"""The process table is stale after this time. The supervisor resends it every two seconds."""
 
 log = telemetry.get_logger(__name__)
 
@@ -51,7 +51,7 @@ class HostView:
         self._reads = asyncio.Semaphore(READS)
 
     def receive(self, frames: list[bytes]) -> None:
-        """A message of the supervisor."""
+        """Handle a message from the supervisor."""
         try:
             message = decode(frames[-1])
         except WireError as error:
@@ -67,7 +67,7 @@ class HostView:
         return self._loop.time() - self._received_at < SILENCE_S
 
     async def read(self, *roles: str) -> tuple[list[ProcessRecord], dict[str, Answer]]:
-        """All processes, and the answers of those with these roles, by name, if they answer."""
+        """Return all processes and, by name, the answers of the responsive ones with these roles."""
         processes = self._processes
         names = [process.name for process in processes if process.pid and process.role in roles]
         found = await asyncio.gather(*map(self._read, names))
