@@ -58,14 +58,14 @@ def pytest_configure(config: pytest.Config) -> None:
 @pytest.fixture(scope="session", autouse=True)
 def _forbid_default_state_dir() -> Iterator[None]:
     """Catch uses of the default state directory: a configuration built in code ignores CS_STATE_DIR."""
-    make = locations._make
+    make = locations._ensure_folder
 
     def checked(path: Path, mode: int) -> Path:
         assert not path.is_relative_to(LocalConfig().state_dir), "give this test's LocalConfig a state_dir"
         return make(path, mode)
 
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(locations, "_make", checked)
+        patch.setattr(locations, "_ensure_folder", checked)
         yield
 
 

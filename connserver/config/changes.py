@@ -41,5 +41,5 @@ def stopped(default: T) -> T:
 
 def change_of(item: Field[Any], section: Field[Any] | None = None) -> Change | None:
     """Return how a field can change, falling back to its section's metadata; None if neither declares it."""
-    found: Change | None = item.metadata.get(KEY)
-    return found if found is not None or section is None else section.metadata.get(KEY)
+    change: Change | None = item.metadata.get(KEY)
+    return change if change is not None or section is None else section.metadata.get(KEY)

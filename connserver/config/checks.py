@@ -19,11 +19,11 @@ from connserver.config.reading import Problem
 from connserver.config.schema import JWT_SHARED, ClusterConfig, Endpoint, NodeConfig
 from connserver.util.addresses import is_loopback, is_wildcard
 
-NODES: Final = 64
+MAX_NODES: Final = 64
 """Every gossip process sends heartbeats to every other, which does not scale beyond this many nodes."""
-SECRET_BYTES: Final = 32
+MIN_SECRET_BYTES: Final = 32
 """Minimum length of a shared secret: the output size of HMAC-SHA-256 (RFC 2104, section 3)."""
-SECRET_FILE_BYTES: Final = 65_536
+MAX_SECRET_FILE_BYTES: Final = 65_536
 MIN_WORKER_MB: Final = 256
 """Memory that a worker without objects needs."""
 
@@ -45,12 +45,14 @@ def is_one_machine(nodes: tuple[NodeConfig, ...]) -> bool:
     return len({node.host for node in nodes}) == 1 and is_loopback(nodes[0].host)
 
 
-def _node_count(config: ClusterConfig) -> Iterator[Problem]:
-    if len(config.nodes) > NODES:
-        yield Problem(("nodes", NODES), f"{len(config.nodes)} nodes; a cluster can have at most {NODES}")
+def _check_node_count(config: ClusterConfig) -> Iterator[Problem]:
+    if len(config.nodes) > MAX_NODES:
+        yield Problem(
+            ("nodes", MAX_NODES), f"{len(config.nodes)} nodes; a cluster can have at most {MAX_NODES}"
+        )
 
 
-def _node_names(config: ClusterConfig) -> Iterator[Problem]:
+def _check_node_names(config: ClusterConfig) -> Iterator[Problem]:
     first: dict[str, int] = {}
     for index, node in enumerate(config.nodes):
         if first.setdefault(node.name, index) != index:
@@ -59,7 +61,7 @@ def _node_names(config: ClusterConfig) -> Iterator[Problem]:
             )
 
 
-def _hosts(config: ClusterConfig) -> Iterator[Problem]:
+def _check_cluster_secret(config: ClusterConfig) -> Iterator[Problem]:
     if is_one_machine(config.nodes) or config.cluster.insecure_network or config.cluster_secret_file:
         return
     for index, node in enumerate(config.nodes):
@@ -73,7 +75,7 @@ def _hosts(config: ClusterConfig) -> Iterator[Problem]:
             return
 
 
-def _wildcard_hosts(config: ClusterConfig) -> Iterator[Problem]:
+def _check_wildcard_hosts(config: ClusterConfig) -> Iterator[Problem]:
     for index, node in enumerate(config.nodes):
         if is_wildcard(node.host):
             yield Problem(
@@ -82,28 +84,28 @@ def _wildcard_hosts(config: ClusterConfig) -> Iterator[Problem]:
             )
 
 
-def _gateway_endpoints(config: ClusterConfig) -> Iterator[Problem]:
+def _check_gateway_endpoints(config: ClusterConfig) -> Iterator[Problem]:
     listening = [
         (node, gateway, ("nodes", index, "gateways", position))
         for index, node in enumerate(config.nodes)
         for position, gateway in enumerate(node.gateways)
     ]
-    for (one, first, _), (other, second, where) in combinations(listening, 2):
+    for (first_node, first, _), (second_node, second, where) in combinations(listening, 2):
         same_host = first.host == second.host or is_wildcard(first.host) or is_wildcard(second.host)
-        if first.port == second.port and same_host and _same_machine(one, other):
+        if first.port == second.port and same_host and _same_machine(first_node, second_node):
             yield Problem(
                 where,
-                f"{first} is already used by a gateway of node {one.name}; choose another port",
+                f"{first} is already used by a gateway of node {first_node.name}; choose another port",
             )
 
 
-def _metrics_endpoint(config: ClusterConfig) -> Iterator[Problem]:
-    return _host_endpoint(config, "metrics", config.metrics.listen, "metrics")
+def _check_metrics_endpoint(config: ClusterConfig) -> Iterator[Problem]:
+    return _check_host_endpoint(config, "metrics", config.metrics.listen, "metrics")
 
 
-def _console_endpoint(config: ClusterConfig) -> Iterator[Problem]:
+def _check_console_endpoint(config: ClusterConfig) -> Iterator[Problem]:
     listen = config.console.listen
-    yield from _host_endpoint(config, "console", listen, "the console")
+    yield from _check_host_endpoint(config, "console", listen, "the console")
     if listen and listen == config.metrics.listen:
         yield Problem(("console", "listen"), f"{listen} is already used for metrics; choose another port")
     if listen and not Endpoint.parse(listen).loopback and config.gateway.tls_certificate_file is None:
@@ -114,7 +116,7 @@ def _console_endpoint(config: ClusterConfig) -> Iterator[Problem]:
         )
 
 
-def _host_endpoint(config: ClusterConfig, section: str, listen: str, what: str) -> Iterator[Problem]:
+def _check_host_endpoint(config: ClusterConfig, section: str, listen: str, what: str) -> Iterator[Problem]:
     """Check that a host-wide listen address is not otherwise in use. `what` names its purpose."""
     if not listen:
         return
@@ -138,11 +140,11 @@ def _host_endpoint(config: ClusterConfig, section: str, listen: str, what: str) 
             )
 
 
-def _same_machine(one: NodeConfig, other: NodeConfig) -> bool:
-    return one.host == other.host or (is_loopback(one.host) and is_loopback(other.host))
+def _same_machine(first: NodeConfig, second: NodeConfig) -> bool:
+    return first.host == second.host or (is_loopback(first.host) and is_loopback(second.host))
 
 
-def _gossip_ports(config: ClusterConfig) -> Iterator[Problem]:
+def _check_gossip_ports(config: ClusterConfig) -> Iterator[Problem]:
     """Nodes on several machines need two TCP ports each; on one machine they use unix sockets."""
     if is_one_machine(config.nodes):
         return
@@ -164,7 +166,7 @@ def _gossip_ports(config: ClusterConfig) -> Iterator[Problem]:
                 )
 
 
-def _anonymous(config: ClusterConfig) -> Iterator[Problem]:
+def _check_anonymous_logins(config: ClusterConfig) -> Iterator[Problem]:
     if config.auth.provider != "anonymous" or config.auth.allow_anonymous:
         return
     for index, node in enumerate(config.nodes):
@@ -175,7 +177,9 @@ def _anonymous(config: ClusterConfig) -> Iterator[Problem]:
                     f"{gateway} can be reached from other machines, and anyone can log in without a "
                     "password; choose another provider under [auth], or write allow_anonymous = true there",
                 )
-    if config.gateway.trusted_proxies and all(one.loopback for node in config.nodes for one in node.gateways):
+    if config.gateway.trusted_proxies and all(
+        endpoint.loopback for node in config.nodes for endpoint in node.gateways
+    ):
         yield Problem(
             ("gateway", "trusted_proxies"),
             "other machines reach the gateways through these proxies, and anyone can log in without a "
@@ -183,7 +187,7 @@ def _anonymous(config: ClusterConfig) -> Iterator[Problem]:
         )
 
 
-def _key(config: ClusterConfig) -> Iterator[Problem]:
+def _check_token_key(config: ClusterConfig) -> Iterator[Problem]:
     auth = config.auth
     if auth.provider in ("hmac", "jwt") and auth.secret_file is None and not auth.jwks:
         more = "jwks or " if auth.provider == "jwt" else ""
@@ -205,7 +209,7 @@ def _key(config: ClusterConfig) -> Iterator[Problem]:
         )
 
 
-def _jwt(config: ClusterConfig) -> Iterator[Problem]:
+def _check_jwt_algorithms(config: ClusterConfig) -> Iterator[Problem]:
     if config.auth.provider != "jwt":
         return
     shared = [name in JWT_SHARED for name in config.auth.jwt_algorithms]
@@ -225,7 +229,7 @@ def _jwt(config: ClusterConfig) -> Iterator[Problem]:
         )
 
 
-def _plugin_provider(config: ClusterConfig) -> Iterator[Problem]:
+def _check_plugin_provider(config: ClusterConfig) -> Iterator[Problem]:
     if config.auth.provider == "plugin" and not config.plugins:
         yield Problem(
             ("auth", "provider"),
@@ -238,7 +242,7 @@ def _plugin_provider(config: ClusterConfig) -> Iterator[Problem]:
         )
 
 
-def _tls(config: ClusterConfig) -> Iterator[Problem]:
+def _check_tls_files(config: ClusterConfig) -> Iterator[Problem]:
     certificate, key = config.gateway.tls_certificate_file, config.gateway.tls_key_file
     if certificate is not None and key is None:
         yield Problem(("gateway", "tls_certificate_file"), "tls_certificate_file needs tls_key_file; add it")
@@ -246,7 +250,7 @@ def _tls(config: ClusterConfig) -> Iterator[Problem]:
         yield Problem(("gateway", "tls_key_file"), "tls_key_file needs tls_certificate_file; add it")
 
 
-def _static_files(config: ClusterConfig) -> Iterator[Problem]:
+def _check_static_files(config: ClusterConfig) -> Iterator[Problem]:
     for key in ("fallback_page", "file_headers"):
         if config.gateway.files is None and getattr(config.gateway, key):
             yield Problem(
@@ -254,14 +258,14 @@ def _static_files(config: ClusterConfig) -> Iterator[Problem]:
             )
 
 
-def _login_limit(config: ClusterConfig) -> Iterator[Problem]:
+def _check_login_limit(config: ClusterConfig) -> Iterator[Problem]:
     if config.limits.login_message_bytes > config.limits.message_bytes:
         yield Problem(
             ("limits", "login_message_bytes"), "login_message_bytes must not be larger than message_bytes"
         )
 
 
-def _rate_limit(config: ClusterConfig) -> Iterator[Problem]:
+def _check_rate_limit(config: ClusterConfig) -> Iterator[Problem]:
     limits = config.limits
     if limits.bytes_per_s * limits.burst < limits.message_bytes:
         yield Problem(
@@ -271,7 +275,7 @@ def _rate_limit(config: ClusterConfig) -> Iterator[Problem]:
         )
 
 
-def _unsent_limit(config: ClusterConfig) -> Iterator[Problem]:
+def _check_unsent_limit(config: ClusterConfig) -> Iterator[Problem]:
     if config.limits.unsent_bytes < config.limits.message_bytes:
         yield Problem(
             ("limits", "unsent_bytes"),
@@ -279,7 +283,7 @@ def _unsent_limit(config: ClusterConfig) -> Iterator[Problem]:
         )
 
 
-def _connection_limit(config: ClusterConfig) -> Iterator[Problem]:
+def _check_connection_limit(config: ClusterConfig) -> Iterator[Problem]:
     if config.limits.connections_per_address > config.limits.connections:
         yield Problem(
             ("limits", "connections_per_address"),
@@ -287,7 +291,7 @@ def _connection_limit(config: ClusterConfig) -> Iterator[Problem]:
         )
 
 
-def _memory_limit(config: ClusterConfig) -> Iterator[Problem]:
+def _check_memory_limit(config: ClusterConfig) -> Iterator[Problem]:
     if 0 < config.limits.worker_memory_mb < MIN_WORKER_MB:
         yield Problem(
             ("limits", "worker_memory_mb"),
@@ -296,7 +300,7 @@ def _memory_limit(config: ClusterConfig) -> Iterator[Problem]:
         )
 
 
-def _plugins(config: ClusterConfig) -> Iterator[Problem]:
+def _check_plugin_paths(config: ClusterConfig) -> Iterator[Problem]:
     seen: set[Path] = set()
     for index, plugin in enumerate(config.plugins):
         where = ("plugins", index, "path")
@@ -311,7 +315,7 @@ def _plugins(config: ClusterConfig) -> Iterator[Problem]:
         seen.add(plugin.path)
 
 
-def _plugin_groups(config: ClusterConfig) -> Iterator[Problem]:
+def _check_plugin_groups(config: ClusterConfig) -> Iterator[Problem]:
     groups = config.cluster.partition_groups
     for index, plugin in enumerate(config.plugins):
         for position, group in enumerate(() if plugin.groups == "all" else plugin.groups):
@@ -322,7 +326,7 @@ def _plugin_groups(config: ClusterConfig) -> Iterator[Problem]:
                 )
 
 
-def _storage(config: ClusterConfig) -> Iterator[Problem]:
+def _check_dsn(config: ClusterConfig) -> Iterator[Problem]:
     dsn, from_file = config.storage.dsn, config.storage.dsn_file is not None
     if _PASSWORD.search(dsn) and not from_file:
         yield Problem(
@@ -334,7 +338,7 @@ def _storage(config: ClusterConfig) -> Iterator[Problem]:
         yield Problem(("storage", "dsn"), "the DSN must be one line")
 
 
-def _shared_storage(config: ClusterConfig) -> Iterator[Problem]:
+def _check_shared_storage(config: ClusterConfig) -> Iterator[Problem]:
     if config.storage.dsn:
         return
     for index, node in enumerate(config.nodes):
@@ -349,35 +353,35 @@ def _shared_storage(config: ClusterConfig) -> Iterator[Problem]:
 
 
 CHECKS: Final[tuple[tuple[str, Check], ...]] = (
-    ("nodes", _node_count),
-    ("nodes.name", _node_names),
-    ("nodes.host cluster.insecure_network secrets.cluster_secret_file", _hosts),
-    ("nodes.host", _wildcard_hosts),
-    ("nodes.host nodes.gateways", _gateway_endpoints),
-    ("nodes.name nodes.host nodes.gossip_port nodes.gateways metrics.listen", _metrics_endpoint),
+    ("nodes", _check_node_count),
+    ("nodes.name", _check_node_names),
+    ("nodes.host cluster.insecure_network secrets.cluster_secret_file", _check_cluster_secret),
+    ("nodes.host", _check_wildcard_hosts),
+    ("nodes.host nodes.gateways", _check_gateway_endpoints),
+    ("nodes.name nodes.host nodes.gossip_port nodes.gateways metrics.listen", _check_metrics_endpoint),
     (
         "nodes.name nodes.host nodes.gossip_port nodes.gateways metrics.listen console.listen "
         "gateway.tls_certificate_file secrets.tls_certificate_file",
-        _console_endpoint,
+        _check_console_endpoint,
     ),
-    ("nodes.host nodes.gossip_port nodes.gateways", _gossip_ports),
-    ("nodes.gateways gateway.trusted_proxies auth.provider auth.allow_anonymous", _anonymous),
-    ("auth.provider auth.secret_file auth.jwks secrets.auth_secret_file", _key),
-    ("auth.provider auth.jwt_algorithms auth.jwks", _jwt),
-    ("auth.provider plugins plugins.groups", _plugin_provider),
+    ("nodes.host nodes.gossip_port nodes.gateways", _check_gossip_ports),
+    ("nodes.gateways gateway.trusted_proxies auth.provider auth.allow_anonymous", _check_anonymous_logins),
+    ("auth.provider auth.secret_file auth.jwks secrets.auth_secret_file", _check_token_key),
+    ("auth.provider auth.jwt_algorithms auth.jwks", _check_jwt_algorithms),
+    ("auth.provider plugins plugins.groups", _check_plugin_provider),
     (
         "gateway.tls_certificate_file gateway.tls_key_file secrets.tls_certificate_file secrets.tls_key_file",
-        _tls,
+        _check_tls_files,
     ),
-    ("gateway.files", _static_files),
-    ("limits.message_bytes limits.login_message_bytes", _login_limit),
-    ("limits.message_bytes limits.bytes_per_s limits.burst", _rate_limit),
-    ("limits.message_bytes limits.unsent_bytes", _unsent_limit),
-    ("limits.connections limits.connections_per_address", _connection_limit),
-    ("limits.worker_memory_mb", _memory_limit),
-    ("plugins.path", _plugins),
-    ("plugins.groups cluster.partition_groups", _plugin_groups),
-    ("storage.dsn storage.dsn_file secrets.dsn_file", _storage),
-    ("nodes.host storage.dsn storage.dsn_file secrets.dsn_file", _shared_storage),
+    ("gateway.files", _check_static_files),
+    ("limits.message_bytes limits.login_message_bytes", _check_login_limit),
+    ("limits.message_bytes limits.bytes_per_s limits.burst", _check_rate_limit),
+    ("limits.message_bytes limits.unsent_bytes", _check_unsent_limit),
+    ("limits.connections limits.connections_per_address", _check_connection_limit),
+    ("limits.worker_memory_mb", _check_memory_limit),
+    ("plugins.path", _check_plugin_paths),
+    ("plugins.groups cluster.partition_groups", _check_plugin_groups),
+    ("storage.dsn storage.dsn_file secrets.dsn_file", _check_dsn),
+    ("nodes.host storage.dsn storage.dsn_file secrets.dsn_file", _check_shared_storage),
 )
 """Each check with the keys that it reads."""

@@ -50,16 +50,16 @@ def for_developer(config: ClusterConfig, developer: Developer) -> ClusterConfig:
     )
 
 
-def _gateways(given: Iterable[Endpoint], host: str, *, is_public: bool) -> tuple[Endpoint, ...]:
+def _gateways(configured: Iterable[Endpoint], host: str, *, is_public: bool) -> tuple[Endpoint, ...]:
     """Return the listen addresses for `dev`. `is_public`: the file already allows remote anonymous logins."""
-    found: dict[Endpoint, None] = {}
-    for endpoint in given:
+    endpoints: dict[Endpoint, None] = {}
+    for endpoint in configured:
         own = endpoint if endpoint.loopback or is_public else replace(endpoint, host=LOCAL)
         if not is_wildcard(host):
-            found[own] = None
+            endpoints[own] = None
         if host and not is_wildcard(own.host):
-            found[replace(endpoint, host=host)] = None
-    return tuple(found)
+            endpoints[replace(endpoint, host=host)] = None
+    return tuple(endpoints)
 
 
 def _lacks_key(auth: AuthConfig) -> bool:

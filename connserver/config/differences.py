@@ -25,30 +25,30 @@ class Difference:
     change: Change
 
     def __str__(self) -> str:
-        return f"{self.setting}: {_text(self.old)} → {_text(self.new)}"
+        return f"{self.setting}: {_format(self.old)} → {_format(self.new)}"
 
 
 def differences(old: ClusterConfig, new: ClusterConfig) -> list[Difference]:
     """All settings that differ, in the order of the file."""
-    found: list[Difference] = []
+    result: list[Difference] = []
     for section in fields(ClusterConfig):
         if section.name in NOT_COMPARED:
             continue
         before, after = getattr(old, section.name), getattr(new, section.name)
         if isinstance(before, tuple):
-            found += _tables(section.name, before, after)
+            result += _compare_tables(section.name, before, after)
         else:
-            found += _section(section.name, before, after, section)
+            result += _compare_section(section.name, before, after, section)
     secrets = old.cluster_secret_file, new.cluster_secret_file
     if secrets[0] != secrets[1]:  # nodes with and without a secret refuse each other
         change = Change.STOPPED if None in secrets else Change.ROLLING
-        found.append(
-            Difference("secrets.cluster_secret_file", _plain(secrets[0]), _plain(secrets[1]), change)
+        result.append(
+            Difference("secrets.cluster_secret_file", _to_json(secrets[0]), _to_json(secrets[1]), change)
         )
-    return found
+    return result
 
 
-def _tables(name: str, old: tuple[Any, ...], new: tuple[Any, ...]) -> Iterator[Difference]:
+def _compare_tables(name: str, old: tuple[Any, ...], new: tuple[Any, ...]) -> Iterator[Difference]:
     """Compare the tables of `[[nodes]]` or `[[plugins]]`, which are identified by their first key."""
     if not old and not new:
         return
@@ -56,11 +56,13 @@ def _tables(name: str, old: tuple[Any, ...], new: tuple[Any, ...]) -> Iterator[D
     before, after = ({str(getattr(table, key.name)): table for table in tables} for tables in (old, new))
     if [*before] != [*after]:
         yield _difference(f"{name}.{key.name}", [*before], [*after], key)
-    for each in before.keys() & after.keys():
-        yield from _section(f"{name}[{each}]", before[each], after[each])
+    for table_name in before.keys() & after.keys():
+        yield from _compare_section(f"{name}[{table_name}]", before[table_name], after[table_name])
 
 
-def _section(name: str, old: Any, new: Any, section: Field[Any] | None = None) -> Iterator[Difference]:
+def _compare_section(
+    name: str, old: Any, new: Any, section: Field[Any] | None = None
+) -> Iterator[Difference]:
     for item in fields(old):
         before, after = getattr(old, item.name), getattr(new, item.name)
         if before != after:
@@ -74,19 +76,19 @@ def _difference(
     assert change is not None, f"{name} does not say how it can change"
     if not item.repr:
         old = new = SECRET
-    return Difference(name, _plain(old), _plain(new), change)
+    return Difference(name, _to_json(old), _to_json(new), change)
 
 
-def _plain(value: Any) -> Any:
+def _to_json(value: Any) -> Any:
     """Convert a setting to a JSON value."""
     if isinstance(value, tuple | list):
-        return [_plain(item) for item in value]
+        return [_to_json(item) for item in value]
     return value if value is None or isinstance(value, bool | int | str) else str(value)
 
 
-def _text(value: Any) -> str:
+def _format(value: Any) -> str:
     if isinstance(value, list):
-        return f"[{', '.join(map(_text, value))}]"
+        return f"[{', '.join(map(_format, value))}]"
     return "not set" if value is None else shown(value)
 
 

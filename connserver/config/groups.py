@@ -16,35 +16,35 @@ from connserver.config.checks import is_one_machine
 from connserver.config.schema import ClusterConfig
 
 ON_ONE_MACHINE: Final = 1
-PLACEMENT_BYTES: Final = 1 << 20
+MAX_PLACEMENT_BYTES: Final = 1 << 20
 
 
 def groups_without_setting(config: ClusterConfig) -> int:
     """Return the initial number of partition groups. `config` must have this host's state directory."""
     is_alone = is_one_machine(config.nodes)
     if is_alone or len(config.nodes) == 1:
-        groups, divided = _stored(config)
+        groups, from_splits = _read_placement(config)
         if groups:
-            return groups - divided
+            return groups - from_splits
     names_groups = any(plugin.groups != "all" for plugin in config.plugins)
     return ON_ONE_MACHINE if is_alone and not names_groups else config.cluster.partition_groups
 
 
 def present_groups(config: ClusterConfig) -> int:
     """Return the number of partition groups including splits, according to this host's stored placement."""
-    return _stored(config)[0] or config.cluster.partition_groups
+    return _read_placement(config)[0] or config.cluster.partition_groups
 
 
-def _stored(config: ClusterConfig) -> tuple[int, int]:
+def _read_placement(config: ClusterConfig) -> tuple[int, int]:
     """Return the number of groups in this host's stored placement and how many came from splits, or zeros.
 
     `gossip.placement.node_folder` writes the file, and the gossip process reports it if it is damaged.
     """
     folder = config.local.state_dir / config.cluster.name
-    found = (0, 0)
+    counts = (0, 0)
     for node in config.nodes:
         with suppress(OSError, ValueError, KeyError, TypeError):
             with (folder / node.name / "placement").open("rb") as file:
-                document = json.loads(file.read(PLACEMENT_BYTES).partition(b"\n")[0])
-            found = max(found, (len(document["groups"]), int(document.get("divided", 0))))
-    return found
+                document = json.loads(file.read(MAX_PLACEMENT_BYTES).partition(b"\n")[0])
+            counts = max(counts, (len(document["groups"]), int(document.get("divided", 0))))
+    return counts

@@ -24,7 +24,7 @@ from connserver.config.shared import digest_of, with_shared
 FILE: Final = "settings"
 """The file in a node's directory: JSON with `format` 1 and the fields of NodeSettings."""
 FORMAT: Final = 1
-FILE_BYTES: Final = 1 << 24
+MAX_FILE_BYTES: Final = 1 << 24
 
 
 @dataclass(frozen=True)
@@ -89,7 +89,7 @@ class NodeSettings:
 
 def begin(stored: Mapping[str, NodeSettings], file: str, *, is_alone: bool) -> dict[str, NodeSettings]:
     """Return the state of a host's nodes after a start with this file. `is_alone`: it is the only host."""
-    newest = max((node.in_force for node in stored.values()), key=lambda found: found.rank)
+    newest = max((node.in_force for node in stored.values()), key=lambda settings: settings.rank)
     nodes = {name: (node if node.in_force == newest else node.adopt(newest)) for name, node in stored.items()}
     nodes = {name: node.start(file) for name, node in nodes.items()}
     if (
@@ -97,8 +97,8 @@ def begin(stored: Mapping[str, NodeSettings], file: str, *, is_alone: bool) -> d
         and file != newest.text
         and (not newest.number or any(row.is_edited for row in nodes.values()))
     ):
-        following = newest.followed_by(file)
-        nodes = {name: node.adopt(following) for name, node in nodes.items()}
+        next_version = newest.followed_by(file)
+        nodes = {name: node.adopt(next_version) for name, node in nodes.items()}
     return nodes
 
 
@@ -106,13 +106,13 @@ def stored_settings(folder: Path) -> NodeSettings:
     """Read a node's stored settings. If they are unusable, the node gets them from the other nodes."""
     try:
         with (folder / FILE).open("rb") as file:
-            document = json.loads(file.read(FILE_BYTES))
-        found = document["in_force"]  # a later release can have more
-        in_force = InForce(found["number"], found["text"], found["former"])
+            document = json.loads(file.read(MAX_FILE_BYTES))
+        active = document["in_force"]  # a later release can have more
+        in_force = InForce(active["number"], active["text"], active["former"])
         with_shared(ClusterConfig(), in_force.text or document["file"])
-        known = NodeSettings(in_force, document["file"], document["is_edited"], tuple(document["led"]))
+        settings = NodeSettings(in_force, document["file"], document["is_edited"], tuple(document["led"]))
         is_failed, is_removed = document.get("is_failed", False), document.get("is_removed", False)
-        return replace(known, is_failed=is_failed, is_removed=is_removed)
+        return replace(settings, is_failed=is_failed, is_removed=is_removed)
     except (OSError, ValueError, TypeError, KeyError):
         return NodeSettings()
 

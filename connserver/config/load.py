@@ -11,7 +11,7 @@ from dataclasses import dataclass, field, fields, replace
 from pathlib import Path
 from typing import Any, Final, TypeVar
 
-from connserver.config.checks import SECRET_BYTES, SECRET_FILE_BYTES, check_all, is_one_machine
+from connserver.config.checks import MAX_SECRET_FILE_BYTES, MIN_SECRET_BYTES, check_all, is_one_machine
 from connserver.config.developer import for_developer
 from connserver.config.groups import groups_without_setting
 from connserver.config.local import (
@@ -24,7 +24,7 @@ from connserver.config.local import (
     from_values,
 )
 from connserver.config.positions import Positions, Where, read_toml
-from connserver.config.reading import Problem, Reader, Unusable, absolute, did_you_mean
+from connserver.config.reading import InvalidValue, Problem, Reader, absolute, did_you_mean
 from connserver.config.schema import ClusterConfig, LocalConfig, SecretFiles
 from connserver.errors import ConfigError, Fault
 from connserver.transport.security import read_secrets
@@ -44,15 +44,15 @@ Settings = TypeVar("Settings", LocalFile, SecretFiles)
 class Faults:
     """The faults found so far, by file. `places` has the position of each file in the report."""
 
-    found: list[tuple[int, Fault]] = field(default_factory=list)
+    entries: list[tuple[int, Fault]] = field(default_factory=list)
     places: dict[str, int] = field(default_factory=dict)
 
     def add(self, file: str, line: int, message: str) -> None:
         """Add a fault, unless it is there already."""
         place = self.places.setdefault(file, len(self.places))
         fault = Fault(file, line, message)
-        if (place, fault) not in self.found:
-            self.found.append((place, fault))
+        if (place, fault) not in self.entries:
+            self.entries.append((place, fault))
 
     def place(self, file: str, text: str | None, problems: Iterable[Problem]) -> None:
         """Add problems, with line numbers if they come from a file (`text`) and not a variable or flag."""
@@ -62,8 +62,8 @@ class Faults:
 
     def raise_if_any(self) -> None:
         """Raise ConfigError with every fault, by file and line."""
-        if self.found:
-            ordered = sorted(self.found, key=lambda item: (item[0], item[1].line))
+        if self.entries:
+            ordered = sorted(self.entries, key=lambda item: (item[0], item[1].line))
             raise ConfigError([fault for _, fault in ordered])
 
 
@@ -93,7 +93,7 @@ def load_cluster(
     faults = Faults(places={str(path): 0})
     file = path.absolute()
     document = _read_document(path, faults) if text is None else _parse_document(str(path), text, faults)
-    sources = [*from_flags(flags or Overrides()), *from_environment(environ), *_local_file(path, faults)]
+    sources = [*from_flags(flags or Overrides()), *from_environment(environ), *_read_local_file(path, faults)]
     reader = Reader(file.parent, whole=document is not None and document.whole)
     config = ClusterConfig(file=file)
     if document is not None and document.values is not None:
@@ -121,7 +121,7 @@ def load_cluster(
 def host_secrets(path: Path, environ: Mapping[str, str] | None = None) -> SecretFiles:
     """Return the secret files named by variables and by local.toml. Neither TOML file has to exist."""
     faults = Faults()
-    sources = [*from_environment(os.environ if environ is None else environ), *_local_file(path, faults)]
+    sources = [*from_environment(os.environ if environ is None else environ), *_read_local_file(path, faults)]
     for source in sources:
         faults.place(source.name, source.text, source.problems)
     faults.raise_if_any()
@@ -161,7 +161,7 @@ def _parse_document(name: str, text: str, faults: Faults) -> Document:
     return Document(name, text, reading.values, whole=not reading.faults)
 
 
-def _local_file(path: Path, faults: Faults) -> list[Source]:
+def _read_local_file(path: Path, faults: Faults) -> list[Source]:
     """The local.toml beside cluster.toml, if there is one."""
     local = path.parent / "local.toml"
     if not os.path.exists(local):  # noqa: PTH110 - False without permission; reading cluster.toml then fails
@@ -190,8 +190,8 @@ def _with_jwks(config: ClusterConfig, written: Any, reader: Reader) -> ClusterCo
             return config
         try:
             auth = replace(auth, jwks="", secret_file=absolute(reader.base, auth.jwks))
-        except Unusable as unusable:
-            reader.report(where, str(unusable))
+        except InvalidValue as invalid:
+            reader.report(where, str(invalid))
     return replace(config, auth=auth)
 
 
@@ -245,12 +245,12 @@ def _check_node(config: ClusterConfig, sources: list[Source], faults: Faults, do
         faults.place(source.name, source.text, [Problem(("node",), message)])
 
 
-def _first_of(given: list[Settings], empty: Settings) -> Settings:
-    """Take the first value given for each key; `given` is in order of precedence."""
+def _first_of(candidates: list[Settings], empty: Settings) -> Settings:
+    """Take the first value given for each key; `candidates` is in order of precedence."""
     values = {}
     for item in fields(empty):
         values[item.name] = next(
-            (value for one in given if (value := getattr(one, item.name)) is not None), None
+            (value for candidate in candidates if (value := getattr(candidate, item.name)) is not None), None
         )
     return replace(empty, **values)
 
@@ -277,10 +277,14 @@ def _with_files_read(
     for key, (path, where) in files.items():
         if path is None:
             continue
-        content = _secret(path)
-        if isinstance(content, bytes) and key == "auth_secret_file" and len(content.strip()) < SECRET_BYTES:
+        content = _read_secret(path)
+        if (
+            isinstance(content, bytes)
+            and key == "auth_secret_file"
+            and len(content.strip()) < MIN_SECRET_BYTES
+        ):
             content = (
-                f"{path} has fewer than {SECRET_BYTES} bytes and could be guessed; write a longer secret"
+                f"{path} has fewer than {MIN_SECRET_BYTES} bytes and could be guessed; write a longer secret"
             )
         if isinstance(content, bytes) and key == "dsn_file":
             try:
@@ -297,15 +301,15 @@ def _with_files_read(
     return replace(config, storage=replace(config.storage, dsn=dsn))
 
 
-def _secret(path: Path) -> bytes | str:
+def _read_secret(path: Path) -> bytes | str:
     """The content of a secret file as bytes, or an error message."""
     try:
         with path.open("rb") as stream:
-            content = stream.read(SECRET_FILE_BYTES + 1)
+            content = stream.read(MAX_SECRET_FILE_BYTES + 1)
     except OSError as error:
         return f"{path} cannot be read: {error.strerror}"
     if not content.strip():
         return f"{path} is empty"
-    if len(content) > SECRET_FILE_BYTES:
-        return f"{path} is larger than {SECRET_FILE_BYTES} bytes, so it is probably not the secret"
+    if len(content) > MAX_SECRET_FILE_BYTES:
+        return f"{path} is larger than {MAX_SECRET_FILE_BYTES} bytes, so it is probably not the secret"
     return content

@@ -108,7 +108,7 @@ def from_environment(environ: Mapping[str, str]) -> list[Source]:
 
 def from_flags(flags: Overrides) -> list[Source]:
     """One source per flag that was given."""
-    given = {
+    values = {
         "node": flags.node,
         "state_dir": None if flags.state_dir is None else str(flags.state_dir),
         "log_level": flags.log_level,
@@ -116,7 +116,7 @@ def from_flags(flags: Overrides) -> list[Source]:
     }
     return [
         from_values({key: value}, Path.cwd(), f"--{key.replace('_', '-')}")
-        for key, value in given.items()
+        for key, value in values.items()
         if value is not None
     ]
 

@@ -36,27 +36,27 @@ class Locations:
     def cluster_dir(self) -> Path:
         """The folder of all files that this host keeps of the cluster."""
         # 0o711: if root starts the cluster, the embedded PostgreSQL is another user and must get through.
-        _make(self._config.local.state_dir, 0o711)
-        return _make(self._cluster_dir, 0o711)
+        _ensure_folder(self._config.local.state_dir, 0o711)
+        return _ensure_folder(self._cluster_dir, 0o711)
 
     @property
     def log_dir(self) -> Path:
         """The folder of the log files, one per process."""
-        return _make(self.cluster_dir / "log", 0o700)
+        return _ensure_folder(self.cluster_dir / "log", 0o700)
 
     @property
     def storage_dir(self) -> Path:
         """The folder of the embedded PostgreSQL."""
-        return _make(self.cluster_dir / "storage", 0o711)
+        return _ensure_folder(self.cluster_dir / "storage", 0o711)
 
     @property
     def names_dir(self) -> Path:
         """The folder of the last good addresses of host names, one file per name."""
-        return _make(self.cluster_dir / "names", 0o700)
+        return _ensure_folder(self.cluster_dir / "names", 0o700)
 
     def node_dir(self, node: str) -> Path:
         """The folder of a node's write-ahead log, placement and incarnation."""
-        return _make(self.cluster_dir / node, 0o700)
+        return _ensure_folder(self.cluster_dir / node, 0o700)
 
     def log_file(self, process: str) -> Path:
         """The log file of a process, such as `w-n1-0`."""
@@ -67,10 +67,12 @@ class Locations:
         if self._run_dir is None:
             beside = self._cluster_dir / "run"
             if len(os.fsencode(beside / self._longest_socket())) < SOCKET_PATH_BYTES:
-                self._run_dir = _private(self.cluster_dir / "run")
+                self._run_dir = _ensure_private_folder(self.cluster_dir / "run")
             else:
                 name = blake2b(os.fsencode(self._cluster_dir), digest_size=8).hexdigest()
-                self._run_dir = _private(self._fallback_dir / f"connserver-{os.geteuid()}-{name}")
+                self._run_dir = _ensure_private_folder(
+                    self._fallback_dir / f"connserver-{os.geteuid()}-{name}"
+                )
         return self._run_dir
 
     def gossip_endpoint(self, node: str) -> str:
@@ -120,7 +122,7 @@ class Locations:
         return f"tcp://[{host}]:{port}" if ":" in host else f"tcp://{host}:{port}"
 
 
-def _make(path: Path, mode: int) -> Path:
+def _ensure_folder(path: Path, mode: int) -> Path:
     """Create a folder with this mode; an existing one keeps its mode."""
     try:
         if not path.is_dir():
@@ -137,22 +139,22 @@ def _make(path: Path, mode: int) -> Path:
     return path
 
 
-def _private(path: Path) -> Path:
+def _ensure_private_folder(path: Path) -> Path:
     """Create a folder that only this user can open, or check that the existing one belongs to this user.
 
     Root can also use the folder of a cluster that another account runs.
     """
     # lstat, not is_dir(): it must not follow a link that another user has made.
-    _make(path, 0o700)
-    found = path.lstat()
+    _ensure_folder(path, 0o700)
+    status = path.lstat()
     owner = os.geteuid() or path.parent.stat().st_uid
-    if not stat.S_ISDIR(found.st_mode) or found.st_uid != owner:
+    if not stat.S_ISDIR(status.st_mode) or status.st_uid != owner:
         fault = Fault(
             str(path),
             0,
             "this folder for sockets belongs to another user; remove it, or choose a shorter --state-dir",
         )
         raise ConfigError([fault])
-    if stat.S_IMODE(found.st_mode) != 0o700:
+    if stat.S_IMODE(status.st_mode) != 0o700:
         path.chmod(0o700)
     return path

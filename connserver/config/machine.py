@@ -23,24 +23,28 @@ def node_of_this_machine(config: ClusterConfig) -> str | None:
     for node in config.nodes:
         if not is_address(node.host):
             RESOLVER.look_up(node.host)  # start all lookups concurrently
-    found = {node.name: RESOLVER.find(node.host) for node in config.nodes}
-    here = [name for name, addresses in found.items() if any(_is_own(each, own) for each in addresses)]
+    resolved = {node.name: RESOLVER.find(node.host) for node in config.nodes}
+    here = [
+        name for name, addresses in resolved.items() if any(_is_own(address, own) for address in addresses)
+    ]
     if len(here) == len(config.nodes):
         return None
     if len(here) == 1:
         node = config.node(here[0])
-        if not is_loopback(node.host) and all(map(is_loopback, found[node.name])):
+        if not is_loopback(node.host) and all(map(is_loopback, resolved[node.name])):
             raise _fault(
                 config,
-                f"the host of node {node.name}, {node.host}, is {found[node.name][0]} on this machine, where "
-                "other machines cannot connect; correct /etc/hosts, or write the IP address as `host`",
+                f"the host of node {node.name}, {node.host}, is {resolved[node.name][0]} on this machine, "
+                "where other machines cannot connect; correct /etc/hosts, or write the IP address as `host`",
             )
         return node.name
     names = " and ".join(here)
-    why = f"{names} are nodes of this machine" if here else "no node has an address of this machine as `host`"
-    if unknown := [node.host for node in config.nodes if not found[node.name]]:
-        why += f" ({' and '.join(unknown)} cannot be resolved: {UNKNOWN_HOST})"
-    raise _fault(config, f"{why}; choose the one that it runs with --node: {', '.join(found)}")
+    problem = (
+        f"{names} are nodes of this machine" if here else "no node has an address of this machine as `host`"
+    )
+    if unknown := [node.host for node in config.nodes if not resolved[node.name]]:
+        problem += f" ({' and '.join(unknown)} cannot be resolved: {UNKNOWN_HOST})"
+    raise _fault(config, f"{problem}; choose the one that it runs with --node: {', '.join(resolved)}")
 
 
 def has_moved(before: NodeConfig, now: NodeConfig) -> bool:
@@ -58,8 +62,8 @@ def _own_addresses() -> set[bytes | None]:
     import psutil
 
     # A link-local address ends with %INTERFACE.
-    found = [row.address.partition("%")[0] for rows in psutil.net_if_addrs().values() for row in rows]
-    return {packed_address(address) for address in found} - {None}
+    addresses = [row.address.partition("%")[0] for rows in psutil.net_if_addrs().values() for row in rows]
+    return {packed_address(address) for address in addresses} - {None}
 
 
 def _is_own(address: str, own: set[bytes | None]) -> bool:

@@ -19,9 +19,9 @@ def with_node(text: str, node: NodeConfig) -> str:
     """Append a table for this node after the existing ones."""
     names = names_of(text)
     if not names:  # the default node must be written out before another is added
-        text, names = _inserted(text, len(text.splitlines()), _table(ONE_NODE[0])), [ONE_NODE[0].name]
-    _, end = _lines(text, len(names) - 1)
-    return _checked(_inserted(text, end, _table(node)), [*names, node.name])
+        text, names = _insert(text, len(text.splitlines()), _format_table(ONE_NODE[0])), [ONE_NODE[0].name]
+    _, end = _table_lines(text, len(names) - 1)
+    return _verify(_insert(text, end, _format_table(node)), [*names, node.name])
 
 
 def with_groups(text: str, groups: int) -> str:
@@ -40,24 +40,24 @@ def with_groups(text: str, groups: int) -> str:
 def with_leaving(text: str, name: str) -> str:
     """Set `leaving = true` in this node's table."""
     names = names_of(text)
-    begin, end = _lines(text, names.index(name))
+    begin, end = _table_lines(text, names.index(name))
     lines = text.splitlines(keepends=True)
     other_keys = [line for line in lines[begin + 1 : end] if not LEAVING_KEY.match(line)]
     lines[begin + 1 : end] = [f"{LEAVING}\n", *other_keys]
-    return _checked("".join(lines), names)
+    return _verify("".join(lines), names)
 
 
 def without_node(text: str, name: str) -> str:
     """Remove this node's table and the comment directly above it."""
     names = names_of(text)
-    begin, end = _lines(text, names.index(name))
+    begin, end = _table_lines(text, names.index(name))
     lines = text.splitlines(keepends=True)
     while begin and lines[begin - 1].startswith("#"):
         begin -= 1
     if end < len(lines) and not lines[end].strip():
         end += 1
     del lines[begin:end]
-    return _checked("".join(lines), [other for other in names if other != name])
+    return _verify("".join(lines), [other for other in names if other != name])
 
 
 def names_of(text: str) -> list[str]:
@@ -65,18 +65,18 @@ def names_of(text: str) -> list[str]:
     return [str(table["name"]) for table in tomllib.loads(text).get("nodes", ())]
 
 
-def _lines(text: str, index: int) -> tuple[int, int]:
+def _table_lines(text: str, index: int) -> tuple[int, int]:
     """The first line of a node's table, and the one after its last key, counted from 0."""
-    found = Positions(text).tables("nodes")
-    if index >= len(found):
+    tables = Positions(text).tables("nodes")
+    if index >= len(tables):
         raise ClusterError(
             "`nodes` in cluster.toml is a list in brackets, which this command cannot change: write a table "
             "[[nodes]] for each node"
         )
-    return found[index]
+    return tables[index]
 
 
-def _inserted(text: str, line: int, table: str) -> str:
+def _insert(text: str, line: int, table: str) -> str:
     lines = text.splitlines(keepends=True)
     if lines and not lines[-1].endswith("\n"):
         lines[-1] += "\n"
@@ -85,7 +85,7 @@ def _inserted(text: str, line: int, table: str) -> str:
     return "".join([*lines[:line], before, table, after, *lines[line:]])
 
 
-def _table(node: NodeConfig) -> str:
+def _format_table(node: NodeConfig) -> str:
     lines = ["[[nodes]]", f"name = {json.dumps(node.name)}", f"host = {json.dumps(node.host)}"]
     if node.gossip_port != NodeConfig(name=node.name).gossip_port:
         lines.append(f"gossip_port = {node.gossip_port}")
@@ -93,6 +93,6 @@ def _table(node: NodeConfig) -> str:
     return "\n".join([*lines, ""])
 
 
-def _checked(text: str, names: list[str]) -> str:
+def _verify(text: str, names: list[str]) -> str:
     assert names_of(text) == names, f"the tables of {names} cannot be written"
     return text

@@ -14,7 +14,7 @@ from typing import Final
 from connserver.config.schema import ClusterConfig
 
 GOSSIP_PORTS: Final = 2
-LOWEST, HIGHEST = 1_024, 65_535
+MIN_PORT, MAX_PORT = 1_024, 65_535
 
 
 def worker_ports(config: ClusterConfig, node: str, groups: int = 0) -> tuple[int, ...]:
@@ -26,18 +26,18 @@ def worker_ports(config: ClusterConfig, node: str, groups: int = 0) -> tuple[int
     cannot. If the ports run out, the last groups get none.
     """
     own = config.node(node).gossip_port
-    starts = sorted({each.gossip_port for each in config.nodes})
-    taken = {gateway.port for each in config.nodes for gateway in each.gateways}
+    starts = sorted({other.gossip_port for other in config.nodes})
+    taken = {gateway.port for other in config.nodes for gateway in other.gateways}
     taken.update(start + offset for start in starts for offset in range(GOSSIP_PORTS))
-    begun = config.cluster.partition_groups
+    initial_groups = config.cluster.partition_groups
     ports: list[int] = []
-    for count in (begun, *[1] * (groups - begun)):
+    for count in (initial_groups, *[1] * (groups - initial_groups)):
         for start in starts:
-            candidates = chain(range(start + GOSSIP_PORTS, HIGHEST + 1), range(start - 1, LOWEST - 1, -1))
-            found = [*islice((port for port in candidates if port not in taken), count)]
-            taken.update(found)
+            candidates = chain(range(start + GOSSIP_PORTS, MAX_PORT + 1), range(start - 1, MIN_PORT - 1, -1))
+            assigned = [*islice((port for port in candidates if port not in taken), count)]
+            taken.update(assigned)
             if start == own:
-                ports += found
+                ports += assigned
     return tuple(ports)
 
 
@@ -49,10 +49,10 @@ def node_ports(config: ClusterConfig, node: str, groups: int = 0) -> list[int]:
 
 def ranges(ports: Iterable[int]) -> str:
     """Format ascending port numbers as ranges, such as `9400-9405, 9500`."""
-    found: list[list[int]] = []
+    runs: list[list[int]] = []
     for port in ports:
-        if found and port == found[-1][1] + 1:
-            found[-1][1] = port
+        if runs and port == runs[-1][1] + 1:
+            runs[-1][1] = port
         else:
-            found.append([port, port])
-    return ", ".join(f"{first}-{last}" if last > first else f"{first}" for first, last in found)
+            runs.append([port, port])
+    return ", ".join(f"{first}-{last}" if last > first else f"{first}" for first, last in runs)

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Final
 if TYPE_CHECKING:
     from tree_sitter import Node
 
-SYNTAX_FAULTS: Final = 20
+MAX_SYNTAX_FAULTS: Final = 20
 """The maximum number of syntax errors reported per file."""
 
 Where = tuple[str | int, ...]
@@ -27,7 +27,7 @@ _AT = re.compile(r"(.*?) \(at (?:line (\d+), column \d+|end of document)\)\Z", r
 
 
 @dataclass(frozen=True, slots=True)
-class Syntax:
+class SyntaxFault:
     """A line with a syntax error."""
 
     line: int
@@ -35,7 +35,7 @@ class Syntax:
 
 
 @dataclass(frozen=True, slots=True)
-class Reading:
+class ParsedToml:
     """The result of `read_toml`.
 
     With faults, `values` are those of the other lines, or None if these cannot be read without the
@@ -43,41 +43,41 @@ class Reading:
     """
 
     values: dict[str, Any] | None
-    faults: tuple[Syntax, ...] = ()
+    faults: tuple[SyntaxFault, ...] = ()
 
 
-def read_toml(text: str) -> Reading:
+def read_toml(text: str) -> ParsedToml:
     """Parse a text, and find as many syntax errors as possible."""
     try:
-        return Reading(tomllib.loads(text))
+        return ParsedToml(tomllib.loads(text))
     except RecursionError:
-        return Reading(None, (Syntax(1, "the values are nested too deeply"),))
+        return ParsedToml(None, (SyntaxFault(1, "the values are nested too deeply"),))
     except tomllib.TOMLDecodeError as error:
         return _read_around(text, error)
 
 
-def _read_around(text: str, error: tomllib.TOMLDecodeError) -> Reading:
+def _read_around(text: str, error: tomllib.TOMLDecodeError) -> ParsedToml:
     """Blank each broken line that others do not depend on and parse again, so that all are reported."""
     lines = text.replace("\r\n", "\n").split("\n")
     faults: dict[int, str] = {}
     while True:
         line, message = _split(error, lines)
-        if line in faults or len(faults) >= SYNTAX_FAULTS:
-            return Reading(None, _sorted(faults))
+        if line in faults or len(faults) >= MAX_SYNTAX_FAULTS:
+            return ParsedToml(None, _sorted(faults))
         faults[line] = message + _lookalike(lines[line - 1])
         if message.startswith("Unclosed") or not _stands_alone(lines[line - 1]):
-            return Reading(None, _sorted(faults))
+            return ParsedToml(None, _sorted(faults))
         lines[line - 1] = ""
         try:
-            return Reading(tomllib.loads("\n".join(lines)), _sorted(faults))
+            return ParsedToml(tomllib.loads("\n".join(lines)), _sorted(faults))
         except tomllib.TOMLDecodeError as next_error:
             error = next_error
 
 
 def _lookalike(line: str) -> str:
     """Return a hint if the line has a typographic quote or space, as pasted from a web page; else ""."""
-    found = _LOOKALIKE.search(line)
-    return f"; it contains {found[0]!a}, which only looks like a plain blank or quote" if found else ""
+    match = _LOOKALIKE.search(line)
+    return f"; it contains {match[0]!a}, which only looks like a plain blank or quote" if match else ""
 
 
 def _stands_alone(line: str) -> bool:
@@ -109,8 +109,8 @@ def _error_of(line: str) -> str:
     return ""
 
 
-def _sorted(faults: dict[int, str]) -> tuple[Syntax, ...]:
-    return tuple(Syntax(line, f"invalid TOML: {faults[line]}") for line in sorted(faults))
+def _sorted(faults: dict[int, str]) -> tuple[SyntaxFault, ...]:
+    return tuple(SyntaxFault(line, f"invalid TOML: {faults[line]}") for line in sorted(faults))
 
 
 class Positions:
@@ -151,13 +151,13 @@ class Positions:
         counts: dict[Where, int] = {}
         for node in self._root.children:
             if node.type == "pair":
-                _note_pair(lines, (), node)
+                _record_pair(lines, (), node)
             elif node.type in ("table", "table_array_element"):
-                _note_table(lines, counts, node)
+                _record_table(lines, counts, node)
         return lines
 
 
-def _note_table(lines: dict[Where, int], counts: dict[Where, int], node: Node) -> None:
+def _record_table(lines: dict[Where, int], counts: dict[Where, int], node: Node) -> None:
     """Record the lines of a `[table]`, or of the next element of a `[[table]]`, and of its keys."""
     keys = _keys(node)
     if not keys:
@@ -173,27 +173,27 @@ def _note_table(lines: dict[Where, int], counts: dict[Where, int], node: Node) -
     lines.setdefault(where, _line(node))
     for child in node.children:
         if child.type == "pair":
-            _note_pair(lines, where, child)
+            _record_pair(lines, where, child)
 
 
-def _note_pair(lines: dict[Where, int], where: Where, pair: Node) -> None:
+def _record_pair(lines: dict[Where, int], where: Where, pair: Node) -> None:
     for key in _keys(pair):
         where = (*where, key)
         lines.setdefault(where, _line(pair))
     if pair.named_children:
-        _note_value(lines, where, pair.named_children[-1])
+        _record_value(lines, where, pair.named_children[-1])
 
 
-def _note_value(lines: dict[Where, int], where: Where, value: Node) -> None:
+def _record_value(lines: dict[Where, int], where: Where, value: Node) -> None:
     if value.type == "inline_table":
         for child in value.named_children:
             if child.type == "pair":
-                _note_pair(lines, where, child)
+                _record_pair(lines, where, child)
     elif value.type == "array":
         items = (child for child in value.named_children if child.type not in ("comment", "ERROR"))
         for index, item in enumerate(items):
             lines.setdefault((*where, index), _line(item))
-            _note_value(lines, (*where, index), item)
+            _record_value(lines, (*where, index), item)
 
 
 def _keys(node: Node) -> list[str]:

@@ -20,7 +20,7 @@ from connserver.limits import Limits
 Section = TypeVar("Section")
 
 TYPE_WORDS = {bool: "true or false", int: "an integer", str: "a string in quotes"}
-SHOWN_CHARS = 60
+MAX_VALUE_CHARS = 60
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,7 +31,7 @@ class Problem:
     message: str
 
 
-class Unusable(Exception):
+class InvalidValue(Exception):
     """A value is invalid for its key. In a list, `at` is the item's index, and `more` holds other items'
     errors.
     """
@@ -39,7 +39,7 @@ class Unusable(Exception):
     def __init__(self, message: str, at: Where = ()) -> None:
         super().__init__(message)
         self.at = at
-        self.more: tuple[Unusable, ...] = ()
+        self.more: tuple[InvalidValue, ...] = ()
 
 
 @dataclass(slots=True)
@@ -62,7 +62,7 @@ class Reader:
         """Read all sections of a cluster.toml; returns the arguments of ClusterConfig."""
         hints = get_type_hints(ClusterConfig)
         sections = {name: hint for name, hint in hints.items() if name not in ("file", "local")}
-        self._unknown(values, sections, (), "section")
+        self._report_unknown(values, sections, (), "section")
         out: dict[str, Any] = {}
         for name in sections.keys() & values.keys():
             hint, value = sections[name], values[name]
@@ -90,7 +90,7 @@ class Reader:
         `also`: keys that are allowed there and read elsewhere.
         """
         hints = section_hints(cls)
-        self._unknown(values, (*hints, *also), where, "key")
+        self._report_unknown(values, (*hints, *also), where, "key")
         arguments: dict[str, Any] = {}
         for item in fields(cls):  # type: ignore[arg-type]
             required = item.default is MISSING and item.default_factory is MISSING
@@ -98,8 +98,8 @@ class Reader:
                 try:
                     arguments[item.name] = self._value(hints[item.name], values[item.name])
                     continue
-                except Unusable as unusable:
-                    for fault in (unusable, *unusable.more):
+                except InvalidValue as invalid:
+                    for fault in (invalid, *invalid.more):
                         self.report((*where, item.name, *fault.at), f"{item.name}: {fault}")
             elif required and self.whole:
                 self.report((*where, item.name), f"{item.name} is missing in this [[{where[0]}]]")
@@ -107,7 +107,7 @@ class Reader:
                 arguments[item.name] = Path() if hints[item.name] is Path else ""
         return cls(**arguments)
 
-    def _unknown(self, values: Iterable[str], known: Iterable[str], where: Where, noun: str) -> None:
+    def _report_unknown(self, values: Iterable[str], known: Iterable[str], where: Where, noun: str) -> None:
         names = list(known)
         for key in values:
             if key not in names:
@@ -134,7 +134,7 @@ class Reader:
         if hint is Endpoint:
             return _endpoint(value)
         if type(value) is not hint:  # not isinstance: a bool is an int, too
-            raise Unusable(f"{shown(value)} is not {TYPE_WORDS[hint]}")
+            raise InvalidValue(f"{shown(value)} is not {TYPE_WORDS[hint]}")
         for rule in rules:
             _check_rule(rule, value)
         return value
@@ -149,22 +149,22 @@ class Reader:
             if (get_origin(option) is tuple) == wants_list:
                 return self._value(option, value)
         words = [" or ".join(map(repr, get_args(item))) for item in options if get_origin(item) is Literal]
-        raise Unusable(f"{shown(value)} is neither {' nor '.join([*words, 'a list'])}")
+        raise InvalidValue(f"{shown(value)} is neither {' nor '.join([*words, 'a list'])}")
 
     def _list(self, hint: Any, value: Any) -> tuple[Any, ...]:
         if not isinstance(value, list):
-            raise Unusable(f"{shown(value)} is not a list: write [{shown(value)}]")
+            raise InvalidValue(f"{shown(value)} is not a list: write [{shown(value)}]")
         out: list[Any] = []
-        faults: list[Unusable] = []
+        faults: list[InvalidValue] = []
         known: set[str] = set()
         for index, item in enumerate(value):
             try:
                 out.append(self._value(hint, item))
                 if repr(item) in known:
-                    raise Unusable(f"{shown(item)} is listed twice")
+                    raise InvalidValue(f"{shown(item)} is listed twice")
                 known.add(repr(item))
-            except Unusable as unusable:
-                faults.append(Unusable(str(unusable), (index, *unusable.at)))
+            except InvalidValue as invalid:
+                faults.append(InvalidValue(str(invalid), (index, *invalid.at)))
         if faults:
             faults[0].more = tuple(faults[1:])
             raise faults[0]
@@ -172,7 +172,7 @@ class Reader:
 
     def _path(self, value: Any) -> Path:
         if not isinstance(value, str) or not value or "\0" in value:
-            raise Unusable(f"{shown(value)} is not a path in quotes")
+            raise InvalidValue(f"{shown(value)} is not a path in quotes")
         return absolute(self.base, value)
 
 
@@ -181,7 +181,7 @@ def absolute(base: Path, written: str) -> Path:
     try:
         path = Path(written).expanduser()
     except RuntimeError as error:
-        raise Unusable(f"{written!r}: {error}") from None
+        raise InvalidValue(f"{written!r}: {error}") from None
     return Path(normpath(base / path))  # not resolve(): a mounted secret can be a link whose target changes
 
 
@@ -209,7 +209,7 @@ def shown(value: Any) -> str:
         else str(value)
     )
     text = "".join(char if char.isprintable() else "?" for char in text)
-    return text if len(text) <= SHOWN_CHARS else text[: SHOWN_CHARS - 1] + "…"
+    return text if len(text) <= MAX_VALUE_CHARS else text[: MAX_VALUE_CHARS - 1] + "…"
 
 
 def section_hints(cls: type[Any]) -> dict[str, Any]:
@@ -222,35 +222,39 @@ def section_hints(cls: type[Any]) -> dict[str, Any]:
 
 def _endpoint(value: Any) -> Endpoint:
     if not isinstance(value, str):
-        raise Unusable(f"{shown(value)} is not an endpoint in quotes, such as '127.0.0.1:9000'")
+        raise InvalidValue(f"{shown(value)} is not an endpoint in quotes, such as '127.0.0.1:9000'")
     try:
         return Endpoint.parse(value)
     except ValueError as error:
-        raise Unusable(str(error)) from None
+        raise InvalidValue(str(error)) from None
 
 
 def _choice(options: tuple[str, ...], value: Any) -> str:
     for option in options:
         if isinstance(value, str) and option == value.lower():
             return option
-    raise Unusable(f"{shown(value)} is not one of {', '.join(map(repr, options))}")
+    raise InvalidValue(f"{shown(value)} is not one of {', '.join(map(repr, options))}")
 
 
 def _check_rule(rule: Any, value: Any) -> None:
-    rules: dict[type[Any], Callable[[Any, Any], None]] = {Range: _in_range, Form: _in_form, OneOf: _in_values}
+    rules: dict[type[Any], Callable[[Any, Any], None]] = {
+        Range: _check_range,
+        Form: _check_form,
+        OneOf: _check_one_of,
+    }
     rules[type(rule)](rule, value)
 
 
-def _in_range(rule: Range, value: int) -> None:
+def _check_range(rule: Range, value: int) -> None:
     if not rule.low <= value <= rule.high:
-        raise Unusable(f"{value} is not between {rule.low} and {rule.high}")
+        raise InvalidValue(f"{value} is not between {rule.low} and {rule.high}")
 
 
-def _in_form(rule: Form, value: str) -> None:
+def _check_form(rule: Form, value: str) -> None:
     if not rule.accepts(value):
-        raise Unusable(f"{shown(value)} is not {rule.words}")
+        raise InvalidValue(f"{shown(value)} is not {rule.words}")
 
 
-def _in_values(rule: OneOf, value: str) -> None:
+def _check_one_of(rule: OneOf, value: str) -> None:
     if value not in rule.values:
-        raise Unusable(f"{shown(value)} is not one of {', '.join(rule.values)}")
+        raise InvalidValue(f"{shown(value)} is not one of {', '.join(rule.values)}")

@@ -27,7 +27,7 @@ NOT_SHARED: Final = frozenset({"file", "local"})
 def shared_text(config: ClusterConfig) -> str:
     """Serialize a configuration's shared settings. Equal strings mean equal settings."""
     for key, value in config.local.replaced:
-        config = _with(config, key, value)
+        config = _with_setting(config, key, value)
     document = {name: _document(config, section, getattr(config, name)) for name, section in _sections()}
     return json.dumps({name: value for name, value in document.items() if value}, sort_keys=True)
 
@@ -37,7 +37,9 @@ def with_shared(config: ClusterConfig, text: str) -> ClusterConfig:
     try:
         document = json.loads(text)
         hints = get_type_hints(ClusterConfig)
-        known = {name: _known(hints[name], document[name]) for name, _ in _sections() if name in document}
+        known = {
+            name: _drop_unknown(hints[name], document[name]) for name, _ in _sections() if name in document
+        }
     except (TypeError, AttributeError, RecursionError):
         known = {}
     if "nodes" not in known:
@@ -47,17 +49,17 @@ def with_shared(config: ClusterConfig, text: str) -> ClusterConfig:
     if reader.problems:
         raise ValueError("; ".join(problem.message for problem in reader.problems))
     default = ClusterConfig()
-    found, replaced = config, []
+    merged, replaced = config, []
     for name, section in _sections():
         new, own = read.get(name, getattr(default, name)), getattr(config, name)
         if not isinstance(new, tuple):
-            kept = [item.name for item in fields(own) if not _is_shared(section, item)]
-            new = replace(new, **{key: getattr(own, key) for key in kept})
-        found = replace(found, **{name: new})
+            host_keys = [item.name for item in fields(own) if not _is_shared(section, item)]
+            new = replace(new, **{key: getattr(own, key) for key in host_keys})
+        merged = replace(merged, **{name: new})
     for key, _ in config.local.replaced:
-        replaced.append((key, _value(found, key)))
-        found = _with(found, key, _value(config, key))
-    return replace(found, local=replace(config.local, replaced=tuple(replaced)))
+        replaced.append((key, _get_setting(merged, key)))
+        merged = _with_setting(merged, key, _get_setting(config, key))
+    return replace(merged, local=replace(config.local, replaced=tuple(replaced)))
 
 
 def changes(old: str, new: str) -> list[Difference]:
@@ -115,32 +117,32 @@ def _document(config: ClusterConfig, section: Field[Any], value: Any) -> Any:
         return [_document(config, section, table) for table in value]
     shared = [item for item in fields(value) if _is_shared(section, item)]
     changed = [item.name for item in shared if getattr(value, item.name) != item.default]
-    return {name: _written(config, getattr(value, name)) for name in changed}
+    return {name: _to_toml_value(config, getattr(value, name)) for name in changed}
 
 
-def _written(config: ClusterConfig, value: Any) -> Any:
+def _to_toml_value(config: ClusterConfig, value: Any) -> Any:
     """Convert a value to its form in cluster.toml."""
     if isinstance(value, tuple):
-        return [_written(config, item) for item in value]
+        return [_to_toml_value(config, item) for item in value]
     if isinstance(value, Path) and value.is_relative_to(config.file.parent):
         value = value.relative_to(config.file.parent)
     return str(value) if isinstance(value, Path | Endpoint) else value
 
 
-def _known(hint: Any, document: Any) -> Any:
+def _drop_unknown(hint: Any, document: Any) -> Any:
     """Drop the keys that only a later release knows."""
     if isinstance(document, list):
-        return [_known(get_args(hint)[0], table) for table in document]
+        return [_drop_unknown(get_args(hint)[0], table) for table in document]
     names = {item.name for item in fields(hint)}
     return {name: value for name, value in document.items() if name in names}
 
 
-def _value(config: ClusterConfig, key: str) -> Any:
+def _get_setting(config: ClusterConfig, key: str) -> Any:
     section, _, name = key.partition(".")
     return getattr(getattr(config, section), name)
 
 
-def _with(config: ClusterConfig, key: str, value: Any) -> ClusterConfig:
+def _with_setting(config: ClusterConfig, key: str, value: Any) -> ClusterConfig:
     """Replace one setting, such as `log.level`."""
     section, _, name = key.partition(".")
     changes: dict[str, Any] = {section: replace(getattr(config, section), **{name: value})}

@@ -72,13 +72,13 @@ def find_compiler(language: str = "c++") -> Compiler:
         ("CXX", ("g++", "clang++", "c++")) if language == "c++" else ("CC", ("gcc", "clang", "cc"))
     )
     try:
-        chosen = shlex.split(os.environ.get(variable, ""))
+        configured = shlex.split(os.environ.get(variable, ""))
     except ValueError as error:
         raise PluginLoadError(f"${variable} cannot be read: {error}") from None
-    if chosen:
-        if shutil.which(chosen[0]) is None:
-            raise PluginLoadError(f"${variable} names the compiler {chosen[0]}, which does not exist")
-        return _identify(tuple(chosen))
+    if configured:
+        if shutil.which(configured[0]) is None:
+            raise PluginLoadError(f"${variable} names the compiler {configured[0]}, which does not exist")
+        return _identify(tuple(configured))
     for name in known:
         if shutil.which(name) is not None:
             return _identify((name,))
@@ -126,8 +126,8 @@ def build_plugin(folder: Path, entry: str, more: Sequence[str] = ()) -> tuple[Pa
 
 def sources_of(folder: Path) -> list[Path]:
     """The C++ sources of a plugin, sorted by path."""
-    found = [path for place in (folder, folder / "src") for path in place.glob("*") if path.is_file()]
-    return sorted(path for path in found if path.suffix in PLUGIN_SOURCES)
+    files = [path for place in (folder, folder / "src") for path in place.glob("*") if path.is_file()]
+    return sorted(path for path in files if path.suffix in PLUGIN_SOURCES)
 
 
 def is_stale(folder: Path, entry: str) -> bool:
@@ -140,13 +140,13 @@ def is_stale(folder: Path, entry: str) -> bool:
     library = folder / entry
     if not library.is_file():
         return True
-    written = [
+    mtimes = [
         path.stat().st_mtime_ns
         for place in (folder, folder / "src")
         for path in place.glob("*.*")
         if path.suffix in (*PLUGIN_SOURCES, *PLUGIN_HEADERS)
     ]
-    return max(written) > library.stat().st_mtime_ns
+    return max(mtimes) > library.stat().st_mtime_ns
 
 
 def host_library() -> Path:
@@ -182,8 +182,8 @@ def cache_folder() -> Path:
     It is $CS_NATIVE_CACHE, or `connserver` in $XDG_CACHE_HOME or ~/.cache. Raises PluginLoadError if other
     users can write to it.
     """
-    given = os.environ.get("CS_NATIVE_CACHE")
-    folder = Path(given) if given else _user_cache() / "connserver"
+    configured = os.environ.get("CS_NATIVE_CACHE")
+    folder = Path(configured) if configured else _user_cache() / "connserver"
     try:
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         status = folder.stat()
@@ -237,7 +237,7 @@ def _run(command: list[str], building: Path | None) -> str:
     """Run a command and return its output, or raise PluginLoadError with it. `building` names the target."""
     purpose = f" while it built {building}" if building else ""
     try:
-        done = subprocess.run(
+        result = subprocess.run(
             command,
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,
@@ -247,12 +247,12 @@ def _run(command: list[str], building: Path | None) -> str:
         )
     except subprocess.TimeoutExpired:
         raise PluginLoadError(f"{command[0]} did not end within {COMPILER_S} s{purpose}") from None
-    output = done.stdout.decode(errors="replace").strip()
+    output = result.stdout.decode(errors="replace").strip()
     if len(output) > COMPILER_OUTPUT_CHARS:
         # the beginning is kept, because later errors often follow from the first
         output = output[:COMPILER_OUTPUT_CHARS] + "\n… (the rest of the output is left out)"
-    if done.returncode != 0:
+    if result.returncode != 0:
         raise PluginLoadError(
-            f"{shlex.join(command)}\nended with status {done.returncode}{purpose}:\n{output}"
+            f"{shlex.join(command)}\nended with status {result.returncode}{purpose}:\n{output}"
         )
     return output

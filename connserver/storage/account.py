@@ -21,7 +21,7 @@ from connserver.errors import StorageError
 
 ACCOUNT_NAME: Final = "connserver-pg"
 """The system account under which a root supervisor runs PostgreSQL."""
-ACCOUNT_TRIES: Final = 20
+ACCOUNT_ATTEMPTS: Final = 20
 """Creating the account is retried, because another program may hold the lock on the user database."""
 ENVIRONMENT: Final = {"PATH": "/usr/local/bin:/usr/bin:/bin", "LC_ALL": "C", "TZ": "UTC"}
 """The environment of PostgreSQL's programs. They inherit no PG* variables and no secrets, and TZ saves initdb
@@ -70,16 +70,16 @@ def this_account() -> Account:
 
 
 def own_account() -> Account:
-    """Return the account for the server: this process's or, for root, the system account, created on demand."""
+    """Return the server's account: this process's or, for root, the system account, created on demand."""
     if os.geteuid() != 0:
         return this_account()
-    for _ in range(ACCOUNT_TRIES):
+    for _ in range(ACCOUNT_ATTEMPTS):
         try:
-            found = pwd.getpwnam(ACCOUNT_NAME)
+            entry = pwd.getpwnam(ACCOUNT_NAME)
         except KeyError:
             problem = create_account(ACCOUNT_NAME)
         else:
-            return Account(ACCOUNT_NAME, found.pw_uid, found.pw_gid, foreign=True)
+            return Account(ACCOUNT_NAME, entry.pw_uid, entry.pw_gid, foreign=True)
         time.sleep(0.1)
     raise StorageError(
         f"PostgreSQL cannot run as root, and the account {ACCOUNT_NAME} for it cannot be created: "
@@ -94,14 +94,14 @@ def create_account(name: str) -> str:
     if program is None:
         return "there is no useradd"
     command = [program, "--system", "--user-group", "--no-create-home", "--home-dir", "/nonexistent"]
-    done = subprocess.run(
+    result = subprocess.run(
         [*command, "--shell", "/usr/sbin/nologin", name],
         check=False,
         capture_output=True,
         stdin=subprocess.DEVNULL,
         timeout=30,
     )
-    return done.stderr.decode("utf-8", "replace").strip() if done.returncode else ""
+    return result.stderr.decode("utf-8", "replace").strip() if result.returncode else ""
 
 
 @functools.cache
@@ -110,5 +110,5 @@ def death_signal_program() -> str | None:
     program = shutil.which("setpriv", path="/usr/bin:/bin:/usr/sbin:/sbin")
     if program is None:
         return None
-    shown = subprocess.run([program, "--help"], check=False, capture_output=True, timeout=30)
-    return program if b"--pdeathsig" in shown.stdout else None
+    usage = subprocess.run([program, "--help"], check=False, capture_output=True, timeout=30)
+    return program if b"--pdeathsig" in usage.stdout else None

@@ -30,7 +30,7 @@ SIGNATURE: Final = b"PGDMP"
 TABLES: Final = ("cluster", "partition_groups", "newer", "objects")
 ERROR_BYTES: Final = 1_000
 """The maximum length of pg_restore's output in an error message."""
-PORTION_BYTES: Final = 256 << 10
+BATCH_BYTES: Final = 256 << 10
 """Rows are sent to PostgreSQL in batches of this size."""
 
 _COPY = re.compile(rb'COPY (\w+|"(?:[^"]|"")+")\.\w+ \((\w+(?:, \w+)*)\) FROM stdin;\n')
@@ -49,7 +49,7 @@ class Table(Struct, frozen=True):
     def values(self) -> Iterator[dict[str, str | None]]:
         """Yield each row as a dict of column name to string, with None for NULL."""
         for row in self.rows:
-            yield dict(zip(self.columns, map(_text, row[:-1].split(b"\t")), strict=True))
+            yield dict(zip(self.columns, map(_decode_value, row[:-1].split(b"\t")), strict=True))
 
 
 class BackupFile(Struct, frozen=True):
@@ -114,8 +114,8 @@ class BackupFile(Struct, frozen=True):
             statement = sql.SQL("COPY {} ({}) FROM STDIN").format(sql.Identifier(table.name), columns)
             try:
                 with connection.cursor().copy(statement) as copy:
-                    for portion, rows in _portions(table.rows):
-                        copy.write(portion)
+                    for batch, rows in _batches(table.rows):
+                        copy.write(batch)
                         count += rows
                         on_progress(count)
             except psycopg.DataError:
@@ -157,18 +157,18 @@ def _worlds(path: Path, programs: Path) -> Iterator[BackupFile]:
         yield BackupFile(path, programs, namespace, name, groups, schema, layout)
 
 
-def _portions(rows: Iterator[bytes]) -> Iterator[tuple[bytes, int]]:
+def _batches(rows: Iterator[bytes]) -> Iterator[tuple[bytes, int]]:
     """Group rows into batches, and yield each batch with its row count."""
-    portion: list[bytes] = []
+    batch: list[bytes] = []
     size = 0
     for row in rows:
-        portion.append(row)
+        batch.append(row)
         size += len(row)
-        if size >= PORTION_BYTES:
-            yield b"".join(portion), len(portion)
-            portion, size = [], 0
-    if portion:
-        yield b"".join(portion), len(portion)
+        if size >= BATCH_BYTES:
+            yield b"".join(batch), len(batch)
+            batch, size = [], 0
+    if batch:
+        yield b"".join(batch), len(batch)
 
 
 def _tables(path: Path, programs: Path, name: str, namespace: str = "") -> Iterator[Table]:
@@ -188,22 +188,22 @@ def _tables(path: Path, programs: Path, name: str, namespace: str = "") -> Itera
         def damage() -> StorageError:
             process.wait()
             errors.seek(0)
-            said = " ".join(errors.read(ERROR_BYTES).decode("utf-8", "replace").split())
-            return StorageError(f"{path} is damaged or incomplete: {said or 'it ends too early'}")
+            output = " ".join(errors.read(ERROR_BYTES).decode("utf-8", "replace").split())
+            return StorageError(f"{path} is damaged or incomplete: {output or 'it ends too early'}")
 
         assert process.stdout is not None
         for line in process.stdout:
             if header := _COPY.fullmatch(line):
                 owner, columns = (part.decode() for part in header.groups())
                 rows = _rows(process.stdout, damage)
-                yield Table(_unquoted(owner), name, tuple(columns.split(", ")), rows)
+                yield Table(_unquote(owner), name, tuple(columns.split(", ")), rows)
                 for _ in rows:  # skip the rows that the caller did not read
                     pass
         if process.wait():
             raise damage()
 
 
-def _unquoted(identifier: str) -> str:
+def _unquote(identifier: str) -> str:
     return identifier[1:-1].replace('""', '"') if identifier.startswith('"') else identifier
 
 
@@ -218,9 +218,9 @@ def _rows(text: IO[bytes], damage: Callable[[], StorageError]) -> Iterator[bytes
 _ESCAPED: Final = {"b": "\b", "f": "\f", "n": "\n", "r": "\r", "t": "\t", "v": "\v"}
 
 
-def _text(value: bytes) -> str | None:
+def _decode_value(value: bytes) -> str | None:
     """Decode a value in COPY text format."""
     if value == b"\\N":
         return None
     text = value.decode()
-    return _escape.sub(lambda found: _ESCAPED.get(found[1], found[1]), text) if "\\" in text else text
+    return _escape.sub(lambda match: _ESCAPED.get(match[1], match[1]), text) if "\\" in text else text

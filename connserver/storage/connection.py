@@ -24,11 +24,11 @@ from connserver.util.resolver import RESOLVER, UNKNOWN_HOST
 
 ERROR_CHARS = 300
 """The maximum length of an error message in a status line."""
-CONNECT_S = 3
+CONNECT_TIMEOUT_S = 3
 """The timeout of one connection attempt to one host."""
 GRACE_S = 2.0
 """How much longer than the server's statement timeout the client waits for a reply."""
-PATH_OPTIONS: Final[dict[str, str | int | None]] = {
+CONNECTION_OPTIONS: Final[dict[str, str | int | None]] = {
     "keepalives": 1,
     "keepalives_idle": 5,
     "keepalives_interval": 2,
@@ -36,10 +36,10 @@ PATH_OPTIONS: Final[dict[str, str | int | None]] = {
     "tcp_user_timeout": 10_000,  # ms: notices a broken network also while data is being sent
     "target_session_attrs": "read-write",  # of several hosts, use the one that accepts writes
     "client_encoding": "UTF8",
-    "connect_timeout": CONNECT_S,
+    "connect_timeout": CONNECT_TIMEOUT_S,
 }
 """Connection options; the DSN can override them."""
-NOTICE_LOST_CLIENTS: Final = (
+DETECT_LOST_CLIENTS: Final = (
     "SET tcp_keepalives_idle = 10; SET tcp_keepalives_interval = 5; SET tcp_keepalives_count = 3;"
     "SET tcp_user_timeout = 25000"
 )
@@ -82,8 +82,8 @@ def use_system_authorities() -> None:
     The OpenSSL bundled in psycopg's wheels looks for them in a nonexistent directory unless these environment
     variables are set.
     """
-    found = ssl.get_default_verify_paths()
-    for name, path in ((found.openssl_cafile_env, found.cafile), (found.openssl_capath_env, found.capath)):
+    paths = ssl.get_default_verify_paths()
+    for name, path in ((paths.openssl_cafile_env, paths.cafile), (paths.openssl_capath_env, paths.capath)):
         if path:
             os.environ.setdefault(name, path)
 
@@ -119,9 +119,9 @@ def connect(dsn: str, name: str, bounds: Bounds) -> BoundedConnection:
     """
     where = whereabouts(dsn)
     try:
-        options = PATH_OPTIONS | conninfo_to_dict(dsn) | {"application_name": f"connserver {name}"}
+        options = CONNECTION_OPTIONS | conninfo_to_dict(dsn) | {"application_name": f"connserver {name}"}
         connection = BoundedConnection.connect(
-            make_conninfo("", **options | _addresses(options)),
+            make_conninfo("", **options | _resolve_hosts(options)),
             autocommit=True,
             prepare_threshold=None,  # planning is cheap, and some poolers cannot handle them
         )
@@ -129,7 +129,7 @@ def connect(dsn: str, name: str, bounds: Bounds) -> BoundedConnection:
         raise StorageError(f"PostgreSQL ({where}) cannot be reached: {describe(error)}") from None
     connection.answer_s = bounds.statement_ms / 1000 + GRACE_S
     try:
-        connection.execute(f"{bounds.settings()};{NOTICE_LOST_CLIENTS};{PREFER_OWN_SCHEMA}")
+        connection.execute(f"{bounds.settings()};{DETECT_LOST_CLIENTS};{PREFER_OWN_SCHEMA}")
     except psycopg.errors.UndefinedObject:
         connection.close()
         raise StorageError(f"PostgreSQL ({where}) is older than 18; upgrade it") from None
@@ -141,7 +141,7 @@ def connect(dsn: str, name: str, bounds: Bounds) -> BoundedConnection:
     return connection
 
 
-def _addresses(options: Mapping[str, object]) -> dict[str, str]:
+def _resolve_hosts(options: Mapping[str, object]) -> dict[str, str]:
     """Resolve the hosts and return options with `hostaddr`, because libpq's own lookup has no timeout.
 
     Raises OSError if no host resolves.

@@ -39,10 +39,10 @@ USER: Final = "connserver"
 """The only database role. It needs no password, because only its owner can reach the socket."""
 PORT: Final = 5432
 """Only part of the socket's file name. The DSN states it so that PGPORT cannot override it."""
-SOCKET_FOLDER_BYTES: Final = 79
+MAX_SOCKET_FOLDER_BYTES: Final = 79
 """The longest socket directory path. Including the socket's name, Linux allows 108 bytes, other systems 104.
 """
-POLL_S: Final = 0.01
+POLL_INTERVAL_S: Final = 0.01
 READY_LINE: Final = 7
 """The zero-based line of postmaster.pid that contains the server's status."""
 LOG_LINES: Final = 12
@@ -192,13 +192,13 @@ class EmbeddedPostgres:
                 self.stop()
                 raise StorageError(
                     f"PostgreSQL was not ready within {timeout_s:g} s (it was {stage.value}); "
-                    f"its last log lines:\n{self._last_lines()}"
+                    f"its last log lines:\n{self._log_tail()}"
                 )
-            time.sleep(POLL_S)
+            time.sleep(POLL_INTERVAL_S)
         if stage is not Stage.READY:
             raise StorageError(
                 f"PostgreSQL exited during its start with status {self.exit_status}; its last log lines:\n"
-                f"{self._last_lines()}"
+                f"{self._log_tail()}"
             )
         return self.dsn
 
@@ -233,7 +233,7 @@ class EmbeddedPostgres:
     # --- steps of the start -----------------------------------------------------------------------
 
     def _prepare(self) -> None:
-        self._sockets = self._socket_folder()
+        self._sockets = self._create_socket_folder()
         clear_orphans(self._work_folders(), self._account)
         self._remove_temporary()
         # No server uses this directory now: orphans were just terminated, and the lock keeps out new ones.
@@ -276,11 +276,11 @@ class EmbeddedPostgres:
                     "owner of the folder"
                 )
 
-    def _socket_folder(self) -> Path:
-        folder = _socket_place(self.state, self._account)
+    def _create_socket_folder(self) -> Path:
+        folder = _socket_folder_path(self.state, self._account)
         folder.mkdir(mode=0o700, exist_ok=True)
-        found = folder.lstat()
-        if not stat.S_ISDIR(found.st_mode) or found.st_uid not in (os.geteuid(), self._account.uid):
+        status = folder.lstat()
+        if not stat.S_ISDIR(status.st_mode) or status.st_uid not in (os.geteuid(), self._account.uid):
             raise StorageError(f"{folder} belongs to another user; delete it, or choose a shorter state_dir")
         if self._account.foreign:
             os.chown(folder, self._account.uid, self._account.gid, follow_symlinks=False)
@@ -309,7 +309,7 @@ class EmbeddedPostgres:
         unfinished, self._unfinished, self._process = self._unfinished, None, None
         assert unfinished is not None
         if status != 0:
-            lines = self._last_lines()
+            lines = self._log_tail()
             shutil.rmtree(unfinished, ignore_errors=True)
             self.exit_status, self._stage = status, Stage.STOPPED
             raise StorageError(f"{self.state}: initdb failed with status {status}:\n{lines}")
@@ -374,7 +374,7 @@ class EmbeddedPostgres:
     def _output_file(self) -> Path:
         return self.state / "postgres.out"
 
-    def _last_lines(self) -> str:
+    def _log_tail(self) -> str:
         """The last lines of the server's output and of its newest log file."""
         files = [self._output_file()]
         with contextlib.suppress(OSError, AttributeError):
@@ -389,13 +389,13 @@ class EmbeddedPostgres:
 
 def embedded_dsn(state_dir: Path) -> str:
     """Return the DSN of the embedded server in this directory, whether or not it is running."""
-    return _dsn(_socket_place(Path(state_dir).resolve(), own_account()))
+    return _dsn(_socket_folder_path(Path(state_dir).resolve(), own_account()))
 
 
-def _socket_place(state: Path, account: Account) -> Path:
+def _socket_folder_path(state: Path, account: Account) -> Path:
     folder = state / "sockets"
     # The path can be too long for a socket, or contain a comma, which would separate hosts in the DSN.
-    if len(os.fsencode(folder)) > SOCKET_FOLDER_BYTES or "," in str(folder):
+    if len(os.fsencode(folder)) > MAX_SOCKET_FOLDER_BYTES or "," in str(folder):
         name = hashlib.sha256(os.fsencode(state)).hexdigest()[:16]
         return Path("/tmp") / f"connserver-{account.uid}-{name}"
     return folder

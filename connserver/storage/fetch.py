@@ -38,7 +38,7 @@ from rattler.install import InstallerReporter
 from connserver.storage.programs import FETCHED_PREFIX, LOCK, MAJOR, environment_folder, was_moved
 
 CHANNEL: Final = "conda-forge"
-UNUSED: Final = ("ncurses", "readline")
+UNUSED_PACKAGES: Final = ("ncurses", "readline")
 """Only psql needs these packages, and they account for half of all files."""
 
 
@@ -48,7 +48,7 @@ class Progress(InstallerReporter):
     def __init__(self, total: int) -> None:
         self._total = total // 1_000_000
         self._bytes: list[int] = []
-        self._shown = 0
+        self._printed_mb = 0
 
     def on_download_start(self, cache_entry: int) -> int:
         """Return the index of the new download."""
@@ -58,27 +58,30 @@ class Progress(InstallerReporter):
     def on_download_progress(self, download_idx: int, progress: int, total: int | None) -> None:
         """Print a line for each megabyte."""
         self._bytes[download_idx] = progress
-        done = sum(self._bytes) // 1_000_000
-        if done > self._shown:
-            self._shown = done
-            print(f"fetching PostgreSQL {MAJOR}: {done} of {self._total} MB (first start only)", flush=True)
+        downloaded_mb = sum(self._bytes) // 1_000_000
+        if downloaded_mb > self._printed_mb:
+            self._printed_mb = downloaded_mb
+            print(
+                f"fetching PostgreSQL {MAJOR}: {downloaded_mb} of {self._total} MB (first start only)",
+                flush=True,
+            )
 
 
 def locked_packages(lock: str, platform: str) -> list[RepoDataRecord]:
     """Return the locked packages for a platform such as `linux-64`; empty if it is not covered."""
     base = Channel(CHANNEL).base_url
-    found = []
+    packages = []
     for line in lock.splitlines():
-        of, _, rest = line.partition(" ")
-        if of == platform:
+        line_platform, _, rest = line.partition(" ")
+        if line_platform == platform:
             path, size, digest = rest.split()
             folder, _, file = path.partition("/")
             name, version, build = file.removesuffix(".conda").rsplit("-", 2)
             record = PackageRecord(
                 name, version, BuildString(build), 0, folder, sha256=bytes.fromhex(digest), size=int(size)
             )
-            found.append(RepoDataRecord(record, file, base + path, base))
-    return found
+            packages.append(RepoDataRecord(record, file, base + path, base))
+    return packages
 
 
 async def newest_packages(
@@ -87,14 +90,14 @@ async def newest_packages(
     system: Sequence[GenericVirtualPackage | VirtualPackage] | None = None,
 ) -> list[RepoDataRecord]:
     """Resolve the newest packages in conda-forge's index, for this machine or another platform."""
-    found = await solve(
+    packages = await solve(
         [CHANNEL],
         [f"postgresql {MAJOR}.*"],
         gateway,
         platforms=[platform or Subdir.current(), Subdir("noarch")],
         virtual_packages=VirtualPackage.detect() if system is None else system,
     )
-    return [package for package in found if package.name.normalized not in UNUSED]
+    return [package for package in packages if package.name.normalized not in UNUSED_PACKAGES]
 
 
 async def fetch(folder: Path, target: Path, lock: str) -> None:

@@ -44,11 +44,11 @@ def cut_calls(objects: Iterable[tuple[str, int, dict[str, Any]]], groups: Groups
             unconfirmed[group, fields["target"]] += 1
         elif kind == CURSOR:
             received[fields["source"], group] = fields["number"]
-    found = []
+    partial_calls = []
     for pair in sorted(last.keys() | received.keys()):
         confirmed = last[pair] - unconfirmed[pair]
         if received[pair] > last[pair]:
-            found.append(CutCalls(*pair, received[pair] - last[pair], "cause"))
+            partial_calls.append(CutCalls(*pair, received[pair] - last[pair], "cause"))
         elif received[pair] < confirmed:
-            found.append(CutCalls(*pair, confirmed - received[pair], "effect"))
-    return found
+            partial_calls.append(CutCalls(*pair, confirmed - received[pair], "effect"))
+    return partial_calls

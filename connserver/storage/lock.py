@@ -45,12 +45,12 @@ class StateLock:
         if self._descriptor is None:
             return False
         try:
-            found = (self.path / LOCK_FILE).lstat()
+            status = (self.path / LOCK_FILE).lstat()
         except FileNotFoundError:
             return False
         except OSError:
             return True  # the disk fails, which does not mean that the file is gone
-        return os.path.samestat(found, os.fstat(self._descriptor))
+        return os.path.samestat(status, os.fstat(self._descriptor))
 
     def acquire(self) -> StateLock:
         """Take the lock; raises StorageError at once if another process holds it."""
@@ -68,7 +68,7 @@ class StateLock:
         try:
             fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
-            pid = _holder(descriptor)
+            pid = _read_pid(descriptor)
             os.close(descriptor)
             raise StorageError(
                 f"a cluster already runs on this state folder (pid {pid}): {self.path}; "
@@ -122,16 +122,16 @@ def make_state_folder(path: Path) -> Path:
     """
     path.mkdir(mode=0o700, parents=True, exist_ok=True)
     path = path.resolve()
-    found = path.stat()
-    if found.st_uid not in (0, os.geteuid()) or (os.geteuid() == 0 and found.st_uid != 0):
+    status = path.stat()
+    if status.st_uid not in (0, os.geteuid()) or (os.geteuid() == 0 and status.st_uid != 0):
         raise StorageError(
-            f"{path}: the state folder belongs to uid {found.st_uid}, but you start the cluster as uid "
+            f"{path}: the state folder belongs to uid {status.st_uid}, but you start the cluster as uid "
             f"{os.geteuid()}; start it as the owner, or choose another state_dir"
         )
-    mode = stat.S_IMODE(found.st_mode)
-    wanted = ((mode | 0o711) if os.geteuid() == 0 else mode) & ~0o022
-    if mode != wanted:
-        path.chmod(wanted)
+    mode = stat.S_IMODE(status.st_mode)
+    safe_mode = ((mode | 0o711) if os.geteuid() == 0 else mode) & ~0o022
+    if mode != safe_mode:
+        path.chmod(safe_mode)
     return path
 
 
@@ -141,7 +141,7 @@ def _write_pid(descriptor: int, pid: str) -> None:
     os.pwrite(descriptor, pid.encode().ljust(PID_BYTES - 1) + b"\n", 0)
 
 
-def _holder(descriptor: int) -> str:
+def _read_pid(descriptor: int) -> str:
     text = os.pread(descriptor, 32, 0).decode("ascii", "replace").strip()
     return text if text.isdigit() else "unknown"
 

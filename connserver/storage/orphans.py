@@ -25,7 +25,7 @@ PROGRAMS: Final = frozenset({"postgres", "initdb"})
 STEP_S: Final = (8.0, 3.0, 4.0)
 """Seconds to wait after requesting a fast shutdown, after requesting an immediate one, and after SIGKILL."""
 
-POLL_S: Final = 0.02
+POLL_INTERVAL_S: Final = 0.02
 """Exits are detected by polling, because waiting for a pid would hang on an unreaped zombie."""
 
 
@@ -34,27 +34,27 @@ def clear_orphans(folders: Iterable[Path], account: Account) -> int:
 
     Raises StorageError if a process does not exit.
     """
-    wanted = frozenset(str(folder) for folder in folders)
-    found = list(_servers(wanted, account))
-    ended = len(found)
+    data_folders = frozenset(str(folder) for folder in folders)
+    processes = list(_find_servers(data_folders, account))
+    count = len(processes)
     for step, wait_s in enumerate(STEP_S):
-        if not found:
+        if not processes:
             break
-        for process, number in _signals(found, step):
+        for process, number in _signals(processes, step):
             with contextlib.suppress(psutil.NoSuchProcess):
                 process.send_signal(number)
-        for process in found:
+        for process in processes:
             with contextlib.suppress(psutil.NoSuchProcess):
                 process.send_signal(signal.SIGCONT)  # a process stopped by SIGSTOP could not react
         deadline = time.monotonic() + wait_s
-        while (found := list(_servers(wanted, account))) and time.monotonic() < deadline:
-            time.sleep(POLL_S)
-    if found:
+        while (processes := list(_find_servers(data_folders, account))) and time.monotonic() < deadline:
+            time.sleep(POLL_INTERVAL_S)
+    if processes:
         raise StorageError(
-            f"an old PostgreSQL of this state folder does not exit (pid {found[0].pid}); end it with "
-            f"`kill -9 {found[0].pid}` and try again"
+            f"an old PostgreSQL of this state folder does not exit (pid {processes[0].pid}); end it with "
+            f"`kill -9 {processes[0].pid}` and try again"
         )
-    return ended
+    return count
 
 
 def names_unknown_process(pid_file: Path, account: Account) -> bool:
@@ -66,19 +66,19 @@ def names_unknown_process(pid_file: Path, account: Account) -> bool:
         return False
 
 
-def _signals(found: list[psutil.Process], step: int) -> Iterator[tuple[psutil.Process, signal.Signals]]:
+def _signals(processes: list[psutil.Process], step: int) -> Iterator[tuple[psutil.Process, signal.Signals]]:
     """Yield each process to signal in this step, with its signal.
 
     A postmaster terminates its own children, so they are signalled only if it is gone, or in the last step.
     """
     if step == 2:
-        yield from ((process, signal.SIGKILL) for process in found)
+        yield from ((process, signal.SIGKILL) for process in processes)
         return
     parents: dict[int, int] = {}
-    for process in found:
+    for process in processes:
         with contextlib.suppress(psutil.NoSuchProcess):
             parents[process.pid] = process.ppid()
-    for process in found:
+    for process in processes:
         if parents.get(process.pid) in parents:
             continue
         if step == 1:
@@ -89,11 +89,11 @@ def _signals(found: list[psutil.Process], step: int) -> Iterator[tuple[psutil.Pr
             yield process, signal.SIGTERM  # a session without a postmaster
 
 
-def _servers(wanted: frozenset[str], account: Account) -> Iterator[psutil.Process]:
+def _find_servers(data_folders: frozenset[str], account: Account) -> Iterator[psutil.Process]:
     for process in psutil.process_iter():
         with contextlib.suppress(psutil.NoSuchProcess, psutil.ZombieProcess):
             folder, program = _inspect(process, account)
-            if folder in wanted and Path(program).name.removesuffix(" (deleted)") in PROGRAMS:
+            if folder in data_folders and Path(program).name.removesuffix(" (deleted)") in PROGRAMS:
                 yield process
 
 
@@ -108,5 +108,5 @@ def _inspect(process: psutil.Process, account: Account) -> tuple[str, str]:
     links = system.process_links(process.pid)
     if not links or not account.foreign or process.uids().real != account.uid:
         return "", ""
-    shown = account.run(["readlink", "--zero", "--", *links]).stdout.split(b"\0")
-    return (os.fsdecode(shown[0]), os.fsdecode(shown[1])) if len(shown) == 3 else ("", "")
+    targets = account.run(["readlink", "--zero", "--", *links]).stdout.split(b"\0")
+    return (os.fsdecode(targets[0]), os.fsdecode(targets[1])) if len(targets) == 3 else ("", "")

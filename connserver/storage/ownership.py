@@ -28,7 +28,7 @@ WATCH_S: Final = 8.0
 within this time.
 """
 POLL_INTERVAL_S: Final = 0.25
-TAKE_BOUNDS: Final = Bounds(statement_ms=120_000, lock_ms=10_000, transaction_ms=600_000)
+TAKEOVER_BOUNDS: Final = Bounds(statement_ms=120_000, lock_ms=10_000, transaction_ms=600_000)
 """Long, because a single statement deletes all objects of a group."""
 
 CLAIM: Final = (
@@ -90,21 +90,21 @@ class ArchiveAccess(Struct):
     def _enter(self, connection: BoundedConnection) -> None:
         # A connection pooler may hand over a session that still holds an earlier client's locks.
         connection.execute("SELECT pg_advisory_unlock_all()")
-        connection.execute("SELECT pg_advisory_lock_shared(%s)", (_key(self.cluster_id),))
+        connection.execute("SELECT pg_advisory_lock_shared(%s)", (_lock_key(self.cluster_id),))
         owner = connection.execute("SELECT id FROM cluster").fetchone()
         if owner == (None,):
             connection.execute(CLAIM, (self.cluster_id, self.has_log))
             owner = connection.execute("SELECT id FROM cluster").fetchone()
         if owner != (self.cluster_id,):
-            raise ForeignArchive(_refusal(read_owner(connection, self.dsn, self.cluster_id)))
+            raise ForeignArchive(_refusal_message(read_owner(connection, self.dsn, self.cluster_id)))
 
 
-def read_owner(connection: BoundedConnection, dsn: str, asking: str) -> Owner:
-    """Read the archive's owner. `asking` is the id of the calling cluster."""
+def read_owner(connection: BoundedConnection, dsn: str, caller_id: str) -> Owner:
+    """Read the archive's owner. `caller_id` is the id of the calling cluster."""
     row = connection.execute(READ_OWNER).fetchone()
     if row is None:
         raise StorageError(f"PostgreSQL ({whereabouts(dsn)}): the table cluster is empty; restore a backup")
-    return Owner(row[0] or "", row[1] or "", _other_archivers(connection, asking))
+    return Owner(row[0] or "", row[1] or "", _other_archivers(connection, caller_id))
 
 
 def take_over(
@@ -122,18 +122,18 @@ def take_over(
     consistent snapshot. Raises StorageError if the owner is still running or has changed.
     """
     dsn, own = access.dsn, access.cluster_id
-    with connect(dsn, f"{own} takeover", TAKE_BOUNDS) as connection, storage_errors(dsn):
+    with connect(dsn, f"{own} takeover", TAKEOVER_BOUNDS) as connection, storage_errors(dsn):
         if owner is None:
             owner = own
         if owner != own:
-            addresses = _living(connection, own, owner, WATCH_S if watch_s is None else watch_s)
+            addresses = _watch_owner(connection, own, owner, WATCH_S if watch_s is None else watch_s)
             if addresses is not None:
                 raise StorageError(living(owner, addresses))
         with connection.transaction():
-            taken = connection.execute(
+            updated = connection.execute(
                 "UPDATE cluster SET id = %s WHERE coalesce(id, '') = %s", (own, owner)
             ).rowcount
-            if not taken:
+            if not updated:
                 raise StorageError("the archive has changed hands meanwhile; run the command again")
             if empty and connection.execute(IS_SPLIT).fetchone() == (True,):
                 raise StorageError(
@@ -143,7 +143,7 @@ def take_over(
             if back:
                 go_back(connection)
             for group in empty:
-                _empty(connection, group)
+                _clear_group(connection, group)
 
 
 def drop_archive(dsn: str, cluster_id: str, watch_s: float = WATCH_S) -> bool:
@@ -151,10 +151,10 @@ def drop_archive(dsn: str, cluster_id: str, watch_s: float = WATCH_S) -> bool:
 
     StorageError if the cluster is running on another host.
     """
-    with connect(dsn, f"{cluster_id} reset", TAKE_BOUNDS) as connection, storage_errors(dsn):
+    with connect(dsn, f"{cluster_id} reset", TAKEOVER_BOUNDS) as connection, storage_errors(dsn):
         if not is_owned_by(connection, cluster_id):
             return False
-        addresses = _living(connection, "", cluster_id, watch_s)
+        addresses = _watch_owner(connection, "", cluster_id, watch_s)
         if addresses is not None:
             where = " and ".join(addresses) or "another host"
             raise StorageError(f"the cluster still runs and is connected from {where}: stop it there, too")
@@ -174,20 +174,22 @@ def drop_tables(connection: BoundedConnection) -> None:
     connection.execute(f"DROP TABLE {', '.join(own_tables(connection).values())}")
 
 
-def _living(connection: BoundedConnection, own: str, owner: str, watch_s: float) -> tuple[str, ...] | None:
+def _watch_owner(
+    connection: BoundedConnection, own: str, owner: str, watch_s: float
+) -> tuple[str, ...] | None:
     """Return the owner's client addresses if it has a session or opens one within `watch_s`, else None.
 
     Also takes the exclusive lock, which keeps the owner out for the rest of this session.
     """
-    alone = not owner or connection.execute("SELECT pg_try_advisory_lock(%s)", (_key(owner),)).fetchone() == (
-        True,
-    )
-    until = time.monotonic() + watch_s
+    has_lock = not owner or connection.execute(
+        "SELECT pg_try_advisory_lock(%s)", (_lock_key(owner),)
+    ).fetchone() == (True,)
+    deadline = time.monotonic() + watch_s
     while True:
         addresses = _other_archivers(connection, own)
-        if addresses or not alone:
+        if addresses or not has_lock:
             return addresses
-        if time.monotonic() >= until:
+        if time.monotonic() >= deadline:
             return None
         time.sleep(POLL_INTERVAL_S)
 
@@ -202,7 +204,7 @@ def living(owner: str, addresses: Iterable[str]) -> str:
     )
 
 
-def _empty(connection: BoundedConnection, group: int) -> None:
+def _clear_group(connection: BoundedConnection, group: int) -> None:
     row = connection.execute(
         "UPDATE partition_groups SET era = 1, view = 0, archived_op = 0, round = 0, updated_at = now() "
         "WHERE group_id = %s RETURNING first_partition, last_partition",
@@ -217,7 +219,7 @@ def _empty(connection: BoundedConnection, group: int) -> None:
     connection.execute("UPDATE cluster SET complete = 0")
 
 
-def _refusal(owner: Owner) -> str:
+def _refusal_message(owner: Owner) -> str:
     if not owner.cluster_id:
         return (
             "this database has the objects of a cluster without an id, and this cluster is new. To continue "
@@ -239,5 +241,5 @@ def _other_archivers(connection: BoundedConnection, own: str) -> tuple[str, ...]
     return tuple(str(row[0]) for row in rows)
 
 
-def _key(cluster_id: str) -> int:
+def _lock_key(cluster_id: str) -> int:
     return to_bigint(int(cluster_id, 16))

@@ -51,7 +51,7 @@ def find_programs(
     fetched = [
         place for place in (shared, own) if (place == shared or _is_safe(own)) and not was_moved(place)
     ]
-    for folder in (*_installed(), *(place / "bin" for place in fetched)):
+    for folder in (*_installed_folders(), *(place / "bin" for place in fetched)):
         if _can_run(account, folder):
             return folder
     environment = Path(sysconfig.get_path("data"))
@@ -78,22 +78,22 @@ def was_moved(fetched: Path) -> bool:
     """Whether fetched programs refer to a directory that no longer exists. They have their absolute path
     compiled in, so they stop working when the Python environment or the state directory is moved."""
     try:
-        found = _PREFIX.search((fetched / "bin" / "postgres").read_bytes())
+        prefix = _PREFIX.search((fetched / "bin" / "postgres").read_bytes())
     except OSError:
         return False
     try:
-        if found is not None:
-            Path(os.fsdecode(found[1])).stat()
+        if prefix is not None:
+            Path(os.fsdecode(prefix[1])).stat()
     except OSError as error:
         return isinstance(error, FileNotFoundError)  # a directory that cannot be inspected may still exist
     return False
 
 
-def _installed() -> Iterator[Path]:
+def _installed_folders() -> Iterator[Path]:
     """Yield the directories that may contain an installed PostgreSQL of any version."""
-    found = shutil.which("postgres")
-    if found:
-        yield Path(found).resolve().parent
+    executable = shutil.which("postgres")
+    if executable:
+        yield Path(executable).resolve().parent
     yield Path(sysconfig.get_path("scripts"))  # a conda environment installs it beside Python
     yield from map(Path, SYSTEM_FOLDERS)
 
@@ -109,12 +109,12 @@ def _is_safe(folder: Path) -> bool:
 def _can_run(account: Account, folder: Path) -> bool:
     """Whether the folder has PostgreSQL of the right version, and the account can run it."""
     try:
-        done = account.run([folder / "postgres", "-V"])
+        result = account.run([folder / "postgres", "-V"])
     except subprocess.TimeoutExpired as error:
         raise StorageError(f"{folder / 'postgres'} -V did not answer within 30 s") from error
     except (OSError, subprocess.SubprocessError):
         return False
-    return done.returncode == 0 and _VERSION.match(done.stdout) is not None
+    return result.returncode == 0 and _VERSION.match(result.stdout) is not None
 
 
 def _fetch(target: Path, on_progress: Callable[[str], None]) -> None:

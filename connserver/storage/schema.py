@@ -71,14 +71,14 @@ def ensure_schema(
         raise StorageError(f"partition_groups = {groups} is not between 1 and {PARTITIONS}")
     with connect(dsn, "schema", CHECK_BOUNDS) as connection, storage_errors(dsn):
         _check_server(connection, dsn)
-        found = _found_version(connection)
-        _refuse_newer(found, dsn)
-        needed = at(KNOWN if level is None and found is None else level or Level.FIRST, SCHEMAS)
-        if found is not None and found >= needed:
+        current = _read_version(connection)
+        _refuse_newer(current, dsn)
+        needed = at(KNOWN if level is None and current is None else level or Level.FIRST, SCHEMAS)
+        if current is not None and current >= needed:
             _check_cluster(connection, dsn, cluster_name, groups)
-            return SchemaInfo(found, cluster_name, groups, created=False, migrated_from=None)
+            return SchemaInfo(current, cluster_name, groups, created=False, migrated_from=None)
     progress = on_progress or (lambda _: None)
-    if found is not None:
+    if current is not None:
         return _migrate(dsn, cluster_name, groups, needed, progress)
     if _create(dsn, cluster_name, groups, needed, progress):
         return SchemaInfo(needed, cluster_name, groups, created=True, migrated_from=None)
@@ -98,7 +98,7 @@ def _check_server(connection: BoundedConnection, dsn: str) -> None:
         )
 
 
-def _found_version(connection: BoundedConnection) -> str | None:
+def _read_version(connection: BoundedConnection) -> str | None:
     """Return the database's schema version, or None for a new database."""
     try:
         row = connection.execute(f"SELECT version_num FROM {VERSION_TABLE}").fetchone()
@@ -132,7 +132,7 @@ def _create(dsn: str, name: str, groups: int, needed: str, on_progress: Callable
     """Create the tables in one transaction. Returns False if another host created them first."""
     with storage_errors(dsn), _migration_session(dsn) as session:
         lock_tables(session)
-        if _has_version_table(session) and _found_version(session) is not None:
+        if _has_version_table(session) and _read_version(session) is not None:
             return False
         on_progress("creating the tables of the database")
         try:
@@ -172,7 +172,7 @@ def _migrate(dsn: str, name: str, groups: int, needed: str, on_progress: Callabl
     with storage_errors(dsn), _migration_session(dsn) as session:
         lock_tables(session)
         # Read again: another host may have migrated or dropped the tables while this one waited for the lock.
-        current = _found_version(session)
+        current = _read_version(session)
         if current is None:
             raise StorageError(
                 f"PostgreSQL ({whereabouts(dsn)}): the tables were dropped during the start; start again"
@@ -193,10 +193,10 @@ def _migration_session(dsn: str) -> BoundedConnection:
     return session
 
 
-def _refuse_newer(found: str | None, dsn: str) -> None:
-    if found is not None and found > VERSION:
+def _refuse_newer(current: str | None, dsn: str) -> None:
+    if current is not None and current > VERSION:
         raise StorageError(
-            f"PostgreSQL ({whereabouts(dsn)}) has schema {found}, written by a newer ConnServer; this one "
+            f"PostgreSQL ({whereabouts(dsn)}) has schema {current}, written by a newer ConnServer; this one "
             f"supports schemas up to {VERSION}: run the newer one"
         )
 

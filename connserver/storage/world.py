@@ -21,7 +21,7 @@ from connserver.storage.ranges import stored_groups
 BOUNDS: Final = Bounds(statement_ms=300_000, transaction_ms=300_000)
 """Long, because the query scans all objects."""
 
-READ: Final = (
+READ_SNAPSHOT_TIME: Final = (
     "SELECT complete > 0, "
     "to_char(complete_at AT TIME ZONE 'UTC', 'YYYY-MM-DD HH24:MI:SS'), "
     "extract(epoch FROM (SELECT max(updated_at) FROM partition_groups) - complete_at)::float8 FROM cluster"
@@ -65,16 +65,16 @@ def archived_world(dsn: str) -> ArchivedWorld:
 
 def read_world(connection: BoundedConnection, dsn: str) -> ArchivedWorld:
     """Read the archive's recoverable states in the current transaction."""
-    row = connection.execute(READ).fetchone()
+    row = connection.execute(READ_SNAPSHOT_TIME).fetchone()
     if row is None:
         raise StorageError(f"PostgreSQL ({whereabouts(dsn)}): the table cluster is empty; restore a backup")
-    is_complete, moment, behind_s = row
+    is_complete, snapshot_time, behind_s = row
     groups = stored_groups(connection)
-    kept = connection.execute(NEWEST, {"kinds": [OUTBOX_MESSAGE, OUTBOX, CURSOR]}) if len(groups) > 1 else ()
-    cut = cut_calls(((kind, from_bigint(oid), msgpack.unpackb(data)) for kind, oid, data in kept), groups)
+    rows = connection.execute(NEWEST, {"kinds": [OUTBOX_MESSAGE, OUTBOX, CURSOR]}) if len(groups) > 1 else ()
+    cut = cut_calls(((kind, from_bigint(oid), msgpack.unpackb(data)) for kind, oid, data in rows), groups)
     if not is_complete:
         return ArchivedWorld(cut, "", 0.0, len(groups))
-    return ArchivedWorld(cut, str(moment), max(0.0, float(behind_s or 0.0)), len(groups))
+    return ArchivedWorld(cut, str(snapshot_time), max(0.0, float(behind_s or 0.0)), len(groups))
 
 
 def go_back(connection: BoundedConnection) -> None:

@@ -11,20 +11,20 @@ class FollowedFile:
 
     def __init__(self, file: Path) -> None:
         self._file = file
-        self._stamp = self._look()
+        self._stamp = self._read_stamp()
 
     def has_changed(self) -> bool:
         """Whether the file was replaced or removed since the last call."""
-        stamp, before = self._look(), self._stamp
+        stamp, before = self._read_stamp(), self._stamp
         self._stamp = stamp
         return stamp != before
 
-    def _look(self) -> tuple[int, int] | None:
+    def _read_stamp(self) -> tuple[int, int] | None:
         try:
-            found = self._file.stat()
+            status = self._file.stat()
         except OSError:
             return None
-        return found.st_mtime_ns, found.st_ino
+        return status.st_mtime_ns, status.st_ino
 
 
 def replace_file(file: Path, text: str) -> None:

@@ -43,7 +43,7 @@ ORPHAN_GRACE_S: Final = 1.0
 """The time from SIGQUIT to SIGKILL for orphans that remain after the children have exited."""
 LINE_BYTES: Final = 65_536
 """The maximum length of a status line; longer ones are dropped."""
-REQUEST_BYTES: Final = 8 << 20
+MAX_REQUEST_BYTES: Final = 8 << 20
 """The maximum length of a request. It may hold a configuration, so this is well above a cluster.toml."""
 
 
@@ -70,23 +70,23 @@ class ForkedChild(Struct, frozen=True):
 class Lines:
     """Parses a byte stream as lines of JSON."""
 
-    def __init__(self, longest: int = LINE_BYTES) -> None:
-        self._longest = longest
+    def __init__(self, max_bytes: int = LINE_BYTES) -> None:
+        self._max_bytes = max_bytes
         self._rest = b""
 
     def feed(self, data: bytes) -> list[dict[str, Any]]:
         """Return the JSON objects of all lines completed by `data`. Malformed lines are dropped."""
         *lines, self._rest = (self._rest + data).split(b"\n")
-        self._rest = self._rest[-self._longest :]
-        found = []
+        self._rest = self._rest[-self._max_bytes :]
+        documents = []
         for line in lines:
             try:
                 document = json.loads(line)
             except ValueError:
                 continue
             if isinstance(document, dict):
-                found.append(document)
-        return found
+                documents.append(document)
+        return documents
 
 
 class ForkServer:
@@ -102,7 +102,7 @@ class ForkServer:
         """The entry module of each role that can be started."""
         self._import_errors: dict[str, str] = {}
         self._requests: list[dict[str, Any]] = []
-        self._reader = Lines(REQUEST_BYTES)
+        self._reader = Lines(MAX_REQUEST_BYTES)
         self._children: dict[int, Child] = {}
         self._wake, self._wake_write = os.pipe()
         for descriptor in (self._wake, self._wake_write):
@@ -212,8 +212,8 @@ class ForkServer:
         if pid == 0:
             os.close(status)
             self._become_child(parent, options["name"])
-            given = {**options, "lifeline_fd": self._lifeline, "status_fd": status_write}
-            return ForkedChild(module, given, config)
+            child_options = {**options, "lifeline_fd": self._lifeline, "status_fd": status_write}
+            return ForkedChild(module, child_options, config)
         os.close(status_write)
         self._children[pid] = Child(options["name"], pid, status)
         self._poll.register(status, select.POLLIN)
@@ -311,10 +311,10 @@ class ForkServer:
         lifeline.poll(SAME_EXIT_S * 1000)
 
     def _wait_for_end(self, seconds: float) -> bool:
-        until = time.monotonic() + seconds
+        deadline = time.monotonic() + seconds
         while True:
             self._reap()
-            left = until - time.monotonic()
+            left = deadline - time.monotonic()
             if not self._children and not descendants():
                 return True
             if left <= 0:
@@ -331,14 +331,14 @@ def descendants() -> list[int]:
     """The running descendants of this process, without zombies."""
     import psutil
 
-    found = []
+    pids = []
     for process in psutil.Process().children(recursive=True):
         try:
             if process.status() != psutil.STATUS_ZOMBIE:
-                found.append(process.pid)
+                pids.append(process.pid)
         except psutil.Error:
             continue
-    return found
+    return pids
 
 
 def run_child(child: ForkedChild, config: ClusterConfig) -> int:
@@ -373,13 +373,13 @@ def main() -> NoReturn:
     parser.add_argument("--lifeline-fd", type=int, required=True)
     parser.add_argument("--load", action="append", default=[], metavar="ROLE=MODULE")
     parser.add_argument("--on-demand", action="append", default=[], metavar="ROLE=MODULE")
-    given = parser.parse_args()
+    arguments = parser.parse_args()
     gc.disable()
     system.prctl(system.PR_SET_CHILD_SUBREAPER, 1)
     system.set_process_name("forkserver")
     config = from_text(sys.stdin.read())
     server = ForkServer(
-        socket.socket(fileno=given.control_fd), given.load, given.lifeline_fd, given.on_demand
+        socket.socket(fileno=arguments.control_fd), arguments.load, arguments.lifeline_fd, arguments.on_demand
     )
     child = server.serve()
     if child is None:

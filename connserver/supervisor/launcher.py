@@ -177,15 +177,15 @@ class ForkLauncher(Launcher):
             command += ["--control-fd", str(theirs.fileno()), "--lifeline-fd", str(self._lifeline)]
             command += self._module_arguments
             try:
-                with system.anonymous_file("config", config.encode()) as given:
-                    self._server = self._start(FORK_SERVER, command, (theirs.fileno(),), given.fileno())
+                with system.anonymous_file("config", config.encode()) as stdin_file:
+                    self._server = self._start(FORK_SERVER, command, (theirs.fileno(),), stdin_file.fileno())
             except OSError as error:
                 ours.close()
                 self._on_event(Exited(FORK_SERVER, 0, f"cannot be started: {error.strerror}"))
                 return
         self._control = ours
         self._lines = Lines()
-        self._loop.add_reader(ours, self._readable)
+        self._loop.add_reader(ours, self._on_readable)
         self._on_event(Forked(FORK_SERVER, self._server))
 
     def _request(self, request: dict[str, Any]) -> None:
@@ -196,7 +196,7 @@ class ForkLauncher(Launcher):
         except OSError:
             pass  # the fork server has exited; SIGCHLD follows
 
-    def _readable(self) -> None:
+    def _on_readable(self) -> None:
         assert self._control is not None
         try:
             data = self._control.recv(LINE_BYTES, socket.MSG_DONTWAIT)
@@ -257,8 +257,8 @@ class SpawnLauncher(Launcher):
         command.append(system.process_label(options["name"]))
         text = json.dumps(document) + "\n" + to_text(config)
         try:
-            with system.anonymous_file("config", text.encode()) as given:
-                pid = self._start(options["name"], command, (status_write,), given.fileno())
+            with system.anonymous_file("config", text.encode()) as stdin_file:
+                pid = self._start(options["name"], command, (status_write,), stdin_file.fileno())
         except OSError as error:
             os.close(status)
             self._on_event(Exited(options["name"], 0, f"cannot be started: {error}"))
@@ -266,7 +266,7 @@ class SpawnLauncher(Launcher):
         finally:
             os.close(status_write)
         self._status[pid] = (options["name"], status, Lines())
-        self._loop.add_reader(status, self._readable, pid)
+        self._loop.add_reader(status, self._on_readable, pid)
         self._on_event(Forked(options["name"], pid))
 
     def signal(self, name: str, pid: int, *, hard: bool) -> None:
@@ -279,7 +279,7 @@ class SpawnLauncher(Launcher):
         if pid in self._alive:
             os.kill(pid, signal.SIGHUP)
 
-    def _readable(self, pid: int) -> None:
+    def _on_readable(self, pid: int) -> None:
         name, status, lines = self._status[pid]
         data = os.read(status, LINE_BYTES)
         if not data:

@@ -26,7 +26,7 @@ from connserver.transport.driver import Flush, Port
 if TYPE_CHECKING:
     from connserver.config import ClusterConfig, Locations
 
-REPEAT_S: Final = 2.0
+RESEND_INTERVAL_S: Final = 2.0
 """The table is resent at this interval, so that a restarted gossip process receives it."""
 CHANGE_DELAY_MS: Final = 20.0
 """Changes within this time are coalesced; a start causes about sixty."""
@@ -40,11 +40,11 @@ log = telemetry.get_logger(__name__)
 
 def storage_state(records: list[ProcessRecord]) -> dict[str, Any]:
     """The state of storage for `cs-cluster status` (ok, down or unknown), from the table of processes."""
-    found = next((record for record in records if record.role == STORAGE), None)
-    if found is None:
+    storage = next((record for record in records if record.role == STORAGE), None)
+    if storage is None:
         return {"state": "unknown", "error": ""}
-    otherwise = "down" if found.reason else "unknown"
-    return {"state": STORAGE_STATES.get(found.state, otherwise), "error": found.reason}
+    otherwise = "down" if storage.reason else "unknown"
+    return {"state": STORAGE_STATES.get(storage.state, otherwise), "error": storage.reason}
 
 
 class ProcessReporter:
@@ -80,7 +80,7 @@ class ProcessReporter:
             for endpoint in endpoints
         ]
         self._flush = Flush(loop, self._send, CHANGE_DELAY_MS)
-        self._timer = loop.call_later(until_next(loop.time(), REPEAT_S), self._repeat)
+        self._timer = loop.call_later(until_next(loop.time(), RESEND_INTERVAL_S), self._resend)
 
     def changed(self) -> None:
         """The table has changed: send it soon."""
@@ -94,8 +94,8 @@ class ProcessReporter:
         self._ports.clear()
         self._context.term()
 
-    def _repeat(self) -> None:
-        self._timer = self._loop.call_later(until_next(self._loop.time(), REPEAT_S), self._repeat)
+    def _resend(self) -> None:
+        self._timer = self._loop.call_later(until_next(self._loop.time(), RESEND_INTERVAL_S), self._resend)
         self._send()
 
     def _send(self) -> None:

@@ -49,7 +49,7 @@ class NodeConfigs:
         self._locations = locations
         self._folder = locations.cluster_dir
         self._file = FollowedFile(self._folder / FILE)
-        self._wanted: dict[str, ClusterConfig] = {}
+        self._pending: dict[str, ClusterConfig] = {}
         self._untested: set[str] = set()
         """Nodes whose gossip process has not yet become ready with its new settings."""
 
@@ -66,20 +66,20 @@ class NodeConfigs:
     def write(self) -> None:
         """Record the nodes' settings. A failure is only logged: it disables just `cs-cluster apply`."""
         try:
-            write_settings(self._folder, {**self._nodes, **self._wanted})
+            write_settings(self._folder, {**self._nodes, **self._pending})
         except OSError as error:
             log.warning("settings.not_written", reason=str(error))
             (self._folder / FILE).unlink(missing_ok=True)
         self._file.has_changed()
 
-    def follow(self) -> bool:
+    def reload(self) -> bool:
         """Reload the file if a command has replaced it, and return whether `outdated` changed."""
         if not self._file.has_changed():
             return False
         before = self.outdated
         try:
-            found = read_settings(self._folder)
-            self._wanted = {node: with_dsn(found[node]) for node in self._nodes if node in found}
+            configs = read_settings(self._folder)
+            self._pending = {node: with_dsn(configs[node]) for node in self._nodes if node in configs}
         except ClusterError as error:
             log.error("settings.refused", reason=str(error))
         self.outdated = tuple(node for node in self._nodes if self._differs(node))
@@ -88,21 +88,21 @@ class NodeConfigs:
     def _differs(self, node: str) -> bool:
         """Whether a node must restart, because settings of this host have changed."""
         now = self._nodes[node]
-        wanted = with_shared(self._wanted.get(node, now), shared_text(now))
-        return without_secrets(wanted) != without_secrets(now)
+        pending = with_shared(self._pending.get(node, now), shared_text(now))
+        return without_secrets(pending) != without_secrets(now)
 
     def removed(self) -> str:
         """Return a message if all nodes of this host were removed from the cluster, else ""."""
-        return _removed([self._locations.node_dir(node) for node in self._nodes])
+        return _removal_message([self._locations.node_dir(node) for node in self._nodes])
 
-    def renew(self, node: str) -> bool:
+    def adopt_pending(self, node: str) -> bool:
         """Adopt a node's stored shared settings and the pending host settings, before it restarts.
 
         Returns whether its configuration changed.
         """
         if node not in self._nodes:
             return False
-        config = self._wanted.get(node, self._nodes[node])
+        config = self._pending.get(node, self._nodes[node])
         text = stored_settings(self._locations.node_dir(node)).text
         if node in nodes_in(text):
             config = with_shared(config, text)
@@ -113,32 +113,32 @@ class NodeConfigs:
             return False
         self._nodes[node] = config
         self._untested.add(node)
-        self._wanted.pop(node, None)
-        named = [each.name for each in config.host_nodes]
-        others = [self._nodes[name] for name in named if name in self._nodes]
+        self._pending.pop(node, None)
+        names = [host_node.name for host_node in config.host_nodes]
+        others = [self._nodes[name] for name in names if name in self._nodes]
         if all(without_secrets(other) == without_secrets(config) for other in others):
             self.host = config
-            self._nodes = dict.fromkeys(named, config)  # local nodes may have been added or removed
-            self._wanted = {name: wanted for name, wanted in self._wanted.items() if name in named}
+            self._nodes = dict.fromkeys(names, config)  # local nodes may have been added or removed
+            self._pending = {name: pending for name, pending in self._pending.items() if name in names}
         self.outdated = tuple(name for name in self.outdated if name != node and name in self._nodes)
         self.write()  # last, because commands learn from the file which nodes run here
         return True
 
-    def worked(self, node: str) -> None:
+    def on_gossip_ready(self, node: str) -> None:
         """Record that a node's gossip process has become ready with its settings."""
         self._untested.discard(node)
 
-    def failed(self, node: str) -> bool:
+    def revert_failed(self, node: str) -> bool:
         """Revert a node to its previous settings if its gossip process cannot start with new ones.
 
         Without a gossip process the node could never receive a correction. Returns whether it was reverted.
         """
         folder = self._locations.node_dir(node)
-        known = stored_settings(folder)
-        if node not in self._untested or known.is_failed or not known.in_force.former:
+        stored = stored_settings(folder)
+        if node not in self._untested or stored.is_failed or not stored.in_force.former:
             return False
-        store_settings(folder, replace(known, is_failed=True))
-        return self.renew(node)
+        store_settings(folder, replace(stored, is_failed=True))
+        return self.adopt_pending(node)
 
 
 def begin_with(config: ClusterConfig, locations: Locations) -> ClusterConfig:
@@ -150,11 +150,13 @@ def begin_with(config: ClusterConfig, locations: Locations) -> ClusterConfig:
     if config.local.open_login:
         return config
     folders = {node.name: locations.node_dir(node.name) for node in config.host_nodes}
-    if removed := _removed([*folders.values()]):
+    if removed := _removal_message([*folders.values()]):
         raise ClusterError(removed)
     stored = {name: stored_settings(folder) for name, folder in folders.items()}
-    known = {name for node in stored.values() for name in nodes_in(node.in_force.text)}
-    is_alone = len(folders) == len(config.nodes) and (known <= folders.keys() or is_one_machine(config.nodes))
+    known_nodes = {name for node in stored.values() for name in nodes_in(node.in_force.text)}
+    is_alone = len(folders) == len(config.nodes) and (
+        known_nodes <= folders.keys() or is_one_machine(config.nodes)
+    )
     started = begin(stored, shared_text(config), is_alone=is_alone)
     for name, settings in started.items():
         try:
@@ -164,11 +166,11 @@ def begin_with(config: ClusterConfig, locations: Locations) -> ClusterConfig:
     text = next(iter(started.values())).text
     if not text or not folders.keys() <= {*nodes_in(text)}:
         return config
-    found = with_shared(config, text)
-    return config if any(has_moved(found.node(name), config.node(name)) for name in folders) else found
+    active = with_shared(config, text)
+    return config if any(has_moved(active.node(name), config.node(name)) for name in folders) else active
 
 
-def _removed(folders: Sequence[Path]) -> str:
+def _removal_message(folders: Sequence[Path]) -> str:
     """Return a message with the remedy if all nodes in these directories were removed, else ""."""
     if not all(stored_settings(folder).is_removed for folder in folders):
         return ""

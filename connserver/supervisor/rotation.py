@@ -16,7 +16,7 @@ from connserver.limits import LOG_FILE_BYTES
 
 def rotate(folder: Path, *, largest_bytes: int = LOG_FILE_BYTES) -> list[str]:
     """Rotate every log file that is too large; returns their names without `.log`."""
-    moved = []
+    rotated = []
     for log in sorted(folder.glob("*.log")):
         if log.stat().st_size > largest_bytes:
             old = log.with_name(log.name + ".1")
@@ -25,5 +25,5 @@ def rotate(folder: Path, *, largest_bytes: int = LOG_FILE_BYTES) -> list[str]:
             except OSError:
                 old.unlink(missing_ok=True)  # a full disk: free space matters more than old lines
             os.truncate(log, 0)
-            moved.append(log.stem)
-    return moved
+            rotated.append(log.stem)
+    return rotated

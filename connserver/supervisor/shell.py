@@ -72,8 +72,8 @@ PRELOADED: Final = ("connserver.telemetry", "msgpack", "orjson", "zmq", "uvloop"
 """Packages that the processes import lazily, and that the fork server should preload anyway."""
 STARTS_PER_CORE: Final = 4
 """The number of workers that may start concurrently, per CPU core."""
-ROTATION_S: Final = 5.0
-FOLLOW_S: Final = 1.0
+ROTATION_INTERVAL_S: Final = 5.0
+POLL_INTERVAL_S: Final = 1.0
 """The polling interval of the control files for added gateways, the console and settings."""
 
 SUCCESS: Final = describe_exit(0)
@@ -130,9 +130,9 @@ class Supervisor:
         self._tasks: dict[str, Task] = {}
         self._busy = False
         self._timer: asyncio.TimerHandle | None = None
-        self._rotation: asyncio.TimerHandle | None = None
-        self._following: asyncio.TimerHandle | None = None
-        self._link: ProcessReporter | None = None
+        self._rotation_timer: asyncio.TimerHandle | None = None
+        self._poll_timer: asyncio.TimerHandle | None = None
+        self._reporter: ProcessReporter | None = None
         self._full_disk = ""
         """A warning if the log files are on a separate disk and it is full, else ""."""
         self._ended = loop.create_future()
@@ -150,15 +150,15 @@ class Supervisor:
         # This work overlaps with the fork server's imports.
         self._connect()
         self._configs.write()
-        self._rotation = self._loop.call_later(0, self._rotate)
-        self._following = self._loop.call_later(FOLLOW_S, self._follow)
+        self._rotation_timer = self._loop.call_later(0, self._rotate)
+        self._poll_timer = self._loop.call_later(POLL_INTERVAL_S, self._poll_control_files)
         try:
             await self._ended
         finally:
-            if self._link is not None:
-                self._link.close()
-            self._rotation.cancel()
-            self._following.cancel()
+            if self._reporter is not None:
+                self._reporter.close()
+            self._rotation_timer.cancel()
+            self._poll_timer.cancel()
             self._launcher.close()
 
     def stop(self, *, at_once: bool = False) -> None:
@@ -211,7 +211,7 @@ class Supervisor:
         specs = plan(self._configs.planned, self._placement, self._added.gateways, self._console.listen)
         return specs if self._forking else tuple(spec for spec in specs if spec.role != FORK_SERVER)
 
-    def _placed(self, placement: GroupNodes) -> None:
+    def _on_placement(self, placement: GroupNodes) -> None:
         if placement != self._placement:
             self._placement = placement
             self._handle(Replanned(self._plan()))
@@ -220,12 +220,17 @@ class Supervisor:
         """Connect to the processes that receive the process table, replacing any earlier connections."""
         from connserver.supervisor.link import ProcessReporter
 
-        if self._link is not None:
-            self._link.close()
-        self._link = ProcessReporter(
-            self._loop, self._configs.host, self._locations, self.records, self._placed, self._restart_node
+        if self._reporter is not None:
+            self._reporter.close()
+        self._reporter = ProcessReporter(
+            self._loop,
+            self._configs.host,
+            self._locations,
+            self.records,
+            self._on_placement,
+            self._restart_node,
         )
-        self._link.outdated = self._configs.outdated
+        self._reporter.outdated = self._configs.outdated
 
     def _needed_schema(self) -> str:
         """Return the database schema of the cluster's feature level."""
@@ -233,18 +238,20 @@ class Supervisor:
         level = stored_level(self._locations.node_dir(node.name) for node in nodes)
         return at(level or KNOWN, SCHEMAS)
 
-    def _follow(self) -> None:
+    def _poll_control_files(self) -> None:
         """Apply changes to the control files (see AddedGateways, FollowedConsole and NodeConfigs).
 
         Also restarts the storage process if the feature level needs a newer schema: it migrates at startup.
         """
-        self._following = self._loop.call_later(until_next(self._loop.time(), FOLLOW_S), self._follow)
+        self._poll_timer = self._loop.call_later(
+            until_next(self._loop.time(), POLL_INTERVAL_S), self._poll_control_files
+        )
         schema_before, self._schema = self._schema, self._needed_schema()
         if self._schema > schema_before:
             self.restart((STORAGE,))
-        if self._configs.follow() and self._link is not None:
-            self._link.outdated = self._configs.outdated
-            self._link.changed()
+        if self._configs.reload() and self._reporter is not None:
+            self._reporter.outdated = self._configs.outdated
+            self._reporter.changed()
         if self._added.has_changed():
             self._handle(Replanned(self._plan()))
         if self._console.has_changed():
@@ -257,37 +264,37 @@ class Supervisor:
         self.removed = self._configs.removed()
         if self.removed:
             self.stop()
-        elif self._configs.renew(node):
+        elif self._configs.adopt_pending(node):
             self._use_settings(node, before)
 
-    def _left_down(self, spec: ProcessSpec) -> None:
+    def _on_left_down(self, spec: ProcessSpec) -> None:
         """Revert new settings that keep a gossip process from starting, since it cannot receive a fix."""
         before = self._configs.host
-        if spec.role == "gossip" and self._configs.failed(spec.node):
+        if spec.role == "gossip" and self._configs.revert_failed(spec.node):
             self._use_settings(spec.node, before)
 
     def _use_settings(self, node: str, before: ClusterConfig) -> None:
         """Restart the processes of a node whose settings changed. `before` is the host's previous config."""
-        if self._link is not None:
-            self._link.outdated = self._configs.outdated
+        if self._reporter is not None:
+            self._reporter.outdated = self._configs.outdated
         specs = self._plan()
         names = [spec.name for spec in specs if spec.role in ENTRY_MODULES and spec.node == node]
         if self._configs.host is not before:
-            names += self._follow_host(before, self._configs.host)
+            names += self._use_host_settings(before, self._configs.host)
         running = tuple(name for name in names if name in self._tree)
         self._handle(Replanned(specs))
         if running:
             self.restart(running)
 
-    def _follow_host(self, before: ClusterConfig, config: ClusterConfig) -> list[str]:
+    def _use_host_settings(self, before: ClusterConfig, config: ClusterConfig) -> list[str]:
         """Switch to a new host configuration, and return the host-wide processes that must restart."""
         self._on_settings(config)
         nodes_changed = {node.name for node in before.host_nodes} != {node.name for node in config.host_nodes}
         if nodes_changed or bool(before.metrics.listen) != bool(config.metrics.listen):
             self._connect()
         old, new = before.storage, config.storage
-        is_other_storage = (old.dsn, old.idle_s) != (new.dsn, new.idle_s)
-        names = [STORAGE] if is_other_storage or before.log != config.log else []
+        storage_changed = (old.dsn, old.idle_s) != (new.dsn, new.idle_s)
+        names = [STORAGE] if storage_changed or before.log != config.log else []
         names.append(CONSOLE)
         return [*names, METRICS] if (before.metrics, before.log) != (config.metrics, config.log) else names
 
@@ -295,10 +302,10 @@ class Supervisor:
         """Pass an event to the tree and perform its effects. Events that the effects cause are queued."""
         name = getattr(event, "name", "")
         if name in self._tasks or name not in self._tree:
-            self._task_event(name, event)
+            self._on_task_event(name, event)
             return
         if isinstance(event, BecameReady) and self._tree.spec(name).role == "gossip":
-            self._configs.worked(self._tree.spec(name).node)
+            self._configs.on_gossip_ready(self._tree.spec(name).node)
         self._events.append(event)
         if self._busy:
             return
@@ -311,7 +318,7 @@ class Supervisor:
             self._busy = False
         self._set_timer()
 
-    def _task_event(self, name: str, event: SupervisorEvent) -> None:
+    def _on_task_event(self, name: str, event: SupervisorEvent) -> None:
         task = self._tasks.get(name)
         match event:
             case Forked(pid=pid) if task is not None:
@@ -328,12 +335,12 @@ class Supervisor:
             case LogNote(event, name, detail):
                 log.warning(event, name=name, detail=detail)
                 if event == LEFT_DOWN:
-                    self._left_down(self._tree.spec(name))
+                    self._on_left_down(self._tree.spec(name))
                 with contextlib.suppress(OSError, ValueError):  # the terminal may be closed
                     self._on_note(event, name, detail)
             case TableChanged():
-                if self._link is not None:
-                    self._link.changed()
+                if self._reporter is not None:
+                    self._reporter.changed()
                 self._on_change()
             case AllStopped():
                 if not self._ended.done():
@@ -364,7 +371,7 @@ class Supervisor:
             self._timer = self._loop.call_at(due, self._handle, Ticked())
 
     def _rotate(self) -> None:
-        self._rotation = self._loop.call_later(ROTATION_S, self._rotate)
+        self._rotation_timer = self._loop.call_later(ROTATION_INTERVAL_S, self._rotate)
         try:
             rotate(self._locations.log_dir)
         except OSError as error:
@@ -375,11 +382,11 @@ class Supervisor:
         if full != self._full_disk:
             self._full_disk = full
             self._perform(TableChanged())
-        if self._link is not None:
+        if self._reporter is not None:
             nodes = [self._locations.node_dir(node.name) / "log" for node in self._configs.host.host_nodes]
             folders = [self._locations.cluster_dir, *nodes, folder]
-            self._link.low_disk = low_disk(folders, self._configs.host.replication.wal_max_bytes)
-            self._link.low_memory = low_memory()
+            self._reporter.low_disk = low_disk(folders, self._configs.host.replication.wal_max_bytes)
+            self._reporter.low_memory = low_memory()
 
 
 def loading_order(modules: dict[str, str], provider: str = "") -> list[str]:

@@ -10,7 +10,7 @@ from typing import Final
 from connserver.runtime.free_space import free_memory
 from connserver.system import CGROUP
 
-SHARE: Final = 10
+LOW_DIVISOR: Final = 10
 """Free memory or disk space is low below the total divided by this number."""
 
 
@@ -25,7 +25,7 @@ def low_disk(folders: Iterable[Path], log_bytes: int) -> str:
             disk = shutil.disk_usage(folder)
         except OSError:
             continue  # it does not exist yet, or the disk is broken, which its node reports
-        if disk.free < min(log_bytes, disk.total // SHARE):  # 0 if the file system does not tell
+        if disk.free < min(log_bytes, disk.total // LOW_DIVISOR):  # 0 if the file system does not tell
             return (
                 f"The disk of {folder} is nearly full. Free up space before writes fail. The write-ahead "
                 "logs grow while PostgreSQL is down."
@@ -36,7 +36,7 @@ def low_disk(folders: Iterable[Path], log_bytes: int) -> str:
 def low_memory(cgroup: Path = CGROUP) -> str:
     """Return a warning if this machine or container is low on memory, or ""."""
     free, limit, whose = free_memory(cgroup)
-    if free * SHARE >= limit:
+    if free * LOW_DIVISOR >= limit:
         return ""
     return (
         f"Less than a tenth of the memory of {whose} is free. If it runs out, the kernel kills processes. "

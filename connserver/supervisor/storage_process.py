@@ -27,16 +27,16 @@ from connserver.storage.embedded import EmbeddedPostgres, Stage
 from connserver.storage.lock import StateLock
 from connserver.util.backoff import Backoff
 
-POLL_S: Final = 0.01
+POLL_INTERVAL_S: Final = 0.01
 """The polling interval while the server starts."""
-LOCK_WAIT_S: Final = 5.0
+LOCK_TIMEOUT_S: Final = 5.0
 """A killed storage process releases its lock within this time; a lock held longer is another cluster's."""
-STOP_S: Final = 9.0
+STOP_TIMEOUT_S: Final = 9.0
 """Time for the server to stop; the supervisor kills this process after ten seconds."""
-CHECK_S: Final = 5.0
+CHECK_INTERVAL_S: Final = 5.0
 """The interval between health checks of an external server, and between start attempts on a full disk."""
 NO_SPACE: Final = os.strerror(errno.ENOSPC)
-RETRY_S: Final = Backoff(0.25, CHECK_S)
+RETRY_S: Final = Backoff(0.25, CHECK_INTERVAL_S)
 """The delay between attempts to reach an external server."""
 
 log = telemetry.get_logger(__name__)
@@ -85,19 +85,19 @@ class StorageProcess:
             dsn = await self._start(server)
             log.info("storage.ready", pid=server.pid)
             self._lifeline.ready(dsn)
-            await self._until_exit(server)
+            await self._wait_for_exit(server)
         finally:
-            server.stop(STOP_S)
+            server.stop(STOP_TIMEOUT_S)
             lock.release()
 
     async def _start(self, server: EmbeddedPostgres) -> str:
         """Start the server, and wait for space if its disk is full. Returns the DSN."""
         while True:
             try:
-                await self._in_thread(lambda: server.install(self._waiting))  # can take minutes
+                await self._run_in_thread(lambda: server.install(self._report_waiting))  # can take minutes
                 server.launch(self._lifeline.waiting)
                 while server.poll() in (Stage.INITDB, Stage.STARTING):
-                    await self._pause(POLL_S)
+                    await self._pause(POLL_INTERVAL_S)
                 dsn = server.wait_ready()
                 await self._ensure_schema(dsn)
                 return dsn
@@ -110,20 +110,20 @@ class StorageProcess:
                     f"PostgreSQL cannot start, because the disk of {server.state} is full: make room there. "
                     "It is tried again by itself"
                 )
-                server.stop(STOP_S)
-                await self._pause(CHECK_S)
+                server.stop(STOP_TIMEOUT_S)
+                await self._pause(CHECK_INTERVAL_S)
 
     async def _lock(self, lock: StateLock) -> StateLock:
-        until = self._loop.time() + LOCK_WAIT_S
+        deadline = self._loop.time() + LOCK_TIMEOUT_S
         while True:
             try:
                 return lock.acquire()
             except StorageError:
-                if self._loop.time() >= until:
+                if self._loop.time() >= deadline:
                     raise
-                await self._pause(POLL_S)
+                await self._pause(POLL_INTERVAL_S)
 
-    async def _until_exit(self, server: EmbeddedPostgres) -> None:
+    async def _wait_for_exit(self, server: EmbeddedPostgres) -> None:
         changed = asyncio.Event()
         self._loop.add_signal_handler(signal.SIGCHLD, changed.set)
         try:
@@ -150,7 +150,7 @@ class StorageProcess:
         while True:
             try:
                 if ensured:
-                    await self._in_thread(check)
+                    await self._run_in_thread(check)
                 else:
                     await self._ensure_schema(dsn)
                     log.info("storage.ready", where=whereabouts(dsn))
@@ -161,7 +161,7 @@ class StorageProcess:
                     # Each check would wake the server. The archivers report an outage.
                     await self._stopped.wait()
                     return
-                await self._pause(CHECK_S)
+                await self._pause(CHECK_INTERVAL_S)
             except StorageError as error:
                 log.warning("storage.unreachable", reason=str(error))
                 self._lifeline.waiting(str(error))
@@ -178,15 +178,15 @@ class StorageProcess:
         level = stored_level(locations.node_dir(node.name) for node in config.host_nodes)
 
         cluster = config.cluster
-        await self._in_thread(
-            lambda: ensure_schema(dsn, cluster.name, cluster.partition_groups, self._waiting, level)
+        await self._run_in_thread(
+            lambda: ensure_schema(dsn, cluster.name, cluster.partition_groups, self._report_waiting, level)
         )
 
-    def _waiting(self, text: str) -> None:
+    def _report_waiting(self, text: str) -> None:
         """Report from another thread what this process waits for."""
         self._loop.call_soon_threadsafe(self._lifeline.waiting, text)
 
-    async def _in_thread(self, work: Callable[[], object]) -> None:
+    async def _run_in_thread(self, work: Callable[[], object]) -> None:
         """Run blocking work in a thread, which is abandoned if this process is asked to stop."""
         done: Future[object] = Future()
         done.set_running_or_notify_cancel()
@@ -197,7 +197,7 @@ class StorageProcess:
             except Exception as error:
                 done.set_exception(error)
 
-        _in_background(run)
+        _start_daemon_thread(run)
         await self._or_stopped(asyncio.wrap_future(done))
 
     async def _or_stopped(self, awaitable: Awaitable[object]) -> None:
@@ -216,7 +216,7 @@ class StorageProcess:
             raise Stopped
 
 
-def _in_background(work: Callable[[], object]) -> None:
+def _start_daemon_thread(work: Callable[[], object]) -> None:
     # A daemon, so that the process can exit while the thread waits for PostgreSQL.
     threading.Thread(target=work, daemon=True).start()
 

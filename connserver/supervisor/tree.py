@@ -81,7 +81,7 @@ class ProcessState(Enum):
 
 
 ALIVE = frozenset({ProcessState.STARTING, ProcessState.READY, ProcessState.STOPPING})
-SHOWN = {ProcessState.PENDING: "starting", ProcessState.STOPPING: "stopped"}
+STATUS_NAMES = {ProcessState.PENDING: "starting", ProcessState.STOPPING: "stopped"}
 """The names in `cs-cluster status` for states that only this module distinguishes."""
 
 
@@ -97,7 +97,7 @@ class _Process(Struct):
     """The reason of the last crash."""
     starts: int = 0
     started_at: float = float("-inf")
-    waits: bool = False
+    is_waiting: bool = False
     """Whether it has reported, since its start, that it is waiting for something."""
     due: float | None = None
     """BACKOFF, FAILED: when to start again; STOPPING: when to kill."""
@@ -114,10 +114,10 @@ class _Process(Struct):
     def alive(self) -> bool:
         return self.state in ALIVE
 
-    def holds_back_until(self, now: float) -> float:
+    def start_slot_until(self, now: float) -> float:
         """Return until when this worker occupies a start slot, or -inf if it occupies none."""
         until = self.started_at + START_SLOT_S
-        starting = self.state is ProcessState.STARTING and not self.waits and self.spec.role == WORKER
+        starting = self.state is ProcessState.STARTING and not self.is_waiting and self.spec.role == WORKER
         return until if starting and until > now else float("-inf")
 
 
@@ -128,7 +128,7 @@ class ProcessTree:
         self._parallel_starts = parallel_starts
         self._held_until: float | None = None
         self._processes = {spec.name: _Process(spec) for spec in specs}
-        self._begun = False
+        self._started = False
         self._stopping = False
         self._at_once = False
         self._ended = False
@@ -141,7 +141,7 @@ class ProcessTree:
         self._changed = False
         match event:
             case Start():
-                self._begun = True
+                self._started = True
             case Replanned(specs):
                 self._replan(specs, now)
             case RestartRequested(names):
@@ -152,13 +152,13 @@ class ProcessTree:
             case Ticked():
                 pass
             case Forked(name) | BecameReady(name) | Waiting(name) | Exited(name):
-                self._happened(self._processes[name], event, now)
+                self._on_process_event(self._processes[name], event, now)
             case _:
                 assert_never(event)
         self._kill_overdue(now)
         if self._stopping:
             self._stop_next_rank(now)
-        elif self._begun:
+        elif self._started:
             self._start_pending(now)
         if self._changed:
             self._effects.append(TableChanged())
@@ -179,7 +179,7 @@ class ProcessTree:
                 role=process.spec.role,
                 name=process.spec.name,
                 pid=process.pid,
-                state=SHOWN.get(process.state, process.state.value),
+                state=STATUS_NAMES.get(process.state, process.state.value),
                 restarts=max(0, process.starts - 1),
                 endpoint=process.endpoint or process.spec.listen,
                 reason=process.reason,
@@ -202,34 +202,34 @@ class ProcessTree:
 
     # --- events ---------------------------------------------------------------------------------
 
-    def _happened(
+    def _on_process_event(
         self, process: _Process, event: Forked | BecameReady | Waiting | Exited, now: float
     ) -> None:
         match event:
             case Forked(pid=pid):
-                self._forked(process, pid, now)
+                self._on_forked(process, pid, now)
             case BecameReady(pid=pid, endpoint=endpoint):
-                self._ready(process, pid, endpoint)
+                self._on_ready(process, pid, endpoint)
             case Waiting(pid=pid, reason=reason):
-                self._waits(process, pid, reason)
+                self._on_waiting(process, pid, reason)
             case Exited(pid=pid, reason=reason, restart_requested=requested):
-                self._exited(process, pid, reason, requested, now)
+                self._on_exited(process, pid, reason, requested, now)
 
     def _replan(self, specs: tuple[ProcessSpec, ...], now: float) -> None:
-        wanted = {spec.name: spec for spec in specs}
+        planned = {spec.name: spec for spec in specs}
         for process in list(self._processes.values()):
-            process.removed = process.spec.name not in wanted
+            process.removed = process.spec.name not in planned
             if process.removed and process.state in (ProcessState.STARTING, ProcessState.READY):
                 self._terminate(process, now)
             elif process.removed and not process.alive:
                 del self._processes[process.spec.name]
                 self._changed = True
         known = self._processes
-        for name in wanted.keys() & known.keys():
-            known[name].spec = wanted[name]
+        for name in planned.keys() & known.keys():
+            known[name].spec = planned[name]
         self._processes = {spec.name: known.pop(spec.name, _Process(spec)) for spec in specs} | known
 
-    def _forked(self, process: _Process, pid: int, now: float) -> None:
+    def _on_forked(self, process: _Process, pid: int, now: float) -> None:
         if not process.alive or process.pid:
             return  # the fork server that started it has exited, and the process with it
         process.pid = pid
@@ -237,21 +237,21 @@ class ProcessTree:
         if process.state is ProcessState.STOPPING:  # stopped before there was a pid to signal
             self._terminate(process, now)
 
-    def _ready(self, process: _Process, pid: int, endpoint: str) -> None:
+    def _on_ready(self, process: _Process, pid: int, endpoint: str) -> None:
         if pid != process.pid or process.state not in (ProcessState.STARTING, ProcessState.READY):
             return  # reported before it was stopped or exited
         process.endpoint = process.last_endpoint = endpoint
         process.was_ready = process.settled = True
         process.reason = ""
-        self._to(process, ProcessState.READY)
+        self._set_state(process, ProcessState.READY)
 
-    def _waits(self, process: _Process, pid: int, reason: str) -> None:
+    def _on_waiting(self, process: _Process, pid: int, reason: str) -> None:
         if pid == process.pid and process.state in (ProcessState.STARTING, ProcessState.READY):
             process.reason = reason
-            process.waits = True
-            self._to(process, ProcessState.STARTING)
+            process.is_waiting = True
+            self._set_state(process, ProcessState.STARTING)
 
-    def _exited(self, process: _Process, pid: int, reason: str, requested: bool, now: float) -> None:
+    def _on_exited(self, process: _Process, pid: int, reason: str, requested: bool, now: float) -> None:
         if not process.alive or pid != process.pid:
             return
         stopped = process.state is ProcessState.STOPPING
@@ -260,13 +260,13 @@ class ProcessTree:
             del self._processes[process.spec.name]
             self._changed = True
         elif self._stopping:
-            self._to(process, ProcessState.STOPPED)
+            self._set_state(process, ProcessState.STOPPED)
         elif stopped or (requested and self._may_restart_at_once(process, reason, now)):
-            self._to(process, ProcessState.PENDING)
+            self._set_state(process, ProcessState.PENDING)
         else:
             self._count_crash(process, reason, now)
         if process.spec.role == FORK_SERVER:
-            self._lose_children()
+            self._on_fork_server_exit()
 
     def _may_restart_at_once(self, process: _Process, reason: str, now: float) -> bool:
         """Grant and count a requested restart, unless the process has requested too many."""
@@ -282,26 +282,26 @@ class ProcessTree:
         count = len(process.crashes)
         process.last_end = reason
         if count >= CRASH_LIMIT:
-            again = process.was_ready and process.spec.role != FORK_SERVER
-            process.due = now + RETRY_S if again else None
-            retried = f", retried every {RETRY_S:g} s" if again else ""
+            will_retry = process.was_ready and process.spec.role != FORK_SERVER
+            process.due = now + RETRY_S if will_retry else None
+            retried = f", retried every {RETRY_S:g} s" if will_retry else ""
             process.reason = f"crashed {count} times in a minute{retried}; the last time: {reason}"
-            self._to(process, ProcessState.FAILED)
+            self._set_state(process, ProcessState.FAILED)
             self._effects.append(LogNote(LEFT_DOWN, process.spec.name, process.reason))
             return
         process.reason = reason
         process.due = now + BACKOFF_S.delay(count)
-        self._to(process, ProcessState.BACKOFF)
+        self._set_state(process, ProcessState.BACKOFF)
         self._effects.append(LogNote("process.died", process.spec.name, reason))
 
-    def _lose_children(self) -> None:
+    def _on_fork_server_exit(self) -> None:
         """Handle the fork server's exit. The kernel killed its children, which does not count as crashes."""
         for process in list(self._processes.values()):
             if process.removed:
                 del self._processes[process.spec.name]
             elif process.alive:
                 self._clear(process)
-                self._to(process, ProcessState.STOPPED if self._stopping else ProcessState.PENDING)
+                self._set_state(process, ProcessState.STOPPED if self._stopping else ProcessState.PENDING)
 
     def _restart(self, process: _Process, now: float) -> None:
         match process.state:
@@ -311,7 +311,7 @@ class ProcessTree:
                 process.crashes.clear()
                 process.quick_restarts.clear()
                 process.due = None
-                self._to(process, ProcessState.PENDING)
+                self._set_state(process, ProcessState.PENDING)
             case ProcessState.PENDING | ProcessState.STOPPING | ProcessState.STOPPED:
                 pass
 
@@ -323,19 +323,19 @@ class ProcessTree:
             if process.state in (ProcessState.PENDING, ProcessState.BACKOFF, ProcessState.FAILED):
                 process.due = None
                 if process.state is not ProcessState.FAILED:  # keeps its state and reason for the table
-                    self._to(process, ProcessState.STOPPED)
+                    self._set_state(process, ProcessState.STOPPED)
 
     # --- after each event -----------------------------------------------------------------------
 
     def _start_pending(self, now: float) -> None:
-        holding = [process.holds_back_until(now) for process in self._processes.values()]
+        holding = [process.start_slot_until(now) for process in self._processes.values()]
         starting = sorted(until for until in holding if until > now)
         self._held_until = None
         for process in self._processes.values():
-            waits = process.state in (ProcessState.BACKOFF, ProcessState.FAILED)
-            if waits and process.due is not None and process.due <= now:
+            is_waiting = process.state in (ProcessState.BACKOFF, ProcessState.FAILED)
+            if is_waiting and process.due is not None and process.due <= now:
                 process.due = None
-                self._to(process, ProcessState.PENDING)
+                self._set_state(process, ProcessState.PENDING)
             if process.state is not ProcessState.PENDING or not self._needs_met(process):
                 continue
             if process.spec.role == WORKER and len(starting) >= self._parallel_starts:
@@ -343,13 +343,13 @@ class ProcessTree:
                 continue
             self._start(process, now)
             if process.spec.role == WORKER:
-                starting.append(process.holds_back_until(now))
+                starting.append(process.start_slot_until(now))
 
     def _start(self, process: _Process, now: float) -> None:
         process.starts += 1
         process.started_at = now
-        process.waits = False
-        self._to(process, ProcessState.STARTING)
+        process.is_waiting = False
+        self._set_state(process, ProcessState.STARTING)
         self._effects.append(Spawn(process.spec.name))
 
     def _needs_met(self, process: _Process) -> bool:
@@ -389,7 +389,7 @@ class ProcessTree:
         process.due = now + STOP_GRACE_S
         process.endpoint = ""
         process.reason = "stopping"
-        self._to(process, ProcessState.STOPPING)
+        self._set_state(process, ProcessState.STOPPING)
         if process.pid:
             self._effects.append(Signal(process.spec.name, process.pid, hard=False))
 
@@ -399,7 +399,7 @@ class ProcessTree:
         process.due = None
         process.settled = True
 
-    def _to(self, process: _Process, state: ProcessState) -> None:
+    def _set_state(self, process: _Process, state: ProcessState) -> None:
         process.state = state
         self._changed = True
 

@@ -46,11 +46,11 @@ def read_wanted(folder: Path) -> WantedConsole | None:
 
 def want(folder: Path, listen: str) -> WantedConsole:
     """Request a console at this address, or renew the existing request."""
-    found = read_wanted(folder)
-    if found is None or found.listen != listen:
-        found = WantedConsole(listen, secrets.token_hex(32))
-    replace_file(folder / FILE, json.dumps(asdict(found)) + "\n")
-    return found
+    request = read_wanted(folder)
+    if request is None or request.listen != listen:
+        request = WantedConsole(listen, secrets.token_hex(32))
+    replace_file(folder / FILE, json.dumps(asdict(request)) + "\n")
+    return request
 
 
 def keep(folder: Path) -> None:
@@ -61,9 +61,9 @@ def keep(folder: Path) -> None:
 
 def end(folder: Path) -> bool:
     """Withdraw the request, which stops the console and logs everyone out. Returns whether there was one."""
-    runs = read_wanted(folder) is not None
+    existed = read_wanted(folder) is not None
     (folder / FILE).unlink(missing_ok=True)
-    return runs
+    return existed
 
 
 class FollowedConsole:
@@ -71,14 +71,14 @@ class FollowedConsole:
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
-        self._wanted = read_wanted(folder)
+        self._request = read_wanted(folder)
 
     @property
     def listen(self) -> str:
         """The requested address, or "" if there is no request."""
-        return self._wanted.listen if self._wanted is not None else ""
+        return self._request.listen if self._request is not None else ""
 
     def has_changed(self) -> bool:
         """Read the request again, and return whether it changed."""
-        before, self._wanted = self._wanted, read_wanted(self._folder)
-        return self._wanted != before
+        before, self._request = self._request, read_wanted(self._folder)
+        return self._request != before

@@ -222,7 +222,7 @@ class Archiver:
                     self._expire()
                 case Check():
                     assert self._connection is not None
-                    self._in_round(sql.present_round(self._connection))
+                    self._on_round(sql.present_round(self._connection))
                     self._expire()
                 case _:
                     assert isinstance(action, Close)
@@ -247,9 +247,9 @@ class Archiver:
             self._machine.opened(row, time.monotonic())
             self._machine.present_round(present, time.monotonic())
 
-    def _write(self, order: Write) -> None:
+    def _write(self, request: Write) -> None:
         assert self._connection is not None
-        result, present = sql.write(self._connection, self._group, self._machine.era, order), 0
+        result, present = sql.write(self._connection, self._group, self._machine.era, request), 0
         with self._changed:
             match result:
                 case sql.Written():
@@ -260,14 +260,14 @@ class Archiver:
                 case WentBack(archived_op):
                     self._machine.went_back(archived_op)
         if present:
-            self._in_round(present)
+            self._on_round(present)
 
     def _expire(self) -> None:
         """Delete a batch of expired history rows."""
         if self._expiry is not None and self._connection is not None:
             self._expiry.run(self._connection, time.monotonic())
 
-    def _in_round(self, present: int) -> None:
+    def _on_round(self, present: int) -> None:
         """Report the cluster's round to the machine. The coordinating group first tries to advance it."""
         assert self._connection is not None
         lacks = ""

@@ -46,7 +46,7 @@ DELETE FROM history WHERE ctid = ANY(ARRAY(
 """
 EXPIRED_ROWS: Final = 2_000
 """The number of rows deleted per statement, which takes a few tens of milliseconds."""
-EXPIRE_S: Final = 60.0
+EXPIRY_INTERVAL_S: Final = 60.0
 """The interval between checks for expired rows."""
 DAY_S: Final = 86_400
 
@@ -69,46 +69,62 @@ class Row(NamedTuple):
     patch: bytes | None
 
 
-def write(connection: BoundedConnection, group: int, order: Write, before: int, at: datetime) -> None:
-    """Write the causes of the operations after `before`, the previous `archived_op`, archived at time `at`."""
-    assert order.causes is not None
-    new = [(op, causes) for op, causes in order.causes if op > before]
+def write(connection: BoundedConnection, group: int, request: Write, before: int, at: datetime) -> None:
+    """Write the causes of the operations after `before`, the `archived_op` that was written at `at`."""
+    assert request.causes is not None
+    new = [(op, causes) for op, causes in request.causes if op > before]
     rows = (row for op, causes in new for row in _rows(op, causes or []))
-    for portion in _portions(rows):
-        columns = zip(*portion, strict=True)
+    for batch in _batches(rows):
+        columns = zip(*batch, strict=True)
         connection.execute(
-            INSERT, {"round": order.round, **dict(zip(Row._fields, map(list, columns), strict=True))}
+            INSERT, {"round": request.round, **dict(zip(Row._fields, map(list, columns), strict=True))}
         )
     complete = all(causes is not None for _, causes in new)
     since: datetime | str = "now" if not complete else at if before else "-infinity"
-    position = {"group": group, "op": order.op, "before": before, "complete": complete, "since": since}
+    position = {"group": group, "op": request.op, "before": before, "complete": complete, "since": since}
     connection.execute(MOVE_POSITION, position)
 
 
 def _rows(op: int, causes: list[Cause]) -> Iterator[Row]:
     number = 0
     for cause in causes:
-        who = UUID(bytes=cause.action), cause.depth, cause.at, to_bigint(cause.user), cause.name, cause.called
+        cause_columns = (
+            UUID(bytes=cause.action),
+            cause.depth,
+            cause.at,
+            to_bigint(cause.user),
+            cause.name,
+            cause.called,
+        )
         for former in cause.former:
-            yield Row(to_bigint(former.oid), op, number, *who, former.kind, former.schema, former.data, None)
+            yield Row(
+                to_bigint(former.oid),
+                op,
+                number,
+                *cause_columns,
+                former.kind,
+                former.schema,
+                former.data,
+                None,
+            )
             number += 1
         for patch in cause.patches:
-            yield Row(to_bigint(patch.oid), op, number, *who, "", 0, None, pack_record(patch))
+            yield Row(to_bigint(patch.oid), op, number, *cause_columns, "", 0, None, pack_record(patch))
             number += 1
 
 
-def _portions(rows: Iterator[Row]) -> Iterator[list[Row]]:
+def _batches(rows: Iterator[Row]) -> Iterator[list[Row]]:
     """Split the rows into batches for one statement each, limited by rows and bytes."""
-    portion: list[Row] = []
+    batch: list[Row] = []
     size = 0
     for row in rows:
-        portion.append(row)
+        batch.append(row)
         size += len(row.former or row.patch or b"")
-        if len(portion) >= ARCHIVE_STATEMENT_ROWS or size >= ARCHIVE_STATEMENT_BYTES:
-            yield portion
-            portion, size = [], 0
-    if portion:
-        yield portion
+        if len(batch) >= ARCHIVE_STATEMENT_ROWS or size >= ARCHIVE_STATEMENT_BYTES:
+            yield batch
+            batch, size = [], 0
+    if batch:
+        yield batch
 
 
 class HistoryExpiry:
@@ -134,4 +150,4 @@ class HistoryExpiry:
         until = row[0] - days * DAY_S
         first = UUID(int=int(until * 1000) << 80)
         if connection.execute(EXPIRE, (first, until, EXPIRED_ROWS)).rowcount < EXPIRED_ROWS:
-            self._next = now + EXPIRE_S if days else inf
+            self._next = now + EXPIRY_INTERVAL_S if days else inf

@@ -112,7 +112,7 @@ class ArchiveMachine:
         self._missing_report: Overflowed | WentBack | None = None
         self._requested = False
         self._error = ""
-        self._trouble: ArchiveState = "down"
+        self._error_state: ArchiveState = "down"
         self._retry_at = 0.0
         self._failures = 0
         self._write_at = 0.0
@@ -138,19 +138,19 @@ class ArchiveMachine:
             raise ValueError(
                 f"operation {op} was added after {self.head}: every operation must be added, in order"
             )
-        began, can_wait, is_split = 0, bool(images), False
+        new_round, can_wait, is_split = 0, bool(images), False
         for image in images:
             check_image(image)
             if image.kind not in DEFERRED_KINDS:
                 can_wait = False
                 if image.kind == ROUND:
-                    began = round_in(image)
+                    new_round = round_in(image)
                 elif image.kind == GROUPS:
                     is_split = True
-        if began > self.round:
+        if new_round > self.round:
             if self.head > self.archived:
                 self._ended.append((self.round, self.head))
-            self.round = began
+            self.round = new_round
         self.head = op
         self._used_at = now
         # A backup can apply an operation after the primary has archived it.
@@ -302,7 +302,7 @@ class ArchiveMachine:
         self.phase = Phase.CLOSED
         if self.active and not self._error:
             self.reports.append(Down(error))
-        self._error, self._trouble = error or "unknown error", trouble
+        self._error, self._error_state = error or "unknown error", trouble
         self._failures += 1
         self._retry_at = now + ARCHIVE_RETRY_MS.delay(self._failures) / 1000
 
@@ -338,7 +338,7 @@ class ArchiveMachine:
         if not self.active:
             return "standby"
         if self._error:
-            return self._trouble
+            return self._error_state
         since = inf if self._dirty_since is None else max(self._dirty_since, self._deferred_until)
         if now - since > ARCHIVE_LAGGING_MS / 1000:
             return "lagging"
@@ -385,8 +385,8 @@ class ArchiveMachine:
             self.failed("the group's row is missing from partition_groups", now)
             return
         if row.era < self.era:
-            why = f"PostgreSQL has the group in era {row.era}, its log is in era {self.era}"
-            self.failed(f"{why}: the gossip process corrects that within half a minute", now)
+            reason = f"PostgreSQL has the group in era {row.era}, its log is in era {self.era}"
+            self.failed(f"{reason}: the gossip process corrects that within half a minute", now)
             return
         self._recovered()
         if row.era > self.era or row.view > self.view:
@@ -424,14 +424,14 @@ class ArchiveMachine:
         if self.head <= archived_op:
             self._dirty_since = None
 
-    def _drop_images(self, why: Overflowed | WentBack) -> None:
+    def _drop_images(self, reason: Overflowed | WentBack) -> None:
         """Drop the buffered images, which overflowed or no longer suffice, and request the whole group."""
         self._dirty = PendingImages()
         self._ended.clear()
         self._whole = None
         self._missing_through = self.head
-        if self._missing_report is None or isinstance(why, WentBack):
-            self._missing_report = why
+        if self._missing_report is None or isinstance(reason, WentBack):
+            self._missing_report = reason
             self._requested = False
         self._request_state()
 

@@ -61,7 +61,7 @@ class RoundBegan(Struct, frozen=True):
 
 
 class Woke(Struct, frozen=True):
-    """The other groups' archivers must connect: this one is no longer idle, or a round is waiting for them."""
+    """The other groups' archivers must connect: this one is no longer idle, or a round waits for them."""
 
 
 Outcome = Flushed | Deposed | Behind | Down | WentBack | Overflowed | RoundBegan | Woke

@@ -15,7 +15,7 @@ from connserver.limits import ARCHIVE_ROW_BYTES, NAME_CHARS
 Causes = tuple[int, list[Cause] | None]
 """An operation and the causes of its changes, or None if they are unknown."""
 
-LARGEST_SCHEMA: Final = 2**31 - 1
+MAX_SCHEMA: Final = 2**31 - 1
 """PostgreSQL's `integer`."""
 
 
@@ -102,7 +102,7 @@ def causes_size(causes: list[Cause] | None) -> int:
 
 def check_image(image: Image) -> None:
     """Raise ValueError if PostgreSQL cannot store the image, which would block the archiver forever."""
-    if not 0 <= image.oid < 1 << 64 or not 0 <= image.schema <= LARGEST_SCHEMA:
+    if not 0 <= image.oid < 1 << 64 or not 0 <= image.schema <= MAX_SCHEMA:
         raise ValueError(f"object {image.oid:x} of kind {image.kind!r}, schema {image.schema}: out of range")
     if not image.kind.isprintable() or len(image.kind) > NAME_CHARS:
         raise ValueError(f"object {image.oid:016x}: {image.kind[:NAME_CHARS]!r} cannot be a kind")

@@ -46,7 +46,7 @@ SCAN_PAGES: Final = 2_000
 """Table pages (16 MB) that one statement searches."""
 BATCH_ROWS: Final = 500
 """Rows per transaction. The archiver deletes expired rows, and must not wait long for their locks."""
-REST: Final = 4.0
+SLEEP_RATIO: Final = 4.0
 """The thread shares the GIL with the game, so it sleeps this many times as long as it has computed."""
 
 STARTED: Final = "SELECT oid FROM objects WHERE oid = ANY(%s) AND position(%s IN data) > 0"
@@ -179,7 +179,7 @@ class HistoryPurge:
             self._pause()
         return candidates
 
-    def _suspects(self, candidate: Candidate, kind: str) -> set[ErasedUser]:
+    def _users_to_redact(self, candidate: Candidate, kind: str) -> set[ErasedUser]:
         """Return the users whose names must be removed from an object's states."""
         if kind in self._kinds.users:
             return candidate.cleaned_for
@@ -193,7 +193,7 @@ class HistoryPurge:
         newer: Image | None = None  # the next newer state, if that was rewritten
         for position, action, is_patch, after, state in self._states(oid):
             if state is not None and rewriter is None:
-                users = self._suspects(candidate, state.kind)
+                users = self._users_to_redact(candidate, state.kind)
                 is_reversible = state.kind in self._kinds.reversible
                 rewriter = StateRewriter(users, candidate.cleaned_for, after, is_reversible=is_reversible)
             rewritten = None
@@ -306,6 +306,6 @@ class Purger:
 
     def _pause(self) -> None:
         now = time.thread_time()
-        if self._stopped.wait(REST * (now - self._computed_s)):
+        if self._stopped.wait(SLEEP_RATIO * (now - self._computed_s)):
             raise Stopped
         self._computed_s = now

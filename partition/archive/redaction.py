@@ -58,7 +58,9 @@ class StateRewriter:
             for name in (user.name, member_key(user.name, user.user), format_oid(user.user))
         }
         # Cutting a name out of the past while the object still has it would look like a change to `undo`.
-        self._kept = self._marks_in(current.data) if current is not None and is_reversible else set()
+        self._retained_marks = (
+            self._marks_in(current.data) if current is not None and is_reversible else set()
+        )
 
     def _marks_in(self, data: bytes | None) -> set[bytes]:
         return {mark for mark in self._marks if mark in (data or b"")}
@@ -66,8 +68,8 @@ class StateRewriter:
     def rewrite(self, state: Image, was_replaced_by_erasure: bool) -> Image | None:
         """Return what replaces a state, or None if it can stay."""
         data, marks = state.data or b"", self._marks_in(state.data)
-        self._kept &= marks
-        if marks == self._kept:
+        self._retained_marks &= marks
+        if marks == self._retained_marks:
             if MARK in data:  # an interrupted purge has been here, and older states may remain
                 return state
             return blanked(state) if was_replaced_by_erasure else None

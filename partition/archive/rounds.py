@@ -25,12 +25,12 @@ GROUP: Final = 0
 """The group whose archiver completes the rounds."""
 ROUND_S: Final = 1.0
 """The minimum duration of a round. It grows with more than ENTRIES_PER_S groups."""
-ENTRIES_PER_S: Final = 200
+MAX_ENTRIES_PER_S: Final = 200
 """The cluster-wide rate limit of the log entries that rounds cause, one per group and round."""
 
-LOOK: Final = f"""
+READ_PROGRESS: Final = f"""
 SELECT cluster.round, least, latest, exact < least, least >= cluster.round AND changed > complete AND
-        round_at <= now() - make_interval(secs => greatest({ROUND_S}, count / {ENTRIES_PER_S}.0)),
+        round_at <= now() - make_interval(secs => greatest({ROUND_S}, count / {MAX_ENTRIES_PER_S}.0)),
     CASE WHEN changed > complete THEN to_char(complete_at AT TIME ZONE 'UTC', 'YYYY-MM-DD HH24:MI:SS') END,
     slowest
 FROM cluster, (
@@ -63,13 +63,13 @@ class Progress(Struct, frozen=True):
 
 def advance(connection: BoundedConnection) -> Progress:
     """Complete the last round and begin the next one, if that is due."""
-    number, _, _, _, is_due, complete_at, slowest = _look(connection)
+    number, _, _, _, is_due, complete_at, slowest = _read_progress(connection)
     if not is_due:
         return Progress(number, LACKS.format(complete_at, slowest) if complete_at else "")
     set_bounds(connection, WHOLE_BOUNDS)
     with connection.transaction():
         connection.execute("SELECT FROM cluster FOR UPDATE")
-        number, least, latest, is_exact, is_due, _, _ = _look(connection)
+        number, least, latest, is_exact, is_due, _, _ = _read_progress(connection)
         # Check again under the row lock, because a deposed primary's archiver may have completed the round.
         # KEEP_ROUNDS is unavailable while a worker preloads a group for a split.
         if is_due and connection.execute(TRY_COMPLETE, (KEEP_ROUNDS,)).fetchone() == (True,):
@@ -82,7 +82,7 @@ def advance(connection: BoundedConnection) -> Progress:
     return Progress(number, "")
 
 
-def _look(connection: BoundedConnection) -> TupleRow:
-    row = connection.execute(LOOK).fetchone()
+def _read_progress(connection: BoundedConnection) -> TupleRow:
+    row = connection.execute(READ_PROGRESS).fetchone()
     assert row is not None
     return row

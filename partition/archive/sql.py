@@ -80,15 +80,15 @@ READ_NEWER: Final = (
 )
 READ_SINCE: Final = READ_NEWER.replace("ORDER", "AND round >= %s ORDER")
 
-ENTER_GROUP: Final = """
+INSERT_GROUP: Final = """
 INSERT INTO partition_groups
     (group_id, era, view, archived_op, first_partition, last_partition, round, changed, exact)
 SELECT %s, %s, 0, %s, %s, %s, round, changed, exact FROM partition_groups WHERE group_id = %s
 """
-ENTER_HISTORY: Final = (
+INSERT_HISTORY_GROUP: Final = (
     "INSERT INTO history_groups SELECT %s, %s, since FROM history_groups WHERE group_id = %s"
 )
-GIVE_AWAY: Final = "UPDATE partition_groups SET last_partition = %s WHERE group_id = %s"
+SHRINK_GROUP: Final = "UPDATE partition_groups SET last_partition = %s WHERE group_id = %s"
 KEEP_ROUNDS: Final = 0x436F6E6E_526F756E
 """The advisory lock that keeps rounds from completing. A worker that preloads a group before a split holds it
 shared, because it must later find the changes since then in `newer`.
@@ -113,7 +113,7 @@ WHOLE_BOUNDS: Final = Bounds(
     statement_ms=600_000, lock_ms=600_000, idle_in_transaction_ms=60_000, transaction_ms=900_000
 )
 """For statements that read or write millions of rows."""
-IDS_AT_ONCE: Final = 10_000
+ID_BATCH_ROWS: Final = 10_000
 SNAPSHOT_BOUNDS: Final = Bounds(statement_ms=60_000, idle_in_transaction_ms=60_000, transaction_ms=600_000)
 """For loading a group: between two batches the worker builds the objects."""
 
@@ -149,58 +149,60 @@ def present_round(connection: BoundedConnection) -> int:
     return int(row[0]) if row else 0
 
 
-def write(connection: BoundedConnection, group: int, era: int, order: Write) -> Written | Refused | WentBack:
+def write(
+    connection: BoundedConnection, group: int, era: int, request: Write
+) -> Written | Refused | WentBack:
     """Write the images in one transaction. After a psycopg.Error it is unknown whether it has committed.
 
-    Returns WentBack, and writes nothing, if PostgreSQL has less than `order.expected_op`.
+    Returns WentBack, and writes nothing, if PostgreSQL has less than `request.expected_op`.
     """
-    if order.whole:
+    if request.whole:
         set_bounds(connection, WHOLE_BOUNDS)
     fence = {
-        "view": order.view,
-        "op": order.op,
+        "view": request.view,
+        "op": request.op,
         "group": group,
         "era": era,
-        "round": order.round,
-        "whole": order.whole,
-        "changes": order.whole or any(image.kind != ROUND for image in order.images),
+        "round": request.round,
+        "whole": request.whole,
+        "changes": request.whole or any(image.kind != ROUND for image in request.images),
     }
     try:
         with connection.transaction():
-            passed = connection.execute(FENCE, fence).fetchone()
-            if passed is None:
+            fenced_row = connection.execute(FENCE, fence).fetchone()
+            if fenced_row is None:
                 return Refused(read_group(connection, group))
-            previous_op, first, last, present_round, previous_at = passed
-            if previous_op < order.expected_op:
+            previous_op, first, last, present_round, previous_at = fenced_row
+            if previous_op < request.expected_op:
                 raise _Rollback(previous_op)
-            _write_rows(connection, order, bigint_ranges(first, last))
-            if order.causes is not None:
-                history.write(connection, group, order, previous_op, previous_at)
-            _enter_new_groups(connection, group, last, order.images)
+            _write_rows(connection, request, bigint_ranges(first, last))
+            if request.causes is not None:
+                history.write(connection, group, request, previous_op, previous_at)
+            _insert_new_groups(connection, group, last, request.images)
     except _Rollback as rollback:
         return WentBack(rollback.archived_op)
-    if order.whole:
+    if request.whole:
         set_bounds(connection, WRITE_BOUNDS)
     return Written(present_round)
 
 
-def _enter_new_groups(connection: BoundedConnection, group: int, last: int, images: Sequence[Image]) -> None:
+def _insert_new_groups(connection: BoundedConnection, group: int, last: int, images: Sequence[Image]) -> None:
     """If the group was split, reassign its last partitions, with their rows, to the new groups."""
     if any(image.kind in (GROUPS, NEXT) for image in images):
         connection.execute(BEGIN_ROUNDS)
-    known = next((image for image in images if image.kind == GROUPS), None)
-    if known is None:
+    groups_image = next((image for image in images if image.kind == GROUPS), None)
+    if groups_image is None:
         return
-    groups = groups_in(known)
+    groups = groups_in(groups_image)
     now_last = groups.partitions(group)[1]
     if now_last == last:
         return
     for new in groups:
         if now_last < groups.firsts[new] <= last:
             begin = op_before(new)
-            connection.execute(ENTER_GROUP, (new, SPLIT_ERA, begin, *groups.partitions(new), group))
-            connection.execute(ENTER_HISTORY, (new, begin, group))
-    connection.execute(GIVE_AWAY, (now_last, group))
+            connection.execute(INSERT_GROUP, (new, SPLIT_ERA, begin, *groups.partitions(new), group))
+            connection.execute(INSERT_HISTORY_GROUP, (new, begin, group))
+    connection.execute(SHRINK_GROUP, (now_last, group))
 
 
 class _Rollback(Exception):
@@ -217,52 +219,52 @@ def set_bounds(connection: BoundedConnection, bounds: Bounds) -> None:
     connection.answer_s = bounds.statement_ms / 1000 + GRACE_S
 
 
-def _write_rows(connection: BoundedConnection, order: Write, ranges: tuple[tuple[int, int], ...]) -> None:
+def _write_rows(connection: BoundedConnection, request: Write, ranges: tuple[tuple[int, int], ...]) -> None:
     """Write the images: to `objects` in round 0, otherwise to `newer`, with tombstones for deletions."""
-    for image in order.images:
+    for image in request.images:
         number = to_bigint(image.oid)
         # The fence protects only this group's rows.
         assert any(low <= number <= high for low, high in ranges), (
             f"{image.oid:016x} belongs to another group"
         )
-    stored = [image for image in order.images if order.round or image.data is not None]
-    deleted = [to_bigint(image.oid) for image in order.images if image.data is None]
-    if order.whole:
-        deleted = _no_longer_there(connection, order.images, ranges)
-        if order.round:
+    stored = [image for image in request.images if request.round or image.data is not None]
+    deleted = [to_bigint(image.oid) for image in request.images if image.data is None]
+    if request.whole:
+        deleted = _find_deleted(connection, request.images, ranges)
+        if request.round:
             stored += [Image(from_bigint(number), "", 0, None) for number in deleted]
-    statement = INSERT_NEWER if order.round else INSERT
-    statement += IF_CHANGED if order.whole else ""
-    statement += REPLACE.format(key="round, oid" if order.round else "oid")
+    statement = INSERT_NEWER if request.round else INSERT
+    statement += IF_CHANGED if request.whole else ""
+    statement += REPLACE.format(key="round, oid" if request.round else "oid")
     for rows in statements(stored):
         columns = {
-            "round": order.round,
+            "round": request.round,
             "oids": [to_bigint(image.oid) for image in rows],
             "kinds": [image.kind for image in rows],
             "schemas": [image.schema for image in rows],
             "data": [image.data for image in rows],
         }
         connection.execute(statement, columns)
-    if not order.round:
+    if not request.round:
         for start in range(0, len(deleted), ARCHIVE_STATEMENT_ROWS):
             connection.execute(DELETE, (deleted[start : start + ARCHIVE_STATEMENT_ROWS],))
 
 
-def _no_longer_there(
+def _find_deleted(
     connection: BoundedConnection, images: Sequence[Image], ranges: tuple[tuple[int, int], ...]
 ) -> list[int]:
     """Return the group's ids in `objects` that are not among `images`, and clear its rows in `newer`."""
     # The lock keeps a round from completing, which would change `objects` during the comparison.
     connection.execute("SELECT FROM cluster FOR SHARE")
     present = {to_bigint(image.oid) for image in images}
-    gone = []
+    deleted = []
     for low, high in ranges:
         connection.execute(DELETE_NEWER, (low, high))
         with connection.cursor(name="ids", binary=True) as cursor:
             cursor.execute(READ_IDS, (low, high))
-            while rows := cursor.fetchmany(IDS_AT_ONCE):
-                gone += [number for (number,) in rows if number not in present]
-    return gone
+            while rows := cursor.fetchmany(ID_BATCH_ROWS):
+                deleted += [number for (number,) in rows if number not in present]
+    return deleted
 
 
 def statements(images: Collection[Image]) -> Iterator[list[Image]]:
@@ -306,12 +308,12 @@ class Snapshot:
         row = connection.execute(READ_GROUP, (group,)).fetchone()
         self.comes_from: int | None = None
         if row is None:
-            following = _next_groups(connection, group)
-            planned = groups_in(following)
+            next_image = _next_groups(connection, group)
+            planned = groups_in(next_image)
             self.comes_from = Groups(planned.firsts[:group]).of(object_id(planned.firsts[group], 0))
             self._comes_from_first = planned.firsts[self.comes_from]
             self._groups = Image(
-                object_id(planned.firsts[group], GROUPS_LOCAL), GROUPS, following.schema, following.data
+                object_id(planned.firsts[group], GROUPS_LOCAL), GROUPS, next_image.schema, next_image.data
             )
             row = (0, 0, 0, *planned.partitions(group))
         self.round, self.unknown_upto = connection.execute(
@@ -328,11 +330,11 @@ class Snapshot:
         """Return the current state of the objects that the pending split will copy to this group."""
         assert self.comes_from is not None
         first, last = (to_bigint(object_id(self._comes_from_first, at)) for at in (1, FIRST_LOCAL - 1))
-        found = {row[0]: row for row in self._connection.execute(READ_OBJECTS, (first, last))}
-        found |= {row[0]: row for row in self._connection.execute(READ_NEWER, (first, last))}
+        rows = {row[0]: row for row in self._connection.execute(READ_OBJECTS, (first, last))}
+        rows |= {row[0]: row for row in self._connection.execute(READ_NEWER, (first, last))}
         return [
             Image(object_id(self.first_partition, local_of(from_bigint(oid))), *rest)
-            for oid, *rest in found.values()
+            for oid, *rest in rows.values()
             if rest[-1] is not None
         ] + [self._groups]
 
@@ -369,9 +371,9 @@ def _next_groups(connection: BoundedConnection, group: int) -> Image:
     oid = object_id(0, NEXT_LOCAL)
     row = connection.execute(READ_NEXT, {"oid": to_bigint(oid)}).fetchone()
     if row is not None and row[0] is not None:
-        following = Image(oid, NEXT, 1, row[0])
-        if group < len(groups_in(following)):
-            return following
+        next_image = Image(oid, NEXT, 1, row[0])
+        if group < len(groups_in(next_image)):
+            return next_image
     raise StorageError(f"the archive has no partition group {group}; is this the cluster's database?")
 
 

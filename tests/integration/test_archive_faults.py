@@ -61,7 +61,7 @@ def dsn(server: EmbeddedPostgres, monkeypatch: pytest.MonkeyPatch) -> str:
     """A new database; timeouts are short, so that a suspended server is noticed soon."""
     monkeypatch.setattr(sql, "WRITE_BOUNDS", Bounds(statement_ms=700))
     monkeypatch.setattr(connection, "GRACE_S", 0.3)
-    monkeypatch.setitem(connection.PATH_OPTIONS, "connect_timeout", 2)
+    monkeypatch.setitem(connection.CONNECTION_OPTIONS, "connect_timeout", 2)
     assert server.poll() is Stage.READY, "the test before left it in order"
     name = f"faults_{next(_numbers)}"
     with psycopg.connect(server.dsn, autocommit=True) as session:

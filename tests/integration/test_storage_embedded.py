@@ -412,7 +412,7 @@ def test_a_state_folder_that_the_account_cannot_reach(new_state: Path) -> None:
 @as_root
 def test_an_account_that_cannot_be_created_is_an_error(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(account, "ACCOUNT_NAME", "connserver-none")
-    monkeypatch.setattr(account, "ACCOUNT_TRIES", 1)
+    monkeypatch.setattr(account, "ACCOUNT_ATTEMPTS", 1)
     monkeypatch.setattr(shutil, "which", lambda *_, **__: None)
     with pytest.raises(StorageError, match=r"cannot be created: there is no useradd.*as another user"):
         account.own_account()

@@ -51,7 +51,7 @@ def machine(monkeypatch: pytest.MonkeyPatch) -> Iterator[Machine]:
     folder = Path(tempfile.mkdtemp(prefix="connserver-programs-"))
     folder.chmod(0o755)
     made = Machine(folder)
-    monkeypatch.setattr(programs, "_installed", list)
+    monkeypatch.setattr(programs, "_installed_folders", list)
     monkeypatch.setattr(sysconfig, "get_path", lambda name: str(made.environment))
     yield made
     shutil.rmtree(folder)

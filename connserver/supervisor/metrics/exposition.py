@@ -22,7 +22,7 @@ from connserver.runtime.metric_catalogue import METRICS
 from connserver.runtime.metrics import Answer, Sample, Value
 
 OWN_LABELS = ("process", "node")
-SERVING = ("gossip", "gateway")
+SERVING_ROLES = ("gossip", "gateway")
 """The roles that determine whether a host can accept clients."""
 
 
@@ -51,7 +51,7 @@ def families(
     processes: Iterable[ProcessRecord], answers: Mapping[str, Answer], systems: Mapping[str, list[Metric]]
 ) -> list[Metric]:
     """Build a host's metric families. `answers` and `systems` (CPU, memory, files) are by process name."""
-    found: dict[str, Metric] = {}
+    by_name: dict[str, Metric] = {}
     for process in processes:
         own = (process.name, process.node)
         ready = float(process.state == "ready")
@@ -61,17 +61,17 @@ def families(
         ]
         answer = answers.get(process.name)
         for name, labels, value in samples + (answer.samples if answer else []):
-            _add(found, name, [*own, *labels], value)
+            _add(by_name, name, [*own, *labels], value)
         for metric in systems.get(process.name, ()):
-            family = found.setdefault(metric.name, Metric(metric.name, metric.documentation, metric.type))
+            family = by_name.setdefault(metric.name, Metric(metric.name, metric.documentation, metric.type))
             for sample in metric.samples:
                 family.add_sample(sample.name, dict(zip(OWN_LABELS, own, strict=True)), sample.value)
-    return list(found.values())
+    return list(by_name.values())
 
 
-def _add(found: dict[str, Metric], name: str, labels: list[str], value: Any) -> None:
+def _add(by_name: dict[str, Metric], name: str, labels: list[str], value: Any) -> None:
     metric = METRICS[name]
-    family = found.get(name)
+    family = by_name.get(name)
     if family is None:
         kinds = {
             "counter": CounterMetricFamily,
@@ -79,7 +79,7 @@ def _add(found: dict[str, Metric], name: str, labels: list[str], value: Any) -> 
             "histogram": HistogramMetricFamily,
         }
         names = [*OWN_LABELS, *metric.labels]
-        family = found[name] = kinds[metric.kind](name, metric.help, labels=names)
+        family = by_name[name] = kinds[metric.kind](name, metric.help, labels=names)
     if isinstance(family, HistogramMetricFamily):
         total, *counts = value
         upto, buckets = 0, []
@@ -100,7 +100,7 @@ def why_not_ready(processes: Iterable[ProcessRecord], answers: Mapping[str, Answ
     """Return the reasons why the host should not receive clients, for /readyz."""
     reasons = []
     for process in processes:
-        if process.role not in SERVING:
+        if process.role not in SERVING_ROLES:
             continue
         answer = answers.get(process.name)
         problem = answer.problem if answer else process.reason or "it does not answer"

@@ -24,7 +24,7 @@ from connserver.util.resolver import RESOLVER
 if TYPE_CHECKING:
     from connserver.supervisor.metrics.process import HostView
 
-FRESH_S: Final = 1.0
+CACHE_S: Final = 1.0
 """Collected metrics are cached for this long."""
 TEXT: Final = "text/plain; charset=utf-8"
 
@@ -39,7 +39,7 @@ class Pages:
         self._host = host
         self._loop = loop
         self._lock = Lock()
-        self._metrics = _Fixed([])
+        self._metrics = _StaticCollector([])
         self._read_at = float("-inf")
         self._pid = 0
         self._system = ProcessCollector(pid=lambda: self._pid, registry=None)
@@ -69,20 +69,22 @@ class Pages:
     def _current(self) -> Collector:
         """Return the cached metrics, refreshed if stale. Concurrent requests share one refresh."""
         with self._lock:
-            if time.monotonic() - self._read_at >= FRESH_S:
+            if time.monotonic() - self._read_at >= CACHE_S:
                 processes, answers = self._read("gossip", "worker", "gateway")
-                systems = {process.name: self._of_system(process.pid) for process in processes if process.pid}
-                self._metrics = _Fixed(families(processes, answers, systems))
+                systems = {
+                    process.name: self._system_metrics(process.pid) for process in processes if process.pid
+                }
+                self._metrics = _StaticCollector(families(processes, answers, systems))
                 self._read_at = time.monotonic()
             return self._metrics
 
-    def _of_system(self, pid: int) -> list[Metric]:
+    def _system_metrics(self, pid: int) -> list[Metric]:
         """CPU time, memory and open files of a process, from /proc."""
         self._pid = pid
         return list(self._system.collect())
 
 
-class _Fixed(Collector):
+class _StaticCollector(Collector):
     def __init__(self, metrics: list[Metric]) -> None:
         self._metrics = metrics
 

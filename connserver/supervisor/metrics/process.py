@@ -24,12 +24,12 @@ if TYPE_CHECKING:
     from connserver.config import Locations
     from connserver.runtime.metrics import Answer
 
-ANSWERS_S: Final = 4.0
+ANSWER_TIMEOUT_S: Final = 4.0
 """Processes that do not answer within this time are omitted. Prometheus times out after 10 s."""
-ANSWER_BYTES: Final = 16 << 20
-READS: Final = 16
+MAX_ANSWER_BYTES: Final = 16 << 20
+MAX_CONCURRENT_READS: Final = 16
 """The maximum number of processes that are read concurrently."""
-SILENCE_S: Final = 5.0
+TABLE_TIMEOUT_S: Final = 5.0
 """The process table is stale after this time. The supervisor resends it every two seconds."""
 
 log = telemetry.get_logger(__name__)
@@ -48,7 +48,7 @@ class HostView:
         self._locations = locations
         self._processes: list[ProcessRecord] = []
         self._received_at = float("-inf")
-        self._reads = asyncio.Semaphore(READS)
+        self._reads = asyncio.Semaphore(MAX_CONCURRENT_READS)
 
     def receive(self, frames: list[bytes]) -> None:
         """Handle a message from the supervisor."""
@@ -64,28 +64,28 @@ class HostView:
     @property
     def is_current(self) -> bool:
         """Whether the supervisor reports its processes."""
-        return self._loop.time() - self._received_at < SILENCE_S
+        return self._loop.time() - self._received_at < TABLE_TIMEOUT_S
 
     async def read(self, *roles: str) -> tuple[list[ProcessRecord], dict[str, Answer]]:
         """Return all processes and, by name, the answers of the responsive ones with these roles."""
         processes = self._processes
         names = [process.name for process in processes if process.pid and process.role in roles]
-        found = await asyncio.gather(*map(self._read, names))
-        answers = {name: answer for name, answer in zip(names, found, strict=True) if answer is not None}
+        results = await asyncio.gather(*map(self._read, names))
+        answers = {name: answer for name, answer in zip(names, results, strict=True) if answer is not None}
         return processes, answers
 
     async def _read(self, name: str) -> Answer | None:
         from connserver.supervisor.metrics.exposition import read_answer
 
         with contextlib.suppress(OSError, TimeoutError):
-            async with asyncio.timeout(ANSWERS_S), self._reads:
+            async with asyncio.timeout(ANSWER_TIMEOUT_S), self._reads:
                 path = str(metrics_socket(self._locations, name))
                 reader, writer = await asyncio.open_unix_connection(path)
                 try:
                     payload = b""
-                    while part := await reader.read(ANSWER_BYTES):
+                    while part := await reader.read(MAX_ANSWER_BYTES):
                         payload += part
-                        if len(payload) > ANSWER_BYTES:
+                        if len(payload) > MAX_ANSWER_BYTES:
                             return None
                     return read_answer(payload)
                 finally:

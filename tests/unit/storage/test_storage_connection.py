@@ -11,9 +11,9 @@ import pytest
 from connserver.errors import StorageError
 from connserver.storage.connection import (
     ERROR_CHARS,
-    PATH_OPTIONS,
+    CONNECTION_OPTIONS,
     Bounds,
-    _addresses,
+    _resolve_hosts,
     connect,
     describe,
     use_system_authorities,
@@ -95,7 +95,7 @@ def test_every_wait_is_bounded_on_the_server_too() -> None:
         "transaction_timeout = 4",
     ):
         assert setting in settings
-    assert {"connect_timeout", "keepalives", "tcp_user_timeout"} <= set(PATH_OPTIONS)
+    assert {"connect_timeout", "keepalives", "tcp_user_timeout"} <= set(CONNECTION_OPTIONS)
 
 
 @pytest.mark.parametrize(
@@ -113,7 +113,7 @@ def test_names_of_hosts_are_looked_up_within_a_time_limit(
     monkeypatch: pytest.MonkeyPatch, options: dict[str, object], expected: str
 ) -> None:
     monkeypatch.setattr(RESOLVER, "find", lambda host: KNOWN.get(host, ()))
-    assert " ".join(_addresses(options).values()) == expected
+    assert " ".join(_resolve_hosts(options).values()) == expected
 
 
 def test_a_host_without_an_address(monkeypatch: pytest.MonkeyPatch) -> None:

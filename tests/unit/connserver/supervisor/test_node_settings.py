@@ -94,8 +94,8 @@ def test_a_wrong_address_that_comes_into_force_is_tried(tmp_path: Path) -> None:
     configs = NodeConfigs(host.locations, begin_with(host.old, host.locations))
     host.bring_into_force(host.old, "n1")
     host.bring_into_force(wrong.old, "n1")
-    assert configs.renew("n1") and configs.of("n1").node("n1").host == "10.0.0.9"
-    assert configs.failed("n1") and configs.of("n1").node("n1").host == "127.0.0.1"
+    assert configs.adopt_pending("n1") and configs.of("n1").node("n1").host == "10.0.0.9"
+    assert configs.revert_failed("n1") and configs.of("n1").node("n1").host == "127.0.0.1"
 
 
 def test_a_removed_node_does_not_start(tmp_path: Path) -> None:
@@ -139,8 +139,8 @@ def test_the_nodes_get_other_settings_one_by_one_and_then_the_host(host: Host, c
     host.bring_into_force(host.new, *NODES)
     for node in ("n2", "n1", "n3"):
         assert configs.host == host.old
-        assert configs.renew(node) and configs.of(node) == host.new
-        assert not configs.renew(node), "it runs with them already"
+        assert configs.adopt_pending(node) and configs.of(node) == host.new
+        assert not configs.adopt_pending(node), "it runs with them already"
     assert configs.host == configs.planned == host.new
     assert read_settings(host.folder) == dict.fromkeys(NODES, host.new)
 
@@ -148,7 +148,7 @@ def test_the_nodes_get_other_settings_one_by_one_and_then_the_host(host: Host, c
 def test_commands_see_a_node_that_was_added_to_this_machine(host: Host, configs: NodeConfigs) -> None:
     grown = replace(host.old, nodes=(*host.old.nodes, NodeConfig(name="n4")))
     host.bring_into_force(grown, *NODES)
-    assert all(configs.renew(node) for node in NODES)
+    assert all(configs.adopt_pending(node) for node in NODES)
     assert read_settings(host.folder) == dict.fromkeys((*NODES, "n4"), grown)
 
 
@@ -156,9 +156,9 @@ def test_commands_do_not_see_a_node_that_was_removed(host: Host, configs: NodeCo
     shrunk = replace(host.old, nodes=host.old.nodes[:2])
     shrunk = replace(shrunk, gateway=replace(shrunk.gateway, tls_key_file=host.folder / "key"))
     write_settings(host.folder, dict.fromkeys(NODES, shrunk))
-    assert configs.follow()
+    assert configs.reload()
     host.bring_into_force(shrunk, "n1", "n2")
-    assert configs.renew("n1") and configs.renew("n2")
+    assert configs.adopt_pending("n1") and configs.adopt_pending("n2")
     assert [*read_settings(host.folder)] == ["n1", "n2"] and not configs.outdated
 
 
@@ -166,23 +166,23 @@ def test_other_settings_of_the_host_wait_for_the_turn_of_each_node(host: Host, c
     debug = replace(host.old, local=replace(host.old.local, replaced=(("log.level", "info"),)))
     debug = replace(debug, log=replace(debug.log, level="debug"))
     write_settings(host.folder, dict.fromkeys(NODES, debug))
-    assert configs.follow() and configs.outdated == NODES
-    assert not configs.follow() and configs.of("n1") == host.old
+    assert configs.reload() and configs.outdated == NODES
+    assert not configs.reload() and configs.of("n1") == host.old
     host.bring_into_force(host.new, "n1")
-    assert configs.renew("n1") and configs.outdated == ("n2", "n3")
+    assert configs.adopt_pending("n1") and configs.outdated == ("n2", "n3")
     assert (configs.of("n1").log.level, configs.of("n1").rooms.idle_s) == ("debug", 7)
 
 
 def test_a_node_that_does_not_start_uses_the_former_settings(host: Host, configs: NodeConfigs) -> None:
-    assert not configs.failed("n1"), "it has run with these"
+    assert not configs.revert_failed("n1"), "it has run with these"
     host.bring_into_force(host.new, "n1", "n2")
     for node in ("n1", "n2"):
-        assert configs.renew(node) and configs.of(node) == host.new
-    configs.worked("n2")
-    assert configs.failed("n1") and configs.of("n1") == host.old
-    assert not configs.failed("n1") and not configs.failed("n2")
+        assert configs.adopt_pending(node) and configs.of(node) == host.new
+    configs.on_gossip_ready("n2")
+    assert configs.revert_failed("n1") and configs.of("n1") == host.old
+    assert not configs.revert_failed("n1") and not configs.revert_failed("n2")
     host.bring_into_force(host.new, "n1")
-    assert configs.renew("n1") and configs.of("n1") == host.new, "another change"
+    assert configs.adopt_pending("n1") and configs.of("n1") == host.new, "another change"
 
 
 def test_wrong_files_change_nothing(host: Host, configs: NodeConfigs) -> None:
@@ -192,15 +192,17 @@ def test_wrong_files_change_nothing(host: Host, configs: NodeConfigs) -> None:
         file.write_text(text)
         with pytest.raises(ClusterError):
             read_settings(host.folder)
-        assert not configs.follow() and configs.outdated == ()
+        assert not configs.reload() and configs.outdated == ()
     del written["level"]
     file.write_text(json.dumps({**written, "version": "0.0"}))
     with pytest.raises(ClusterError, match=r"runs 0\.0, .* This upgrade needs a full stop"):
         read_settings(host.folder)
     other = replace(host.old, storage=replace(host.old.storage, dsn="host=other"))
     write_settings(host.folder, {"n1": other, "other": host.new})
-    configs.follow()
-    assert not configs.renew("n1") and configs.of("n1") == host.old, "another database needs a full stop"
+    configs.reload()
+    assert not configs.adopt_pending("n1") and configs.of("n1") == host.old, (
+        "another database needs a full stop"
+    )
 
 
 def test_another_release_has_other_settings(host: Host, configs: NodeConfigs) -> None:
@@ -210,7 +212,7 @@ def test_another_release_has_other_settings(host: Host, configs: NodeConfigs) ->
     del settings["rooms"]["idle_s"], settings["metrics"]
     written |= {"nodes": {"n1": json.dumps(settings)}, "version": "9.0", "level": 99, "further": 1}
     (host.folder / FILE).write_text(json.dumps(written))
-    assert read_settings(host.folder) == {"n1": host.old} and not configs.follow()
+    assert read_settings(host.folder) == {"n1": host.old} and not configs.reload()
 
 
 def test_a_dsn_from_a_file_is_read_again_and_never_written(host: Host, tmp_path: Path) -> None:
@@ -222,12 +224,12 @@ def test_a_dsn_from_a_file_is_read_again_and_never_written(host: Host, tmp_path:
     secret.write_text("host=db password=second")
     nodes = read_settings(host.folder)
     write_settings(host.folder, nodes)
-    assert not configs.follow()
+    assert not configs.reload()
     write_settings(
         host.folder,
         nodes | {"n1": replace(nodes["n1"], gateway=replace(host.old.gateway, tls_key_file=secret))},
     )
-    assert configs.follow() and configs.renew("n1")
+    assert configs.reload() and configs.adopt_pending("n1")
     assert configs.of("n1").storage.dsn == "host=db password=second"
     written = [host.folder / FILE, *host.folder.glob("*/settings")]
     assert len(written) == 4 and not any("password" in file.read_text() for file in written)
