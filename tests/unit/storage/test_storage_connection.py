@@ -10,8 +10,8 @@ import pytest
 
 from connserver.errors import StorageError
 from connserver.storage.connection import (
-    ERROR_CHARS,
     CONNECTION_OPTIONS,
+    ERROR_CHARS,
     Bounds,
     _resolve_hosts,
     connect,
@@ -34,7 +34,7 @@ KNOWN = {"db.test": ("10.0.0.1", "fd00::1"), "10.0.0.2": ("10.0.0.2",)}
         ("", "local socket port 5432, database default"),
     ],
 )
-def test_whereabouts_of_a_dsn(dsn: str, expected: str) -> None:
+def test_a_dsn_is_described_by_host_port_and_database(dsn: str, expected: str) -> None:
     assert whereabouts(dsn) == expected
 
 
@@ -57,7 +57,7 @@ def test_a_dsn_that_cannot_be_read_is_not_repeated(dsn: str) -> None:
     assert "dsn" in str(error.value)
 
 
-def test_the_authorities_of_the_machine_are_named_for_the_openssl_of_psycopg(
+def test_psycopg_uses_the_system_certificate_authorities(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     for name in ("SSL_CERT_FILE", "SSL_CERT_DIR"):
@@ -71,7 +71,7 @@ def test_the_authorities_of_the_machine_are_named_for_the_openssl_of_psycopg(
     assert os.environ["SSL_CERT_FILE"] == "/own.pem"
 
 
-def test_nothing_listens_there() -> None:
+def test_an_unreachable_server_is_an_error() -> None:
     dsn = f"host=/nonexistent/folder user=me password={SECRET} dbname=games"
     with pytest.raises(StorageError, match="cannot be reached") as error:
         connect(dsn, "test", Bounds())
@@ -116,7 +116,7 @@ def test_names_of_hosts_are_looked_up_within_a_time_limit(
     assert " ".join(_resolve_hosts(options).values()) == expected
 
 
-def test_a_host_without_an_address(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_unresolvable_host_is_an_error(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(RESOLVER, "find", lambda host: ())
     with pytest.raises(StorageError, match=r"gone\.test cannot be resolved; check /etc/hosts"):
         connect("host=gone.test", "test", Bounds())

@@ -57,7 +57,7 @@ def machine(monkeypatch: pytest.MonkeyPatch) -> list[FakeProcess]:
     return processes
 
 
-def test_only_postgresql_in_our_folder_is_ended(machine: list[FakeProcess]) -> None:
+def test_only_postgresql_in_our_directory_is_terminated(machine: list[FakeProcess]) -> None:
     strangers = [
         FakeProcess(10, folder="/state/pg17"),
         FakeProcess(11, folder="/state"),

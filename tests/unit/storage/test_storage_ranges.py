@@ -27,7 +27,7 @@ def inside(oid: int, ranges: tuple[tuple[int, int], ...]) -> bool:
         (0, 65535, ((0, 2**63 - 1), (-(2**63), -1))),
     ],
 )
-def test_ranges_by_hand(first: int, last: int, expected: tuple[tuple[int, int], ...]) -> None:
+def test_ranges_of_known_partitions(first: int, last: int, expected: tuple[tuple[int, int], ...]) -> None:
     assert bigint_ranges(first, last) == expected
 
 

@@ -1,4 +1,4 @@
-"""A configured PostgreSQL that was away, and an embedded one on a full disk."""
+"""The storage process during an outage of an external server, and with an embedded one on a full disk."""
 
 from __future__ import annotations
 
@@ -76,7 +76,7 @@ def test_tables_are_created_again_after_an_outage() -> None:
     assert watch.done == ["tables", "check", "check", "tables", "check"]
 
 
-def test_a_server_that_may_sleep_is_not_checked_again() -> None:
+def test_a_server_that_may_suspend_is_not_polled() -> None:
     watch = Watch([True], idle_s=60)
     asyncio.run(watch._watch_external("dbname=x"))
     assert watch.done == ["tables"]

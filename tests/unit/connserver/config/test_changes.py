@@ -1,4 +1,4 @@
-"""How settings change while the cluster runs: each says it, and `differences` names those that do."""
+"""Every setting declares how it can change, and `differences` lists the ones that did."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def with_nodes(*nodes: NodeConfig) -> ClusterConfig:
     return replace(PLAIN, nodes=nodes)
 
 
-def test_every_setting_says_how_it_can_change() -> None:
+def test_every_setting_declares_how_it_can_change() -> None:
     hints = get_type_hints(ClusterConfig)
     silent = []
     for section in fields(ClusterConfig):
@@ -65,7 +65,9 @@ def test_each_difference_is_named_with_both_values() -> None:
         (replace(PLAIN, plugins=(PluginConfig(path=Path("/p")),)), 'plugins.path: [] → ["/p"]', PLUGINS),
     ],
 )
-def test_a_difference_says_what_it_needs(new: ClusterConfig, text: str, change: Change) -> None:
+def test_a_difference_has_the_change_class_of_its_setting(
+    new: ClusterConfig, text: str, change: Change
+) -> None:
     (found,) = differences(PLAIN, new)
     assert (str(found), found.change) == (text, change)
     assert (PLAIN.digest != new.digest) == (change is STOPPED)

@@ -1,4 +1,4 @@
-"""The number of partition groups of a cluster.toml that does not say it."""
+"""The number of partition groups when cluster.toml does not set it."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def test_a_cluster_keeps_the_number_that_it_was_started_with(tmp_path: Path) -> 
     assert groups(tmp_path, "[cluster]\npartition_groups = 2\n" + ONE_MACHINE) == 2, "the file counts"
 
 
-def test_a_machine_that_others_can_reach_now_keeps_it_too(tmp_path: Path) -> None:
+def test_a_single_node_keeps_its_group_count_when_it_gets_a_public_address(tmp_path: Path) -> None:
     alone = SEVERAL.replace(
         NODES.format("10.0.0.1", "10.0.0.2", "10.0.0.3"), '[[nodes]]\nname = "n2"\nhost = "10.0.0.2"\n'
     )

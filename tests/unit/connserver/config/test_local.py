@@ -47,12 +47,12 @@ def test_flags_win_over_variables_over_local_over_cluster(tmp_path: Path) -> Non
     assert (config.log.level, config.local.node, config.local.state_dir) == ("debug", "n3", Path("/three"))
 
 
-def test_a_variable_is_read_as_env_files_give_it(tmp_path: Path) -> None:
+def test_variables_may_be_quoted_as_in_env_files(tmp_path: Path) -> None:
     config = load(tmp_path, CS_NODE="n2\r", CS_LOG_LEVEL='"DEBUG"', CS_LOG_FORMAT="''")
     assert (config.local.node, config.log.level, config.log.format) == ("n2", "debug", "logfmt")
 
 
-def test_each_key_falls_through_by_itself(tmp_path: Path) -> None:
+def test_precedence_is_resolved_per_key(tmp_path: Path) -> None:
     config = load(
         tmp_path,
         local="node = 'n1'\nlog_format = 'json'\n",
@@ -78,7 +78,9 @@ def test_the_address_for_metrics_belongs_to_the_host(tmp_path: Path) -> None:
     ]
 
 
-def test_relative_paths_begin_where_they_are_written(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_relative_paths_are_resolved_against_their_source(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     (tmp_path / "elsewhere").mkdir()
     monkeypatch.chdir(tmp_path / "elsewhere")
     assert load(tmp_path, local="state_dir = 'a/../b'\n").local.state_dir == tmp_path / "b"
@@ -128,7 +130,7 @@ def test_a_dsn_with_a_password_comes_from_a_file_and_is_never_shown(tmp_path: Pa
     assert load(tmp_path, text="storage.archive_interval_ms = 100\n").digest == config.digest
 
 
-def test_faults_of_local_toml_have_lines(tmp_path: Path) -> None:
+def test_errors_in_local_toml_have_line_numbers(tmp_path: Path) -> None:
     local = "nod = 'n1'\nlog_level = 'loud'\nstate_dir = 3\n[secrets]\ndsn_file = 'none'\n"
     assert faults(tmp_path, local=local) == [
         "local.toml:1: unknown key 'nod'; did you mean 'node'?",
@@ -152,7 +154,7 @@ def test_an_unknown_node_is_named_where_it_was_given(tmp_path: Path) -> None:
         load(tmp_path, local="", flags=Overrides(node="x"))
 
 
-def test_faults_of_variables_name_them(tmp_path: Path) -> None:
+def test_errors_in_variables_name_the_variable(tmp_path: Path) -> None:
     assert faults(tmp_path, CS_LOG_LEVEL="loud", CS_STATEDIR="x", CS_OTHER="is not ours") == [
         'environment variable CS_LOG_LEVEL: log_level: "loud" is not one of '
         "'debug', 'info', 'warning', 'error'",

@@ -73,7 +73,7 @@ def test_clusters_do_not_share_folders(short: Path) -> None:
     assert one.run_dir() != other.run_dir()
 
 
-def test_a_long_path_has_its_sockets_elsewhere(short: Path) -> None:
+def test_sockets_use_the_fallback_directory_if_the_path_is_too_long(short: Path) -> None:
     deep = short / ("deep-" * 20)
     locations = Locations(config(deep), fallback_dir=short)
     assert locations.run_dir().parent == short
@@ -130,7 +130,7 @@ def test_a_state_folder_that_cannot_be_created_is_reported(short: Path) -> None:
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
-def test_root_can_command_the_cluster_of_another_account(short: Path) -> None:
+def test_root_can_administer_the_cluster_of_another_account(short: Path) -> None:
     (short / "state/demo").mkdir(parents=True)
     os.chown(short / "state/demo", 1234, 1234)
     locations = Locations(config(short / "state"))

@@ -47,7 +47,7 @@ def config(*hosts: str, node: str | None = None) -> ClusterConfig:
         (("10.0.0.9",), "n1"),
     ],
 )
-def test_the_node_follows_from_the_addresses(hosts: tuple[str, ...], node: str | None) -> None:
+def test_the_local_node_is_identified_by_its_address(hosts: tuple[str, ...], node: str | None) -> None:
     assert node_of_this_machine(config(*hosts)) == node
     assert node_of_this_machine(config(*hosts, node="n1")) == "n1"
 
@@ -61,6 +61,6 @@ def test_the_node_follows_from_the_addresses(hosts: tuple[str, ...], node: str |
         (("alpha", "beta", "gamma"), "the host of node n1, alpha, is 127.0.1.1 on this machine"),
     ],
 )
-def test_otherwise_the_user_is_asked(hosts: tuple[str, ...], words: str) -> None:
+def test_an_unidentified_node_is_an_error_with_a_remedy(hosts: tuple[str, ...], words: str) -> None:
     with pytest.raises(ConfigError, match=words):
         node_of_this_machine(config(*hosts))

@@ -38,13 +38,13 @@ gateways = ["10.77.0.14:9000"]
 N4 = NodeConfig(name="n4", host="10.77.0.14", gossip_port=9410, gateways=(Endpoint("10.77.0.14", 9000),))
 
 
-def test_a_node_comes_behind_the_others_and_goes_without_a_trace() -> None:
+def test_adding_and_removing_a_node_restores_the_file() -> None:
     text = with_node(TEXT, N4)
     assert text == TEXT.replace("\n[limits]", f"\n{ADDED}\n[limits]")
     assert without_node(text, "n4") == TEXT
 
 
-def test_a_comment_right_above_a_node_goes_with_it() -> None:
+def test_removing_a_node_removes_the_comment_above_it() -> None:
     text = without_node(TEXT, "n2")
     assert "cellar" not in text and "the first" in text
     assert text.endswith("]\n\n[limits]\nburst = 3\n")
@@ -58,19 +58,19 @@ def test_new_machines_find_the_number_of_groups_in_the_file() -> None:
     assert with_groups("", 1).startswith("[cluster]\npartition_groups = 1\n")
 
 
-def test_a_node_that_leaves() -> None:
+def test_a_node_is_marked_as_leaving() -> None:
     assert with_leaving(TEXT, "n2") == TEXT.replace("[[nodes]]\nhost", "[[nodes]]\nleaving = true\nhost")
     explicit = TEXT.replace('name = "n2"\n', 'name = "n2"\nleaving = false\n')
     assert with_leaving(explicit, "n2") == with_leaving(TEXT, "n2")
 
 
 @pytest.mark.parametrize("text", ["", '[cluster]\nname = "x"', '[cluster]\nname = "x"\n\n'])
-def test_the_only_node_is_written_down_when_it_gets_another(text: str) -> None:
+def test_the_default_node_is_written_out_when_another_is_added(text: str) -> None:
     added = with_node(text, N4)
     assert added.startswith(text.rstrip("\n")) and added.endswith(ADDED)
     assert '[[nodes]]\nname = "n1"\nhost = "127.0.0.1"\ngateways = ["127.0.0.1:9000"]\n\n[[nodes]]' in added
 
 
-def test_nodes_in_one_list_are_left_to_the_user() -> None:
+def test_an_inline_list_of_nodes_is_not_edited() -> None:
     with pytest.raises(ClusterError, match=r"write a table \[\[nodes\]\] for each node"):
         with_node('nodes = [{name = "n1"}]\n', N4)

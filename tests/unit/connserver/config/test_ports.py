@@ -60,7 +60,7 @@ def test_no_port_is_used_twice_on_one_machine(groups: int, starts: list[int], ga
     st.integers(1, 8),
     st.lists(st.integers(1, 32_767).map(lambda half: 2 * half), min_size=1, max_size=8, unique=True),
 )
-def test_divisions_change_no_port_and_use_none_twice(begun: int, more: int, starts: list[int]) -> None:
+def test_splits_neither_change_nor_reuse_ports(begun: int, more: int, starts: list[int]) -> None:
     made = config(begun, *starts)
     before = [worker_ports(made, node.name, begun + more - 1) for node in made.nodes]
     after = [worker_ports(made, node.name, begun + more) for node in made.nodes]
@@ -69,7 +69,7 @@ def test_divisions_change_no_port_and_use_none_twice(begun: int, more: int, star
     assert len({*used}) == len(used) == len(starts) * (begun + more)
 
 
-def test_the_ports_of_later_groups_follow() -> None:
+def test_the_ports_of_new_groups_follow_the_initial_ones() -> None:
     assert [ranges(node_ports(config(4, 9400), "n0", groups)) for groups in (4, 6)] == [
         "9400-9405",
         "9400-9407",

@@ -279,7 +279,7 @@ def test_checks_name_keys_that_exist() -> None:
         ("a.b:2", Endpoint("a.b", 2)),
     ],
 )
-def test_endpoints_are_read_and_written_alike(text: str, endpoint: Endpoint) -> None:
+def test_endpoints_round_trip(text: str, endpoint: Endpoint) -> None:
     assert Endpoint.parse(text) == endpoint
     assert str(endpoint) == text
 
@@ -354,7 +354,7 @@ def test_the_digest_covers_only_settings_that_nodes_share(
         ("[[plugins]]\npath = 'plugins/chat'", "plugins", False),
     ],
 )
-def test_a_difference_is_named_and_changes_the_digest_only_of_what_must_be_equal(
+def test_differences_are_named_and_only_identity_settings_change_the_digest(
     folder: Path, line: str, section: str, must_be_equal: bool
 ) -> None:
     plain, changed = load(folder, ""), load(folder, line)
@@ -363,7 +363,7 @@ def test_a_difference_is_named_and_changes_the_digest_only_of_what_must_be_equal
     assert [name for name in ours if ours[name] != theirs[name]] == [section]
 
 
-def test_a_configuration_survives_conversion_to_text(folder: Path) -> None:
+def test_a_configuration_survives_serialization(folder: Path) -> None:
     (folder / "secret").write_text("s" * 32)
     (folder / "toys").mkdir()
     (folder / "toys" / "plugin.toml").touch()

@@ -1,4 +1,4 @@
-"""The text of the settings that all nodes share, and what each host keeps of its own."""
+"""Serializing the shared settings, and combining them with a host's own."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ def load(folder: Path, text: str = FILE, local: str = "") -> ClusterConfig:
     return load_cluster(folder / "cluster.toml", environ={})
 
 
-def test_the_text_has_what_differs_from_the_defaults_and_nothing_of_the_host(tmp_path: Path) -> None:
+def test_shared_settings_omit_defaults_and_host_settings(tmp_path: Path) -> None:
     text = shared_text(load(tmp_path, local="log_level = 'debug'"))
     found = json.loads(text)
     assert found["limits"] == {"burst": 7} and found["log"] == {"level": "warning"}
@@ -57,7 +57,7 @@ def test_the_text_has_what_differs_from_the_defaults_and_nothing_of_the_host(tmp
     assert text == shared_text(load(tmp_path / "elsewhere"))
 
 
-def test_a_host_takes_over_the_text_of_another_one_and_keeps_its_own_settings(tmp_path: Path) -> None:
+def test_adopting_shared_settings_keeps_the_host_settings(tmp_path: Path) -> None:
     other = load(tmp_path / "a", FILE.replace("burst = 7", "burst = 9").replace('"warning"', '"error"'))
     own = load(tmp_path / "b", local="log_level = 'debug'\nstate_dir = '/here'\n")
     found = with_shared(own, shared_text(other))
@@ -77,6 +77,6 @@ def test_settings_of_a_newer_release_are_ignored() -> None:
 
 
 @pytest.mark.parametrize("text", ["", "[]", "1", '{"nodes": [{"host": "n1"}]}', '{"limits": 3}', "[" * 9_999])
-def test_other_texts_are_refused(text: str) -> None:
+def test_malformed_shared_settings_are_refused(text: str) -> None:
     with pytest.raises(ValueError):
         with_shared(ClusterConfig(), text)

@@ -91,7 +91,7 @@ def test_further_arguments_go_to_the_compiler(tmp_path: Path) -> None:
     assert library.is_file() and not output
 
 
-def test_a_folder_that_cannot_be_built(tmp_path: Path) -> None:
+def test_an_unbuildable_plugin_is_an_error(tmp_path: Path) -> None:
     (tmp_path / "plugin.toml").write_text(MANIFEST)
     status, output = build(str(tmp_path))
     assert status == 1 and "there are no sources to compile" in output

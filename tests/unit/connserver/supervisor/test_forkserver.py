@@ -12,13 +12,16 @@ import pytest
 
 from connserver.supervisor import forkserver
 from connserver.supervisor.forkserver import Child, ForkServer
+from connserver.supervisor.plan import CONSOLE
+from connserver.supervisor.shell import MODULES, loading_order
 
 
 def test_children_know_that_the_supervisor_has_crashed_when_they_are_stopped(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """The kernel closes the descriptors of an exited supervisor one after the other. A child that is stopped
-    before the lifeline has ended takes that for a stop in order, and tells the other nodes so."""
+    """The kernel closes a dead supervisor's descriptors one by one. A child that is signalled before the
+    lifeline closes would announce a graceful shutdown to the other nodes.
+    """
     monkeypatch.setattr(forkserver, "descendants", list)
     lifeline, write = os.pipe()
     waits = threading.Event()
@@ -51,3 +54,9 @@ def test_children_know_that_the_supervisor_has_crashed_when_they_are_stopped(
         supervisor.join()
     os.close(lifeline)
     assert has_ended == [True]
+
+
+def test_on_demand_modules_are_not_preloaded() -> None:
+    modules = {**MODULES, CONSOLE: "console_module"}
+    preloaded = {load.partition("=")[2] for load in loading_order(modules)}
+    assert set(modules.values()) - preloaded == {"console_module"}

@@ -1,4 +1,4 @@
-"""With which settings the nodes of a host start, and when they restart with others."""
+"""The settings that a host's nodes start with, and their restarts with new ones."""
 
 from __future__ import annotations
 
@@ -52,19 +52,19 @@ def configs(host: Host) -> NodeConfigs:
 # --- the start ---------------------------------------------------------------------------------------------
 
 
-def test_a_changed_file_counts_at_once_if_the_whole_cluster_is_here(host: Host) -> None:
+def test_an_edited_file_applies_at_once_on_a_single_host(host: Host) -> None:
     for config, number in ((host.old, 1), (host.old, 1), (host.new, 2), (host.old, 3)):
         assert begin_with(config, host.locations) == config
         assert {stored_settings(host.locations.node_dir(name)).in_force.number for name in NODES} == {number}
 
 
-def test_what_was_undone_stays_undone_when_the_file_has_not_changed_since(host: Host) -> None:
+def test_an_undo_survives_a_restart_with_an_unchanged_file(host: Host) -> None:
     begin_with(host.new, host.locations)
     host.bring_into_force(host.old, *NODES)
     assert begin_with(host.new, host.locations) == host.old
 
 
-def test_one_of_several_machines_keeps_the_settings_in_force(tmp_path: Path) -> None:
+def test_one_of_several_machines_keeps_the_active_settings(tmp_path: Path) -> None:
     host = Host(tmp_path, "n2", ("10.0.0.1", "10.0.0.2", "10.0.0.3"))
     assert begin_with(host.new, host.locations) == host.new, "each uses its own file until they agree"
     host.bring_into_force(host.old, "n2")
@@ -87,7 +87,7 @@ def test_a_machine_with_another_address_starts_with_its_file(tmp_path: Path) -> 
     )
 
 
-def test_a_wrong_address_that_comes_into_force_is_tried(tmp_path: Path) -> None:
+def test_a_wrong_address_in_the_active_settings_is_still_tried(tmp_path: Path) -> None:
     """So the node fails with it, says so, and uses the former settings."""
     hosts = "127.0.0.1", "10.0.0.2", "10.0.0.3"
     host, wrong = Host(tmp_path, "n1", hosts), Host(tmp_path, "n1", ("10.0.0.9", *hosts[1:]))
@@ -109,7 +109,7 @@ def test_a_removed_node_does_not_start(tmp_path: Path) -> None:
         begin_with(host.old, host.locations)
 
 
-def test_a_damaged_file_is_like_none(host: Host) -> None:
+def test_a_damaged_settings_file_is_ignored(host: Host) -> None:
     begin_with(host.old, host.locations)
     for text in ("", "[]", '{"in_force": {}}', '{"in_force": {"number": 3, "text": "{}"}, "file": ""}'):
         for name in NODES:
@@ -117,7 +117,7 @@ def test_a_damaged_file_is_like_none(host: Host) -> None:
         assert begin_with(host.new, host.locations) == host.new
 
 
-def test_the_file_of_a_later_release_can_have_more(host: Host) -> None:
+def test_unknown_keys_from_a_later_release_are_ignored(host: Host) -> None:
     begin_with(host.new, host.locations)
     folder = host.locations.node_dir("n1")
     known, document = stored_settings(folder), json.loads((folder / "settings").read_text())
@@ -126,7 +126,7 @@ def test_the_file_of_a_later_release_can_have_more(host: Host) -> None:
     assert stored_settings(folder) == known and known.in_force.number == 1
 
 
-def test_a_developers_settings_are_not_kept(host: Host) -> None:
+def test_dev_settings_are_not_stored(host: Host) -> None:
     open_login = replace(host.new, local=replace(host.new.local, open_login=True))
     assert begin_with(open_login, host.locations) == open_login
     assert stored_settings(host.locations.node_dir("n1")).in_force.number == 0
@@ -135,7 +135,7 @@ def test_a_developers_settings_are_not_kept(host: Host) -> None:
 # --- the turn of a node ------------------------------------------------------------------------------------
 
 
-def test_the_nodes_get_other_settings_one_by_one_and_then_the_host(host: Host, configs: NodeConfigs) -> None:
+def test_nodes_adopt_new_settings_one_by_one_and_the_host_last(host: Host, configs: NodeConfigs) -> None:
     host.bring_into_force(host.new, *NODES)
     for node in ("n2", "n1", "n3"):
         assert configs.host == host.old
@@ -162,7 +162,7 @@ def test_commands_do_not_see_a_node_that_was_removed(host: Host, configs: NodeCo
     assert [*read_settings(host.folder)] == ["n1", "n2"] and not configs.outdated
 
 
-def test_other_settings_of_the_host_wait_for_the_turn_of_each_node(host: Host, configs: NodeConfigs) -> None:
+def test_new_host_settings_wait_for_each_nodes_turn(host: Host, configs: NodeConfigs) -> None:
     debug = replace(host.old, local=replace(host.old.local, replaced=(("log.level", "info"),)))
     debug = replace(debug, log=replace(debug.log, level="debug"))
     write_settings(host.folder, dict.fromkeys(NODES, debug))
@@ -173,7 +173,9 @@ def test_other_settings_of_the_host_wait_for_the_turn_of_each_node(host: Host, c
     assert (configs.of("n1").log.level, configs.of("n1").rooms.idle_s) == ("debug", 7)
 
 
-def test_a_node_that_does_not_start_uses_the_former_settings(host: Host, configs: NodeConfigs) -> None:
+def test_a_node_that_fails_to_start_reverts_to_the_previous_settings(
+    host: Host, configs: NodeConfigs
+) -> None:
     assert not configs.revert_failed("n1"), "it has run with these"
     host.bring_into_force(host.new, "n1", "n2")
     for node in ("n1", "n2"):
@@ -185,7 +187,7 @@ def test_a_node_that_does_not_start_uses_the_former_settings(host: Host, configs
     assert configs.adopt_pending("n1") and configs.of("n1") == host.new, "another change"
 
 
-def test_wrong_files_change_nothing(host: Host, configs: NodeConfigs) -> None:
+def test_invalid_settings_files_change_nothing(host: Host, configs: NodeConfigs) -> None:
     file = host.folder / FILE
     written = json.loads(file.read_text())
     for text in ("", "[]", '{"version": 1}', json.dumps({**written, "nodes": {"n1": "{"}})):
@@ -205,7 +207,7 @@ def test_wrong_files_change_nothing(host: Host, configs: NodeConfigs) -> None:
     )
 
 
-def test_another_release_has_other_settings(host: Host, configs: NodeConfigs) -> None:
+def test_settings_files_of_other_releases(host: Host, configs: NodeConfigs) -> None:
     written = json.loads((host.folder / FILE).read_text())
     settings = json.loads(written["nodes"]["n1"])
     settings["rooms"]["further"] = settings["further"] = {"a": 1}

@@ -66,7 +66,7 @@ def test_workers_need_storage_and_their_own_gossip() -> None:
     assert found["gw-n3-0"].listen == "127.0.0.1:9003"
 
 
-def test_a_placement_is_taken_from_routes_only_when_it_is_whole() -> None:
+def test_an_incomplete_placement_is_ignored() -> None:
     def entry(group: int, replicas: list[str]) -> RouteEntry:
         return RouteEntry(group, 0, 1, 0, 0, 0, "", "", replicas, "starting", "")
 
@@ -86,14 +86,14 @@ def test_a_group_that_moves_needs_workers_on_both_sides() -> None:
     ]
 
 
-def test_a_host_has_a_process_for_metrics_if_it_has_an_address_for_it() -> None:
+def test_a_metrics_address_adds_the_metrics_process() -> None:
     config = cluster(3, node="n2")
     assert names(config, "metrics") == []
     (found,) = plan(replace(config, metrics=MetricsConfig(listen="127.0.0.1:9390")), {})[-1:]
     assert (found.name, found.node, found.listen) == ("metrics", "n2", "127.0.0.1:9390")
 
 
-def test_a_host_has_a_console_while_it_is_wanted() -> None:
+def test_a_host_has_a_console_while_one_is_requested() -> None:
     config = cluster(3, node="n2")
     assert names(config, "console") == []
     (found,) = plan(config, {}, console="127.0.0.1:9380")[-1:]

@@ -151,7 +151,7 @@ class TestStart:
         host.ready(STORAGE)
         assert (host.state(STORAGE), host.reason(STORAGE)) == ("ready", "")
 
-    def test_workers_restart_without_waiting_for_a_storage_that_was_there_once(self, running: Host) -> None:
+    def test_restarting_workers_do_not_wait_for_storage(self, running: Host) -> None:
         running.handle(Waiting(STORAGE, running.pids[STORAGE], "gone"))
         running.crash("w0")
         assert spawned(running.wait(BACKOFF_S.first)) == ["w0"]
@@ -220,7 +220,7 @@ class TestCrashes:
         (row,) = (row for row in running.tree.records() if row.name == "w0")
         assert (row.state, row.reason) == ("ready", "") and row.last_end.endswith("cannot be written")
 
-    def test_crashes_over_a_longer_time_are_no_failure(self, running: Host) -> None:
+    def test_infrequent_crashes_are_not_a_failure(self, running: Host) -> None:
         for _ in range(20):
             running.crash("w0")
             assert spawned(running.wait(CRASH_WINDOW_S / 4)) == ["w0"]
@@ -249,7 +249,7 @@ class TestCrashes:
         # What they need has been ready once; until it is ready again, they wait for it themselves.
         assert spawned(running.ready(FORK_SERVER)) == [STORAGE, "g", "w0", "w1", "gw"]
 
-    def test_exits_with_the_fork_server_are_no_crashes(self, running: Host) -> None:
+    def test_exits_with_the_fork_server_are_not_crashes(self, running: Host) -> None:
         for _ in range(4):
             running.crash(FORK_SERVER)
             running.wait(5)
@@ -268,7 +268,7 @@ class TestRequestedRestart:
         running.start("w0")
         assert (running.state("w0"), running.reason("w0")) == ("ready", "")
 
-    def test_it_is_no_crash(self, running: Host) -> None:
+    def test_it_is_not_a_crash(self, running: Host) -> None:
         for _ in range(CRASH_LIMIT - 1):
             running.crash("w0")
             running.wait(5)
@@ -365,7 +365,7 @@ class TestStop:
 
 
 class TestRestartAndPlan:
-    def test_a_restart_is_no_crash(self, running: Host) -> None:
+    def test_a_restart_is_not_a_crash(self, running: Host) -> None:
         for _ in range(10):
             assert signalled(running.handle(RestartRequested(("w0",)))) == [("w0", False)]
             assert running.crash("w0", "exit status 0") == [Spawn("w0")]
@@ -383,7 +383,7 @@ class TestRestartAndPlan:
         assert running.crash("w1") == []
         assert [record.name for record in running.tree.records()] == [one.name for one in without]
 
-    def test_a_changed_address_counts_at_the_next_start(self, running: Host) -> None:
+    def test_a_changed_address_applies_at_the_next_start(self, running: Host) -> None:
         other = replace(SPECS[-1], listen="[::1]:9000")
         assert running.handle(Replanned((*SPECS[:-1], other))) == []
         running.handle(RestartRequested(("gw",)))
@@ -494,7 +494,7 @@ def test_workers_that_wait_for_their_turn_do_not_start_after_a_stop(crowded: Hos
     assert crowded.tree.next_due() is None
 
 
-def test_the_endpoint_of_storage_is_kept_while_it_is_away(host: Host) -> None:
+def test_the_storage_endpoint_is_retained_while_it_is_down(host: Host) -> None:
     assert host.tree.last_endpoint(STORAGE) == ""
     host.handle(Start())
     host.start(FORK_SERVER)

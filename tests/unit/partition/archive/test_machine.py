@@ -93,7 +93,7 @@ def contents(write: Write) -> dict[int, bytes | None]:
     return {image.oid: image.data for image in write.images}
 
 
-def test_a_backup_collects_and_makes_no_connection() -> None:
+def test_a_backup_buffers_without_connecting() -> None:
     story = Story()
     story.add(1, image(7))
     story.now += 10
@@ -102,7 +102,7 @@ def test_a_backup_collects_and_makes_no_connection() -> None:
     assert story.state == "standby"
 
 
-def test_images_of_an_interval_leave_as_one_write() -> None:
+def test_images_of_an_interval_are_batched_into_one_write() -> None:
     story = Story()
     story.lead()
     story.add(1, image(7, b"one"), image(8))
@@ -150,7 +150,7 @@ def test_deferred_snapshots_are_written_with_the_next_change_or_when_awaited(is_
     assert contents(story.write())[7] == b"two"
 
 
-def test_the_division_of_a_group_is_written_at_once() -> None:
+def test_a_split_is_written_at_once() -> None:
     story = Story()
     story.lead()
     story.add(1, image(1))
@@ -485,7 +485,7 @@ def test_a_primary_promoted_again_requests_the_group_again() -> None:
     assert story.do(lambda machine: machine.promote(6, story.now)) == [WentBack(4)]
 
 
-def test_a_group_enters_the_round_that_postgresql_is_in() -> None:
+def test_a_group_enters_the_round_stored_in_postgresql() -> None:
     story = Story()
     story.lead()
     assert story.do(lambda machine: machine.present_round(1, story.now)) == [RoundBegan(1)]

@@ -46,7 +46,7 @@ def test_dropping_archived_images_leaves_newer_ones() -> None:
 
 
 @given(st.lists(st.tuples(st.integers(0, 5), st.binary(max_size=4) | st.none())), st.data())
-def test_merging_older_images_is_as_if_they_had_stayed(
+def test_merging_older_images_restores_the_buffer(
     changes: list[tuple[int, bytes | None]], data: st.DataObject
 ) -> None:
     cut = data.draw(st.integers(0, len(changes)))
