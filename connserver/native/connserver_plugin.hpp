@@ -138,7 +138,7 @@ class Method {
 public:
     /// The client must have one of these roles.
     Method &roles(std::vector<std::string> roles) { return roles_ = std::move(roles), *this; }
-    /// The highest rate of calls, per second and session.
+    /// Limit the calls per second and user.
     Method &rate(double hz) { return rate_hz_ = hz, *this; }
     /// For an internal method: if the named object that it is called on does not exist, create it first.
     Method &create() { return flags_ |= CS_CREATE, *this; }
