@@ -59,7 +59,7 @@ class Watch(StorageProcess):
     async def _ensure_schema(self, dsn: str) -> None:
         self.done.append("tables")
 
-    async def _in_thread(self, work: Callable[[], object]) -> None:
+    async def _run_in_thread(self, work: Callable[[], object]) -> None:
         self.done.append("check")
         if not self.checks.pop(0):
             raise StorageError("it cannot be reached")
@@ -83,13 +83,13 @@ def test_a_server_that_may_suspend_is_not_polled() -> None:
 
 
 def test_an_embedded_server_waits_for_space_on_its_disk(monkeypatch: pytest.MonkeyPatch) -> None:
-    watch, told = Watch([True] * 5), list[str]()
-    monkeypatch.setattr(watch._lifeline, "waiting", told.append)
-    monkeypatch.setattr(storage_process, "full_disk", lambda folder: "full" if len(told) == 1 else "")
+    watch, reports = Watch([True] * 5), list[str]()
+    monkeypatch.setattr(watch._lifeline, "waiting", reports.append)
+    monkeypatch.setattr(storage_process, "full_disk", lambda folder: "full" if len(reports) == 1 else "")
     server: Any = Server("initdb failed: No space left on device", "exited, and could not say why")
     assert asyncio.run(watch._start(server)) == "host=/data"
-    assert len(told) == 2
-    assert told[0].startswith("PostgreSQL cannot start, because the disk of /data is full: make room")
+    assert len(reports) == 2
+    assert reports[0].startswith("PostgreSQL cannot start, because the disk of /data is full: make room")
     server = Server("wrong version")
     with pytest.raises(StorageError, match="wrong version"):
         asyncio.run(watch._start(server))
