@@ -18,7 +18,9 @@ from msgspec import Struct
 
 from connserver.protocol.ids import ObjectId
 from connserver.protocol.model import Value
-from connserver.protocol.typed_dicts import NO_DEFAULT, members_of
+
+NO_DEFAULT: Final = object()
+"""The `default` of a TypedDict member that has none."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -254,8 +256,14 @@ def _record(record: Any, enclosing: tuple[Any, ...]) -> Type:
     if record in enclosing:
         return Unknown(record, "it contains itself: write Any for the inner one")
     enclosing = (*enclosing, record)
-    members = [
-        Member(one.name, read_annotation(one.annotation, enclosing), one.is_optional, one.default)
-        for one in members_of(record)
-    ]
+    members = []
+    # With string annotations (PEP 563), only the evaluated hints show Required and NotRequired.
+    for name, hint in typing.get_type_hints(record, include_extras=True).items():
+        qualifier = typing.get_origin(hint)
+        can_be_missing = qualifier is typing.NotRequired or (
+            name in record.__optional_keys__ and qualifier is not typing.Required
+        )
+        default = vars(record).get(name, NO_DEFAULT)  # Python does not inherit a TypedDict's defaults
+        is_optional = can_be_missing and default is NO_DEFAULT
+        members.append(Member(name, read_annotation(hint, enclosing), is_optional, default))
     return Record(record.__name__, tuple(members))

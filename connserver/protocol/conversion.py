@@ -31,6 +31,7 @@ from typing import Any, Final, TypeAlias, assert_never
 
 from connserver.limits import LARGEST_INTEGER
 from connserver.protocol.annotations import (
+    NO_DEFAULT,
     Boundable,
     Bounds,
     Choice,
@@ -46,7 +47,6 @@ from connserver.protocol.annotations import (
 )
 from connserver.protocol.ids import named_id, parse_oid
 from connserver.protocol.model import Siblings, Value, shown
-from connserver.protocol.typed_dicts import NO_DEFAULT
 
 Converter: TypeAlias = Callable[[Value], Value]
 

@@ -22,6 +22,7 @@ from msgspec import Meta, ValidationError
 from connserver.errors import ClientError
 from connserver.limits import KEY_CHARS, LARGEST_INTEGER, OBJECT_BYTES
 from connserver.protocol.annotations import (
+    NO_DEFAULT,
     Choice,
     ListOf,
     MapOf,
@@ -45,7 +46,6 @@ from connserver.protocol.model import (
 )
 from connserver.protocol.objects import copied
 from connserver.protocol.references import Ref
-from connserver.protocol.typed_dicts import NO_DEFAULT
 from partition.objects.exact_form import PACK_ERRORS, Decode, pack_exact, typed_decoder
 from partition.objects.invisible import Reading
 
