@@ -20,8 +20,8 @@ from connserver.auth.keys import matching_keys
 from connserver.config import AuthConfig
 from connserver.errors import ClientError
 from gateway.authentication import Authenticator, authenticator
+from tests.support.fake_dns import FakeDns
 from tests.support.identity_provider import IdentityProvider
-from tests.unit.connserver.fake_names import FakeNames
 
 
 @pytest.fixture
@@ -205,7 +205,7 @@ def test_a_provider_that_hangs_holds_nothing_up(
 
 
 def test_a_silent_dns_server_does_not_hold_up_the_question(monkeypatch: pytest.MonkeyPatch) -> None:
-    names = FakeNames(monkeypatch)
+    names = FakeDns(monkeypatch)
     names.held["provider.test"] = Event()
     monkeypatch.setattr(jwks, "CONNECT_TIMEOUT_S", 0.01)
     with pytest.raises(jwks.NoAnswer, match="has not answered"):

@@ -20,8 +20,8 @@ from connserver.config import (
 from connserver.runtime.process import Lifeline, ProcessOptions
 from connserver.util import resolver
 from partition.worker import Worker
+from tests.support.fake_dns import FakeDns
 from tests.support.ports import free_port
-from tests.unit.connserver.fake_names import FakeNames
 
 
 @pytest.fixture
@@ -82,7 +82,7 @@ def test_a_worker_waits_for_the_address_of_its_name(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, reasons: list[str]
 ) -> None:
     monkeypatch.setattr(resolver, "FAILED_S", 0)
-    names = FakeNames(monkeypatch)
+    names = FakeDns(monkeypatch)
 
     async def story() -> None:
         port = free_port()

@@ -17,8 +17,8 @@ from connserver.transport.driver import new_loop, open_context
 from connserver.transport.security import Keyring
 from connserver.transport.sockets import Context, Sent
 from connserver.util.resolver import Resolver
+from tests.support.fake_dns import FakeDns
 from tests.support.transport import NEW, PORTS, say, until, write
-from tests.unit.connserver.fake_names import FakeNames
 
 NAME = "n1.test"
 
@@ -32,8 +32,8 @@ def resolver(monkeypatch: pytest.MonkeyPatch) -> Resolver:
 
 
 @pytest.fixture
-def names(monkeypatch: pytest.MonkeyPatch, resolver: Resolver) -> FakeNames:
-    return FakeNames(monkeypatch)
+def names(monkeypatch: pytest.MonkeyPatch, resolver: Resolver) -> FakeDns:
+    return FakeDns(monkeypatch)
 
 
 @pytest.fixture(params=["plain", "encrypted"])
@@ -51,7 +51,7 @@ def process(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Callable
         context.destroy(linger=0)
 
 
-def test_a_socket_connects_when_its_name_is_answered(names: FakeNames) -> None:
+def test_a_socket_connects_when_its_name_is_answered(names: FakeDns) -> None:
     """Until then, the loop and all other connections work."""
     names.addresses[NAME] = ["127.0.0.1"]
     names.held[NAME] = Event()
@@ -78,7 +78,7 @@ def test_a_socket_connects_when_its_name_is_answered(names: FakeNames) -> None:
 
 
 def test_a_socket_follows_its_peer_to_another_address(
-    names: FakeNames, resolver: Resolver, process: Callable[[], Context]
+    names: FakeDns, resolver: Resolver, process: Callable[[], Context]
 ) -> None:
     client, old, new = process(), sockets.publisher(process()), sockets.publisher(process())
     port = sockets.bind(old, "tcp://127.0.0.1:*").rpartition(":")[2]
@@ -95,7 +95,7 @@ def test_a_socket_follows_its_peer_to_another_address(
 
 
 def test_a_name_is_bound_to_all_its_addresses_that_this_machine_has(
-    names: FakeNames, process: Callable[[], Context]
+    names: FakeDns, process: Callable[[], Context]
 ) -> None:
     names.addresses[NAME] = ["192.0.2.1", "127.0.0.1"]  # the first one is of no machine
     assert "127.0.0.1" in sockets.bind(sockets.router(process()), f"tcp://{NAME}:*")
@@ -110,6 +110,6 @@ def test_a_name_is_bound_to_all_its_addresses_that_this_machine_has(
         sockets.bind(sockets.router(client), f"tcp://{NAME}:*")
 
 
-def test_a_name_without_an_address_cannot_be_bound(names: FakeNames, process: Callable[[], Context]) -> None:
+def test_a_name_without_an_address_cannot_be_bound(names: FakeDns, process: Callable[[], Context]) -> None:
     with pytest.raises(ClusterError, match=r"n1\.test, cannot be found: check /etc/hosts"):
         sockets.bind(sockets.router(process()), f"tcp://{NAME}:*")

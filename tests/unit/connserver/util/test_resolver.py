@@ -14,18 +14,18 @@ import pytest
 
 from connserver.util import resolver
 from connserver.util.resolver import REFRESH_INTERVAL_S, RETRY_BACKOFF_S, LookupSchedule, Resolver
-from tests.unit.connserver.fake_names import FakeNames
+from tests.support.fake_dns import FakeDns
 
 NAME = "n1.test"
 
 
 @pytest.fixture
-def names(monkeypatch: pytest.MonkeyPatch) -> FakeNames:
+def names(monkeypatch: pytest.MonkeyPatch) -> FakeDns:
     monkeypatch.setattr(resolver, "FAILED_S", 0)
-    return FakeNames(monkeypatch)
+    return FakeDns(monkeypatch)
 
 
-def test_the_last_good_addresses_count_until_there_are_new_ones(names: FakeNames, tmp_path: Path) -> None:
+def test_the_last_good_addresses_count_until_there_are_new_ones(names: FakeDns, tmp_path: Path) -> None:
     first, other = Resolver(tmp_path), Resolver(tmp_path)
     assert first.find(NAME) == () == other.known(NAME)
     names.addresses[NAME] = ["10.0.0.1"]
@@ -37,7 +37,7 @@ def test_the_last_good_addresses_count_until_there_are_new_ones(names: FakeNames
 
 
 def test_a_silent_server_delays_only_those_who_need_its_answer(
-    names: FakeNames, monkeypatch: pytest.MonkeyPatch
+    names: FakeDns, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(resolver, "CACHED_TIMEOUT_S", 0.01)
     names.addresses = {NAME: ["10.0.0.1"], "n2.test": ["10.0.0.2"]}
@@ -67,7 +67,7 @@ asked.wait()
 
 
 def test_a_failure_counts_for_all_who_ask_at_the_same_time(
-    names: FakeNames, monkeypatch: pytest.MonkeyPatch
+    names: FakeDns, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(resolver, "FAILED_S", 60)
     asking = Resolver()
@@ -75,14 +75,14 @@ def test_a_failure_counts_for_all_who_ask_at_the_same_time(
     assert names.asked == [NAME]
 
 
-def test_a_damaged_file_is_ignored(names: FakeNames, tmp_path: Path) -> None:
+def test_a_damaged_file_is_ignored(names: FakeDns, tmp_path: Path) -> None:
     for content in (b"", b"\xff", b"10.0.0.1 n2.test"):
         (tmp_path / NAME).write_bytes(content)
         assert Resolver(tmp_path).known(NAME) == ()
 
 
 def test_of_several_addresses_the_one_that_accepts_connections_is_used(
-    names: FakeNames, monkeypatch: pytest.MonkeyPatch
+    names: FakeDns, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     silent, refusing, accepting, other = "fd00::1", "fd00::2", "10.0.0.3", "10.0.0.4"
     listening = {accepting, other}

@@ -11,7 +11,7 @@ import pytest
 from connserver.util.resolver import RESOLVER
 
 
-class FakeNames:
+class FakeDns:
     """`addresses`: by name; all others do not exist. A name in `held` is answered once its event is set."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
