@@ -1,4 +1,4 @@
-"""A resolver of the system for tests, which answers when and what the test says."""
+"""A replacement for the system's DNS resolver, whose answers and timing the test controls."""
 
 from __future__ import annotations
 

@@ -23,7 +23,7 @@ def later() -> float:
     return boot_clock_ns() / 1e9 + 100
 
 
-def test_a_lease_is_for_one_grant_and_ends(notes: tuple[RunningNote, NoteReader]) -> None:
+def test_a_lease_applies_to_one_grant_and_expires(notes: tuple[RunningNote, NoteReader]) -> None:
     worker, gossip = notes
     assert not worker.has_lease(0) and not worker.has_lease(GRANT)
     gossip.set_lease(GRANT, later())
@@ -36,7 +36,7 @@ def test_a_lease_is_for_one_grant_and_ends(notes: tuple[RunningNote, NoteReader]
     assert not worker.has_lease(GRANT)
 
 
-def test_a_gossip_process_that_starts_ends_all_leases(
+def test_a_starting_gossip_process_revokes_all_leases(
     notes: tuple[RunningNote, NoteReader], tmp_path: Path
 ) -> None:
     worker, gossip = notes
@@ -45,8 +45,8 @@ def test_a_gossip_process_that_starts_ends_all_leases(
     assert not worker.has_lease(GRANT)
 
 
-def test_what_was_running_stays_noted_after_an_exception(notes: tuple[RunningNote, NoteReader]) -> None:
-    """The worker ends then, and two such ends put the request into quarantine."""
+def test_the_running_request_stays_recorded_after_an_exception(notes: tuple[RunningNote, NoteReader]) -> None:
+    """The worker then exits, and two such exits quarantine the request."""
     note, reader = notes
     with note:
         note.enter(1, 2, 3)
@@ -57,8 +57,8 @@ def test_what_was_running_stays_noted_after_an_exception(notes: tuple[RunningNot
     assert reader.source == (1, 2, 3)
 
 
-def test_a_lease_that_is_being_written_counts_as_none(notes: tuple[RunningNote, NoteReader]) -> None:
-    """Whichever of its bytes are there already: the old grant never gets the new time."""
+def test_a_partially_written_lease_is_invalid(notes: tuple[RunningNote, NoteReader]) -> None:
+    """Whichever bytes have been written, the old grant never gets the new expiry time."""
     worker, gossip = notes
     begin, size = running._LEASE_AT, running._LEASE.size
     gossip.set_lease(GRANT, later() - 200)

@@ -63,7 +63,7 @@ def test_tables_are_queried_until_they_are_complete_and_subscribed() -> None:
     assert asking.are_complete(known(0, 1)), "also while no group is served: that will be told"
 
 
-def test_queries_become_less_frequent() -> None:
+def test_queries_back_off() -> None:
     asking = TablePolling(["n1"])
     pauses = [asking.next_delay_s() for _ in range(12)]
     assert pauses[0] == QUERY_DELAYS_S[0] and pauses[1] == 2 * pauses[0]
@@ -100,13 +100,13 @@ class Listener:
         )
 
     def question(self) -> list[bytes] | None:
-        """What the process has asked since the last time; None: nothing."""
+        """Return the next query from the process, or None if there is none."""
         return sockets.receive(self._questions)
 
     async def answered(self) -> None:
-        """Answer all questions until an answer has arrived, as a gossip process does.
+        """Answer queries as a gossip process does, until an answer arrives.
 
-        The first questions can be from a connection that is closed, and so their answers are lost.
+        The first queries can come from a closed connection, so their answers are lost.
         """
         entry = RouteEntry(0, 0, 1, 1, 1, 7, "n1", "ipc://w", [], "ready", "")
         while not self.changed.is_set():
@@ -116,7 +116,7 @@ class Listener:
             await asyncio.sleep(0.001)
 
     def close(self) -> None:
-        """Everything."""
+        """Close the feed and all sockets."""
         self.feed.close()
         self.loop.close()
         self.context.destroy(linger=0)

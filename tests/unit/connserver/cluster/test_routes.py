@@ -42,7 +42,7 @@ def test_a_nodes_own_entry_wins_over_equal_ones() -> None:
     assert table.merge(routes(entry(), sender="n2"), 12.0) == []
 
 
-def test_other_entries_count_once_a_node_is_silent() -> None:
+def test_entries_from_other_nodes_are_accepted_once_the_owner_is_silent() -> None:
     table = RouteTable("demo", 1)
     table.merge(routes(entry(), sender="n1"), 10.0)
     down = entry(state="unavailable")

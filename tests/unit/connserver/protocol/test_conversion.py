@@ -85,7 +85,7 @@ class Flag(TypedDict):
         ("x", object, "x"),
     ],
 )
-def test_converts(value: Any, annotation: Any, wanted: Any) -> None:
+def test_values_are_converted_to_the_annotated_type(value: Any, annotation: Any, wanted: Any) -> None:
     found = convert(value, annotation)
     assert found == wanted
     assert type(found) is type(wanted)

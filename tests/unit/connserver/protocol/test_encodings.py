@@ -363,7 +363,7 @@ def test_nested_list_headers_of_msgpack_allocate_little_memory() -> None:
 
 
 @pytest.mark.parametrize("encoding", list(Encoding))
-def test_levels_and_fields_are_limited_in_every_encoding(encoding: Encoding) -> None:
+def test_nesting_and_fields_are_limited_in_every_encoding(encoding: Encoding) -> None:
     limits = Limits(nesting_levels=4, fields=5)
     deep: Any = {"msg": "m", "a": [[["x"]]]}
     wide: Any = {"msg": "m", "a": dict.fromkeys("bcdef", "x")}
@@ -410,7 +410,7 @@ def test_replies_have_no_msg(encoding: Encoding) -> None:
 
 
 @pytest.mark.parametrize("encoding", [JSON, MSGPACK])
-def test_a_reply_has_the_id_of_its_request_also_if_that_was_too_large(encoding: Encoding) -> None:
+def test_a_reply_can_echo_an_out_of_range_id(encoding: Encoding) -> None:
     reply = {"msg": "ping", "id": 2**60, "status": 1, "error": "bad_message", "reason": "id: too large"}
     assert decode(encoding, encode(encoding, reply), LIMITS, require_msg=False) == reply
     for wrong in (reply, {**reply, "id": 1, "seq": 2**60}):
@@ -452,7 +452,7 @@ def test_nested_map_headers_of_msgpack_allocate_little_memory() -> None:
         (JSON, (b'{"msg":"m","a":"', b'"}'), b"%,:{"),
     ],
 )
-def test_a_long_text_costs_no_line_of_python_for_each_character(
+def test_long_strings_are_not_processed_character_by_character_in_python(
     encoding: Encoding, around: tuple[bytes, bytes], unit: bytes
 ) -> None:
     """All clients of a gateway wait while it decodes a message."""

@@ -37,7 +37,7 @@ TEXT_PING = {"msg": "ping", "id": "41"}
         b"text:5}",
     ],
 )
-def test_json(rest: bytes) -> None:
+def test_the_head_is_recovered_from_invalid_json(rest: bytes) -> None:
     for data in (b'{"msg":"ping","id":41,' + rest, b'{ "id" :\t41 , "x":{"id":7},\r\n"msg": "ping",' + rest):
         with pytest.raises(ClientError):
             decode(JSON, data, Limits())
@@ -64,7 +64,7 @@ def test_json(rest: bytes) -> None:
         (b"{", {}),
     ],
 )
-def test_json_whose_head_is_unusual(data: bytes, head: Any) -> None:
+def test_the_head_of_unusual_json(data: bytes, head: Any) -> None:
     assert read_head(JSON, data) == head
 
 
@@ -79,7 +79,7 @@ def test_json_whose_head_is_unusual(data: bytes, head: Any) -> None:
         (b"msg:%ff\nid:\xff", {}),
     ],
 )
-def test_classic(data: bytes, head: Any) -> None:
+def test_the_head_is_recovered_from_invalid_classic(data: bytes, head: Any) -> None:
     with pytest.raises(ClientError):
         decode(CLASSIC, data, Limits())
     assert read_head(CLASSIC, data) == head
@@ -98,7 +98,7 @@ def test_classic(data: bytes, head: Any) -> None:
         b'<msg id="4&#49;" method="ping"',
     ],
 )
-def test_xml(data: bytes) -> None:
+def test_the_head_is_recovered_from_invalid_xml(data: bytes) -> None:
     with pytest.raises(ClientError):
         decode(XML, data, Limits())
     assert read_head(XML, data) == (TEXT_PING if data.endswith(b">") else {})
@@ -120,14 +120,14 @@ def test_xml(data: bytes) -> None:
         (b"", {}),
     ],
 )
-def test_msgpack(data: bytes, head: Any) -> None:
+def test_the_head_is_recovered_from_invalid_msgpack(data: bytes, head: Any) -> None:
     with pytest.raises(ClientError):
         decode(MSGPACK, data, Limits())
     assert read_head(MSGPACK, data) == head
 
 
 @pytest.mark.parametrize("encoding", Encoding)
-def test_of_a_message_that_is_cut_off_no_part_of_a_value_is_taken_for_the_value(encoding: Encoding) -> None:
+def test_a_truncated_value_is_not_recovered(encoding: Encoding) -> None:
     whole = encode(encoding, {"a": {"id": 5}, "msg": "ping", "id": 4123, "b": "x"})
     head = {"msg": "ping", "id": 4123 if encoding in (JSON, MSGPACK) else "4123"}
     found = [read_head(encoding, whole[:size], is_whole=False) for size in range(len(whole) + 1)]

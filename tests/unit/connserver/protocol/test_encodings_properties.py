@@ -113,7 +113,7 @@ def has_terminator(encoding: Encoding, data: bytes) -> bool:
 @given(message=MESSAGES)
 @settings(max_examples=150)
 def test_every_value_survives_every_encoding(message: Any) -> None:
-    """By annotation in all of them; without one, too, what has a type or a mark of its own."""
+    """With an annotation, every value does. Without one, only values that are typed or marked do."""
     check_message(message, WIDE)
     annotations = {name: annotation_of(value) for name, value in message.items()}
     for encoding in Encoding:
@@ -150,7 +150,7 @@ def json_maps(draw: Any, levels: int = 3) -> str:
 
 @given(inner=json_maps())
 @settings(max_examples=200)
-def test_json_duplicates_are_refused_exactly_where_they_are(inner: str) -> None:
+def test_json_is_refused_if_and_only_if_it_has_duplicate_names(inner: str) -> None:
     duplicates = False
 
     def look(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
@@ -281,7 +281,7 @@ def test_mutated_bytes_are_refused_or_are_messages(encoding: Encoding) -> None:
 
 
 @pytest.mark.parametrize("encoding", list(Encoding))
-def test_messages_cut_short_are_refused(encoding: Encoding) -> None:
+def test_truncated_messages_are_refused(encoding: Encoding) -> None:
     for message in SEEDS:
         data = encode(encoding, message)
         for end in range(len(data)):

@@ -60,7 +60,7 @@ def test_the_ranges_of_three_groups_have_no_gaps() -> None:
     assert all(before[1] + 1 == after[0] for before, after in pairwise(ranges))
 
 
-def test_the_numbers_of_groups_say_nothing_about_their_order() -> None:
+def test_group_numbers_need_not_follow_partition_order() -> None:
     groups = Groups((0, 40_000, 20_000))
     assert [groups.partitions(group) for group in groups] == [(0, 19_999), (40_000, 65_535), (20_000, 39_999)]
     assert groups.in_order == (0, 2, 1)

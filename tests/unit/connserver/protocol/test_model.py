@@ -105,7 +105,7 @@ def test_msg_names_the_method(message: Any) -> None:
     check_message(message, LIMITS, require_msg=False)
 
 
-def test_levels_count_maps_and_lists_including_the_message() -> None:
+def test_nesting_depth_counts_maps_and_lists_including_the_message() -> None:
     limits = Limits(nesting_levels=3)
     check_message({"msg": "m", "f": nested(2)}, limits)
     with pytest.raises(ClientError, match="too many nested") as raised:
@@ -116,12 +116,12 @@ def test_levels_count_maps_and_lists_including_the_message() -> None:
         check_value(nested(4), limits)
 
 
-def test_levels_have_an_upper_limit() -> None:
+def test_nesting_depth_has_a_hard_limit() -> None:
     with pytest.raises(ClientError, match="too many nested"):
         check_message({"msg": "m", "f": nested(5_000)}, Limits(nesting_levels=1_000_000))
 
 
-def test_fields_count_per_map() -> None:
+def test_the_field_limit_applies_per_map() -> None:
     limits = Limits(fields=3)
     check_message({"msg": "m", "a": {"x": 1, "y": 2, "z": 3}, "b": [1] * 100}, limits)
     with pytest.raises(ClientError, match="4 fields; at most 3") as raised:

@@ -24,7 +24,7 @@ from connserver.protocol.names import forms_of, invisible_in, is_displayable
         "1\ufe0f\u20e3",
     ],
 )
-def test_invisible_characters_are_allowed_where_they_change_something(name: str) -> None:
+def test_invisible_characters_are_allowed_where_they_affect_rendering(name: str) -> None:
     assert is_displayable(name) and not invisible_in(name)
 
 

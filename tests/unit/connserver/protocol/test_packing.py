@@ -31,12 +31,12 @@ print(pack({"bag": ["sword"]}).hex())
 """
 
 
-def test_nothing_of_a_result_that_did_not_fit_is_in_the_next_one() -> None:
+def test_a_memory_error_does_not_corrupt_the_next_result() -> None:
     done = subprocess.run([sys.executable, "-c", AT_THE_LIMIT], capture_output=True, text=True, timeout=60)
     assert done.stdout.strip() == msgpack.packb({"bag": ["sword"]}).hex(), done.stderr
 
 
-def test_a_value_that_cannot_be_packed_leaves_nothing_either() -> None:
+def test_an_unpackable_value_does_not_corrupt_the_next_result() -> None:
     pack = reusable_packer()
     with pytest.raises(TypeError):
         pack(["text", object()])
@@ -44,7 +44,7 @@ def test_a_value_that_cannot_be_packed_leaves_nothing_either() -> None:
 
 
 @pytest.mark.parametrize("size", [0, 1, 15, 16, 65_535, 65_536])
-def test_headers_are_those_of_msgpack(size: int) -> None:
+def test_headers_match_the_msgpack_library(size: int) -> None:
     assert msgpack.packb([None] * size).startswith(array_header(size))
     assert msgpack.unpackb(array_header(size) + b"\xc0" * size) == [None] * size
     pairs = b"".join(msgpack.packb(number) + b"\xc0" for number in range(size))

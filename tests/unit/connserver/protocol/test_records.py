@@ -34,13 +34,13 @@ read_operation = record_reader(Join | Leave)
 read_place = record_reader(Place)
 
 
-def test_a_family_of_maps_is_distinguished_by_its_tag() -> None:
+def test_a_union_of_records_is_decoded_by_tag() -> None:
     assert msgpack.unpackb(pack_record(Join("lobby", [1]))) == {"op": "join", "room": "lobby", "members": [1]}
     for operation in (Join("lobby", [1, 2]), Leave("lobby")):
         assert read_operation(pack_record(operation)) == operation
 
 
-def test_fields_of_a_newer_release_are_ignored_and_those_that_an_older_one_lacks_are_filled_in() -> None:
+def test_unknown_fields_are_ignored_and_missing_fields_get_defaults() -> None:
     newer = msgpack.packb({"op": "join", "room": "lobby", "members": [1], "colour": "red"})
     assert read_operation(newer) == Join("lobby", [1])
     assert read_operation(msgpack.packb({"op": "join", "room": "lobby"})) == Join("lobby", [])
@@ -85,6 +85,6 @@ print(pack_record(Bag("sword")).hex())
 """
 
 
-def test_a_record_that_does_not_fit_into_memory_is_an_exception_and_leaves_nothing_behind() -> None:
+def test_running_out_of_memory_raises_and_does_not_corrupt_the_next_record() -> None:
     done = subprocess.run([sys.executable, "-c", AT_THE_LIMIT], capture_output=True, text=True, timeout=60)
     assert done.stdout.strip() == msgpack.packb({"text": "sword"}).hex(), (done.returncode, done.stderr)

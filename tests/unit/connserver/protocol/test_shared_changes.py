@@ -1,4 +1,4 @@
-"""Differences of shared state: a client that applies them has exactly the server's state."""
+"""Deltas of shared state: a client that applies them has exactly the server's state."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ STATES = strategies.dictionaries(NAMES, VALUES, max_size=4)
 
 
 @given(STATES, STATES)
-def test_applying_a_difference_gives_the_new_state(old: dict, new: dict) -> None:
+def test_applying_a_delta_gives_the_new_state(old: dict, new: dict) -> None:
     client, kept = copy.deepcopy(old), copy.deepcopy(new)
     change = difference(old, new)
     apply(client, copy.deepcopy(change))
@@ -31,7 +31,7 @@ def test_applying_a_difference_gives_the_new_state(old: dict, new: dict) -> None
 
 
 @given(strategies.lists(STATES, min_size=2, max_size=5))
-def test_combined_differences_have_the_effect_of_all(states: list[dict]) -> None:
+def test_a_merged_delta_has_the_effect_of_its_parts(states: list[dict]) -> None:
     combined = Combined()
     for old, new in itertools.pairwise(states):
         following = difference(old, new, splice=False)
@@ -57,14 +57,14 @@ def test_combined_differences_have_the_effect_of_all(states: list[dict]) -> None
         ({}, {"a": {"b": [1]}}, {"set": {"a": {"b": [1]}}}),
     ],
 )
-def test_a_difference_has_only_what_changed(old: dict, new: dict, change: dict) -> None:
+def test_a_delta_contains_only_what_changed(old: dict, new: dict, change: dict) -> None:
     assert difference(old, new) == change
 
 
 @pytest.mark.parametrize(
     "change", [{"gone": [[], 5, ["x", "y"]]}, {"set": 5}, {"splice": [[["n"], 0, 1, []], []]}]
 )
-def test_a_change_that_does_not_fit_changes_nothing(change: dict) -> None:
+def test_a_delta_that_does_not_match_the_state_is_ignored(change: dict) -> None:
     state = {"n": 1}
     apply(state, change)
     assert state == {"n": 1}

@@ -18,7 +18,7 @@ class Machine:
 
 
 @pytest.mark.parametrize("jump", [3_600.0, 1.0, -1.0, -3_600.0])
-def test_a_changed_system_clock_is_followed_slowly(jump: float) -> None:
+def test_the_clock_slews_after_the_system_clock_is_set(jump: float) -> None:
     machine = Machine()
     clock = SteadyClock(machine.wall, lambda: machine.steady)
     before = clock()
@@ -32,7 +32,7 @@ def test_a_changed_system_clock_is_followed_slowly(jump: float) -> None:
     assert followed * jump > 0
 
 
-def test_the_time_is_the_system_clocks_after_the_adjustment() -> None:
+def test_the_clock_converges_on_the_system_clock() -> None:
     machine = Machine()
     clock = SteadyClock(machine.wall, lambda: machine.steady)
     machine.set_by -= 1.0

@@ -46,25 +46,25 @@ def test_only_a_closed_terminal_ends_a_process(command: tuple[str, ...]) -> None
     os.close(terminal)
     os.close(output)
 
-    def said() -> str:
+    def read_line() -> str:
         line = b""
-        while not line.endswith(b"\n"):  # a line can arrive in pieces
+        while not line.endswith(b"\n"):  # a line can arrive in parts
             assert select.select([lines], [], [], 60)[0]
-            piece = os.read(lines, 1)
-            assert piece, f"the process has ended, after {line!r}"
-            line += piece
-        return said() if line.startswith(b"nohup: ") else line.decode().strip()
+            byte = os.read(lines, 1)
+            assert byte, f"the process has ended, after {line!r}"
+            line += byte
+        return read_line() if line.startswith(b"nohup: ") else line.decode().strip()
 
     try:
-        assert said() == "read again"
+        assert read_line() == "read again"
         process.send_signal(signal.SIGHUP)
-        assert said() == "read again"
+        assert read_line() == "read again"
         os.close(master)
         if command:
             process.send_signal(signal.SIGHUP)
-            assert said() == "read again"
+            assert read_line() == "read again"
         else:
-            assert said() in ("closed", "ends by itself")
+            assert read_line() in ("closed", "ends by itself")
             assert process.wait(60) == 0
     finally:
         process.kill()
@@ -102,18 +102,18 @@ class Loop:
     [((1.0,), "closed"), ((10.0,), "closed"), ((hangup.POLL_INTERVAL_S, 10.0), "read again")],
     ids=["at once", "while the loop is blocked", "long after"],
 )
-def test_only_a_signal_soon_after_the_terminal_was_closed_is_about_it(
+def test_a_signal_long_after_the_terminal_closed_is_a_reload(
     monkeypatch: pytest.MonkeyPatch, pauses: tuple[float, ...], expected: str
 ) -> None:
-    said: list[str] = []
+    events: list[str] = []
     loop = Loop()
     monkeypatch.setattr(hangup, "ends_with_terminal", lambda: True)
     monkeypatch.setattr(hangup, "has_terminal", lambda: True)
-    hangup.Hangup(loop, lambda: said.append("read again"), lambda: said.append("closed"))  # type: ignore[arg-type]
+    hangup.Hangup(loop, lambda: events.append("read again"), lambda: events.append("closed"))  # type: ignore[arg-type]
     loop.run(hangup.POLL_INTERVAL_S)
     monkeypatch.setattr(hangup, "has_terminal", lambda: False)
     for seconds in pauses:
         loop.run(seconds)
     loop.hang_up()
     loop.run(hangup.DETACH_DELAY_S)
-    assert said == [expected]
+    assert events == [expected]

@@ -169,7 +169,7 @@ run_and_exit(main)
 
 
 def exited(end: str) -> subprocess.CompletedProcess[str]:
-    """A process whose main ends like this while another thread still runs."""
+    """Run a process whose main function ends in the given way while another thread is running."""
     command = [sys.executable, "-P", "-c", PROGRAM.format(end=end)]
     return subprocess.run(command, capture_output=True, text=True, timeout=90, check=False)
 
@@ -184,7 +184,7 @@ def test_a_process_that_fails_prints_its_traceback_and_exits() -> None:
     assert done.returncode == 1 and "RuntimeError: a bug" in done.stderr
 
 
-def test_a_process_that_hangs_is_killed_and_no_later_one_with_its_pid(
+def test_a_hung_process_is_killed_unless_its_pid_was_reused(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     later: list[Callable[[], None]] = []

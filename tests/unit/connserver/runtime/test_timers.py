@@ -1,4 +1,4 @@
-"""Joined timers on a simulated loop: each action runs within its time, and the process wakes rarely."""
+"""Coalesced timers on a simulated loop: actions run within their windows, with few wake-ups."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ class Loop:
         self.now = until
 
 
-def test_actions_share_wake_ups_and_run_within_their_time() -> None:
+def test_actions_share_wake_ups_and_run_within_their_windows() -> None:
     loop = Loop()
     timers = JoinedTimers(cast(Any, loop))
     ran: dict[str, list[float]] = {"exact": [0.0], "loose": [0.0]}
@@ -65,7 +65,7 @@ def test_actions_share_wake_ups_and_run_within_their_time() -> None:
     assert loop.timers == []
 
 
-def test_an_action_whose_end_comes_before_its_beginning_runs_at_the_end_and_wakes_the_process_once() -> None:
+def test_an_action_with_an_inverted_window_runs_at_its_deadline_with_one_wake_up() -> None:
     loop = Loop()
     timers = JoinedTimers(cast(Any, loop))
     ran: list[float] = []

@@ -88,7 +88,7 @@ def test_an_incomplete_line_waits_for_its_end_or_for_another_plugin(stage: Stage
     ]
 
 
-def test_long_lines_are_cut_and_threads_do_not_mix(stage: Stage) -> None:
+def test_long_lines_are_split_and_threads_do_not_interleave(stage: Stage) -> None:
     stage.begin()
     print("here", end="")
     thread = threading.Thread(target=lambda: print("there"))

@@ -12,7 +12,7 @@ from connserver.transport.chunks import CHUNK_BYTES, Reassembler, split
 LONG = bytes(range(256)) * 1_000
 
 
-def test_chunks_of_several_senders_are_joined() -> None:
+def test_chunks_of_several_senders_are_reassembled() -> None:
     reassembler, chunks = Reassembler(), list(split(LONG))
     assert max(map(len, chunks)) <= CHUNK_BYTES
     for chunk in chunks[:-1]:
@@ -20,7 +20,7 @@ def test_chunks_of_several_senders_are_joined() -> None:
     assert reassembler.add((b"a",), chunks[-1]) == reassembler.add((b"b",), chunks[-1]) == LONG
 
 
-def test_a_message_without_all_its_chunks_is_dropped() -> None:
+def test_a_message_with_a_missing_chunk_is_dropped() -> None:
     reassembler, chunks = Reassembler(), list(split(LONG))
     for lost in (0, 1, len(chunks) - 1):
         for chunk in chunks[:lost] + chunks[lost + 1 :]:
@@ -34,13 +34,13 @@ def test_the_beginning_of_one_message_is_not_joined_with_the_end_of_another() ->
         assert reassembler.add((), chunk) is None
 
 
-def test_chunks_of_another_size_than_they_say_are_dropped() -> None:
+def test_chunks_of_the_wrong_size_are_dropped() -> None:
     head = next(split(LONG))[:9]
     for rest in (b"", b"\xff" * 8 + b"x", b"\0\0\0\0\xff\xff\xff\xffx", b"\0\0\0\0\0\1\0\0x"):
         assert Reassembler().add((), head + rest) is None
 
 
-def test_unfinished_messages_are_kept_up_to_a_size(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_buffer_of_partial_messages_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(chunks_module, "MAX_PARTIAL_BYTES", 3 * CHUNK_BYTES)
     reassembler, (first, second, *rest) = Reassembler(), split(LONG[: 3 * CHUNK_BYTES])
     for sender in (b"a", b"b", b"a", b"c", b"d"):
@@ -51,7 +51,7 @@ def test_unfinished_messages_are_kept_up_to_a_size(monkeypatch: pytest.MonkeyPat
     assert [reassembler.add((b"a",), chunk) for chunk in (second, *rest)][-1] == LONG[: 3 * CHUNK_BYTES]
 
 
-def test_a_socket_reports_what_arrives_of_a_long_message() -> None:
+def test_a_socket_reports_each_chunk_of_a_large_message() -> None:
     context = sockets.context()
     with context:
         router = sockets.router(context)

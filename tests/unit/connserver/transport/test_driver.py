@@ -199,7 +199,7 @@ class Turns:
             self.now += passes
 
     def spread(self, bursts: float, delays: int) -> None:
-        """One mark at a time, so many a delay."""
+        """Add single marks at the given rate per flush delay."""
         for _ in range(int(bursts * delays)):
             self.turn(1)
             self.now += DELAY_S / bursts - 0.00001

@@ -75,7 +75,7 @@ def test_knowing_the_public_key_of_the_cluster_is_not_enough(
     monitor.close()
 
 
-def test_the_secret_changes_while_sockets_stay_connected(process: Callable[..., Context]) -> None:
+def test_the_secret_is_rotated_while_sockets_stay_connected(process: Callable[..., Context]) -> None:
     """As in docs/several-machines.md: a file with both, a restart of the server, a file with the new one."""
     server, client = process(OLD), process(OLD)
     assert server.keyring and client.keyring
@@ -102,7 +102,9 @@ def test_the_secret_changes_while_sockets_stay_connected(process: Callable[..., 
     assert [*client.links._links[subscriber]._endpoints] == [key_pair(NEW)]
 
 
-def test_failed_handshakes_beside_a_connection_mean_nothing(process: Callable[..., Context]) -> None:
+def test_failed_handshakes_are_ignored_while_another_connection_works(
+    process: Callable[..., Context],
+) -> None:
     """While the secret is being changed, one of the two connections of a socket fails again and again."""
     client, router = process(NEW, OLD), sockets.router(process(OLD))
     _, monitor = sockets.watched_dealer(client, b"me", sockets.bind(router, PORTS))

@@ -51,7 +51,7 @@ def process(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Callable
         context.destroy(linger=0)
 
 
-def test_a_socket_connects_when_its_name_is_answered(names: FakeDns) -> None:
+def test_a_socket_connects_once_the_host_name_is_resolved(names: FakeDns) -> None:
     """Until then, the loop and all other connections work."""
     names.addresses[NAME] = ["127.0.0.1"]
     names.held[NAME] = Event()
@@ -94,9 +94,7 @@ def test_a_socket_follows_its_peer_to_another_address(
         say(source, subscriber, address.encode())
 
 
-def test_a_name_is_bound_to_all_its_addresses_that_this_machine_has(
-    names: FakeDns, process: Callable[[], Context]
-) -> None:
+def test_binding_a_name_binds_all_its_local_addresses(names: FakeDns, process: Callable[[], Context]) -> None:
     names.addresses[NAME] = ["192.0.2.1", "127.0.0.1"]  # the first one is of no machine
     assert "127.0.0.1" in sockets.bind(sockets.router(process()), f"tcp://{NAME}:*")
     names.addresses[NAME] = ["127.0.0.1", "127.0.0.2"]

@@ -40,7 +40,9 @@ def test_a_file_saved_by_any_editor_is_read(file: Path, encoding: str, ending: s
         ("\n".join(letter * 32 for letter in "abcde").encode(), "5 secrets; at most 4"),
     ],
 )
-def test_another_file_is_refused_without_showing_it(file: Path, content: bytes, words: str) -> None:
+def test_an_invalid_file_is_refused_without_revealing_its_content(
+    file: Path, content: bytes, words: str
+) -> None:
     file.write_bytes(content)
     with pytest.raises(ConfigError) as caught:
         read_secrets(file)

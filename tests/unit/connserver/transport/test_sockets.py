@@ -29,13 +29,13 @@ class Link:
         }
 
     async def open(self, up: str) -> str:
-        """To this publisher; where the subscriber connects to."""
+        """Start proxying to this publisher, and return the endpoint for the subscriber."""
         self._up = up
         server = await asyncio.start_server(self._accept, "127.0.0.1", 0)
         return f"tcp://127.0.0.1:{server.sockets[0].getsockname()[1]}"
 
     def cut(self) -> None:
-        """All connections there are; new ones work."""
+        """Silence all existing connections. New ones still work."""
         self._cut.update(self._pumps)
 
     async def _accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -121,13 +121,13 @@ def test_a_publisher_drops_a_subscriber_lost_before_its_first_heartbeat(
 
 
 def _threads() -> set[Path]:
-    """ZeroMQ's in this process."""
+    """Return the ZeroMQ threads of this process."""
     threads = Path("/proc/self/task").iterdir()
     return {thread for thread in threads if (thread / "comm").read_text().startswith("ZMQbg")}
 
 
 def _policies() -> set[int]:
-    """Of the threads of a new context."""
+    """Return the scheduling policies of a new context's threads."""
     before = _threads()
     context = sockets.context()
     router = sockets.router(context)  # they begin with the first socket, and are named when they are set up

@@ -25,7 +25,7 @@ def names(monkeypatch: pytest.MonkeyPatch) -> FakeDns:
     return FakeDns(monkeypatch)
 
 
-def test_the_last_good_addresses_count_until_there_are_new_ones(names: FakeDns, tmp_path: Path) -> None:
+def test_cached_addresses_are_used_until_a_lookup_succeeds(names: FakeDns, tmp_path: Path) -> None:
     first, other = Resolver(tmp_path), Resolver(tmp_path)
     assert first.find(NAME) == () == other.known(NAME)
     names.addresses[NAME] = ["10.0.0.1"]
@@ -36,7 +36,7 @@ def test_the_last_good_addresses_count_until_there_are_new_ones(names: FakeDns, 
     assert other.find(NAME) == ("10.0.0.2",) == first.known(NAME)
 
 
-def test_a_silent_server_delays_only_those_who_need_its_answer(
+def test_an_unresponsive_server_blocks_only_callers_without_cached_addresses(
     names: FakeDns, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(resolver, "CACHED_TIMEOUT_S", 0.01)
@@ -66,9 +66,7 @@ asked.wait()
     subprocess.run([sys.executable, "-c", program], check=True, timeout=60)
 
 
-def test_a_failure_counts_for_all_who_ask_at_the_same_time(
-    names: FakeDns, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_failed_lookup_is_cached_briefly(names: FakeDns, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(resolver, "FAILED_S", 60)
     asking = Resolver()
     assert asking.find(NAME) == () == asking.find(NAME)
@@ -107,7 +105,7 @@ def test_of_several_addresses_the_one_that_accepts_connections_is_used(
     assert sorted(asking.known(NAME)) == sorted(names.addresses[NAME])
 
 
-def test_a_host_that_is_away_is_looked_up_ever_more_rarely() -> None:
+def test_lookups_of_an_unreachable_host_back_off() -> None:
     schedule = LookupSchedule()
     times = [now for now in range(1_000, 1_600) if schedule.connecting(now)]
     gaps = [later - earlier for earlier, later in pairwise(times)]
@@ -128,7 +126,7 @@ def test_the_processes_of_a_machine_refresh_a_name_together() -> None:
     assert other.tick(1_002 + REFRESH_INTERVAL_S, 1_000 + REFRESH_INTERVAL_S, is_known=False)
 
 
-def test_all_addresses_are_those_that_the_machine_can_have(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_wildcard_address_depends_on_ipv6_support(monkeypatch: pytest.MonkeyPatch) -> None:
     assert Resolver().own_address("::") == "::"
 
     def refuse(family: int, kind: int) -> None:

@@ -79,6 +79,6 @@ def test_other_encodings_and_lookalikes_are_named(tmp_path: Path) -> None:
 
 
 @pytest.mark.skipif(not shutil.which("git") or not Path(".git").exists(), reason="not a clone")
-def test_a_clone_on_windows_keeps_the_line_ends_of_scripts() -> None:
+def test_a_clone_on_windows_keeps_the_line_endings_of_scripts() -> None:
     done = subprocess.run(["git", "check-attr", "eol", "cs"], capture_output=True, text=True, check=True)
     assert done.stdout == "cs: eol: lf\n"
