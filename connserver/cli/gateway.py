@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 
 from connserver.admin.client import listens
+from connserver.admin.polling import until
 from connserver.cli.find import admin, load
 from connserver.cli.output import console, echo, json_option, print_json, table
-from connserver.cli.waiting import until
 from connserver.errors import ClusterError
 
 if TYPE_CHECKING:

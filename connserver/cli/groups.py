@@ -19,10 +19,11 @@ from typing import Any, Final
 import click
 
 from connserver.admin.client import Admin
+from connserver.admin.polling import until
 from connserver.cli.find import admin, load
 from connserver.cli.group_ports import described, next_ports, refuse_blocked_ports
 from connserver.cli.output import echo, json_option, print_json
-from connserver.cli.waiting import confirm, until
+from connserver.cli.waiting import confirm
 from connserver.cluster.feature_levels import Level
 from connserver.errors import OUTCOME_UNKNOWN, PREPARED, TRY_AGAIN, ClusterError
 from connserver.protocol.ids import Groups

@@ -10,8 +10,8 @@ from __future__ import annotations
 import json
 import re
 import sys
-from collections.abc import Iterable, Sequence
-from typing import TYPE_CHECKING, Any, Final
+from collections.abc import Callable, Iterable, Sequence
+from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
 
 import click
 
@@ -29,6 +29,10 @@ BAD: Final = frozenset({"failed", "dead", "down", "unavailable", "critical", "re
 _CONTROLS: Final = re.compile("[\x00-\x08\x0b-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069\ud800-\udfff]")
 """Control characters, line separators, marks that reverse what follows, and broken characters. Not joiners,
 which many scripts and emoji need."""
+
+RecordT = TypeVar("RecordT")
+Column: TypeAlias = tuple[str, Callable[[RecordT], object]]
+"""The title of a table column, and a function that returns its cell for a record."""
 
 json_option = click.option("--json", "as_json", is_flag=True, help="Print machine-readable JSON.")
 
@@ -169,3 +173,11 @@ def table(columns: Sequence[str], rows: Iterable[Sequence[Any]], *, title: str =
             *[styled(str(cell)) if name == "state" else words(on_one_line(cell)) for name, cell in cells]
         )
     return made
+
+
+def record_table(
+    columns: Sequence[Column[RecordT]], records: Iterable[RecordT], *, title: str = ""
+) -> RenderableType:
+    """Return a `table` with one row for each record."""
+    rows = ([cell(record) for _, cell in columns] for record in records)
+    return table([name for name, _ in columns], rows, title=title)

@@ -17,9 +17,10 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from connserver.admin.client import FAILOVER_TIMEOUT_S, Admin
+from connserver.admin.polling import until
 from connserver.cli.find import load
 from connserver.cli.output import ChangingText, console, echo, json_option, print_json, table
-from connserver.cli.waiting import at_terminal, until
+from connserver.cli.waiting import at_terminal
 from connserver.errors import OUTCOME_UNKNOWN, TRY_AGAIN, ClusterError
 
 if TYPE_CHECKING:

@@ -3,24 +3,46 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any, Final
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Final
 
 import click
 
 from connserver.admin.client import Admin
+from connserver.admin.status import describe_move, format_view
 from connserver.cli.find import admin
-from connserver.cli.output import console, echo, json_option, print_json, table, words
+from connserver.cli.output import Column, console, echo, json_option, print_json, record_table, table, words
 from connserver.cli.screen import as_typed
+from connserver.cluster.admin_api.status import (
+    Alert,
+    FindRoute,
+    GatewayStatus,
+    GetStatus,
+    GetStatusSummary,
+    GroupStatus,
+    ListRoutes,
+    NodeStatus,
+    ProcessStatus,
+    ReplicaStatus,
+    Route,
+    Status,
+)
 from connserver.errors import ClusterError
 from connserver.supervisor.events import LAST_LINE
 
 if TYPE_CHECKING:
     from rich.console import RenderableType
 
-WATCH_S: Final = 1.0
-FROM_OUTSIDE: Final = ("killed by SIGKILL", "killed by SIGTERM")
+WATCH_INTERVAL_S: Final = 1.0
+EXTERNAL_KILLS: Final = ("killed by SIGKILL", "killed by SIGTERM")
 """Exits that are not caused by the process itself."""
+ALERT_STYLES: Final = {"critical": "bold red", "warning": "yellow"}
+REPLICA_STATES: Final = {
+    "unknown": "no report",
+    "blank": "being formed",
+    "forming": "being formed",
+    "view_change": "changing view",
+}
 
 
 @click.command("status")
@@ -44,14 +66,14 @@ def status_command(context: click.Context, watch: bool, as_json: bool) -> None:
     """
     with admin(context) as cluster:
         if as_json:
-            print_json(cluster.ask("status"), pretty=not watch)
+            print_json(cluster.call(GetStatusSummary()), pretty=not watch)
             while watch:
-                time.sleep(WATCH_S)
-                print_json(cluster.ask("status"), pretty=False)
+                time.sleep(WATCH_INTERVAL_S)
+                print_json(cluster.call(GetStatusSummary()), pretty=False)
         elif watch:
             _watch(cluster)
         else:
-            console().print(_report(cluster.ask("status", verbose=True)))
+            console().print(_report(cluster.call(GetStatus())))
 
 
 def _watch(cluster: Admin) -> None:
@@ -60,164 +82,137 @@ def _watch(cluster: Admin) -> None:
     with Live(console=console(), auto_refresh=False, screen=True) as live:
         while True:
             try:
-                shown = _report(cluster.ask("status", verbose=True))
+                report = _report(cluster.call(GetStatus()))
             except ClusterError as error:
-                shown = words(f"{error}\ntrying again …", style="yellow")
-            live.update(shown, refresh=True)
-            time.sleep(WATCH_S)
+                report = words(f"{error}\ntrying again …", style="yellow")
+            live.update(report, refresh=True)
+            time.sleep(WATCH_INTERVAL_S)
 
 
-def _report(status: Mapping[str, Any]) -> RenderableType:
+def _report(status: Status) -> RenderableType:
     from rich.console import Group
 
-    storage = status["storage"]
-    line = f"storage {storage['state']}, {storage['lag_ops']} operations not archived yet"
-    line += f": {storage['error']}" if storage.get("error") else ""
-    parts: list[RenderableType] = [
-        words(f"cluster {status['cluster']}", style="bold"),
-        words(line),
-        *_alerts(status["alerts"]),
+    storage = status.storage
+    storage_error = f": {storage.error}" if storage.error else ""
+    return Group(
+        words(f"cluster {status.cluster}", style="bold"),
+        words(f"storage {storage.state}, {storage.lag_ops} operations not archived yet{storage_error}"),
+        *([_alert_line(alert) for alert in status.alerts] or [words("no alerts", style="green")]),
         words(),
-        _nodes(status["nodes"]),
+        _node_table(status.nodes),
         words(),
-        _processes(status["processes"]),
+        _process_table(status.processes),
         words(),
-        _gateways(status["gateways"]),
+        _gateway_table(status.gateways),
         words(),
-        _groups(status["groups"]),
-    ]
-    return Group(*parts)
-
-
-def _nodes(nodes: list[dict[str, Any]]) -> RenderableType:
-    rows = [(node["name"], node["state"], node["incarnation"], node.get("version", "")) for node in nodes]
-    used = 4 if len({row[3] for row in rows}) > 1 else 3  # during an upgrade
-    return table(("node", "state", "incarnation", "version")[:used], [row[:used] for row in rows])
-
-
-def _alerts(alerts: list[dict[str, Any]]) -> list[RenderableType]:
-
-    if not alerts:
-        return [words("no alerts", style="green")]
-    styles = {"critical": "bold red", "warning": "yellow"}
-    return [
-        words(
-            f"{alert['severity']} since {alert['since']}, {alert['about']}, {alert['name']}: "
-            f"{as_typed(alert['text'])}",
-            style=style,
-        )
-        for alert in alerts
-        for style in [styles.get(alert["severity"], "")]
-    ]
-
-
-def _processes(processes: list[dict[str, Any]]) -> RenderableType:
-    columns = ("node", "process", "pid", "state", "restarts", "endpoint", "reason")
-    rows = [
-        (
-            row["node"],
-            row["name"],
-            row["pid"] or "",
-            row["state"],
-            row["restarts"] or "",
-            row["endpoint"].rsplit("/", 1)[-1] if row["endpoint"].startswith("ipc:") else row["endpoint"],
-            _about_process(row),
-        )
-        for row in processes
-    ]
-    # Columns such as restarts and reason are usually empty and then left out, for narrow terminals.
-    used = [number for number in range(len(columns)) if number < 4 or any(row[number] for row in rows)]
-    return table([columns[number] for number in used], [[row[number] for number in used] for row in rows])
-
-
-def _about_process(row: Mapping[str, Any]) -> str:
-    """What the process waits for, or the reason of its last crash."""
-    crash = row.get("last_end", "")
-    if crash.startswith(FROM_OUTSIDE):
-        crash = crash.partition(LAST_LINE)[0]  # the log does not explain such an exit
-    return row.get("reason") or (f"restarted after: {crash}" if crash else "")
-
-
-def _gateways(gateways: list[dict[str, Any]]) -> RenderableType:
-    return table(
-        ("gateway", "node", "clients", "messages/s"),
-        [
-            (row["endpoint"], row["node"], row["clients"], f"{row.get('messages_per_s', 0):.0f}")
-            for row in gateways
-        ],
+        _group_table(status.groups),
+        *(words(line, style="yellow") for group in status.groups for line in _group_problems(group)),
+        *(words(describe_move(group)) for group in status.groups if group.moving_to),
     )
 
 
-def _groups(groups: list[dict[str, Any]]) -> RenderableType:
-    from rich.console import Group
+def _alert_line(alert: Alert) -> RenderableType:
+    line = f"{alert.severity} since {alert.since}, {alert.about}, {alert.name}: {as_typed(alert.text)}"
+    return words(line, style=ALERT_STYLES.get(alert.severity, ""))
 
-    columns = ("group", "partitions", "state", "view", "node", "replica", "commit", "lag", "archived")
-    rows = [row for group in groups for row in _group_rows(group)]
-    problems = [words(line, style="yellow") for group in groups for line in _problems(group)]
-    moves = [
-        words(f"group {group['id']} moves to {' '.join(group['moving_to'])}: {group['move']}")
-        for group in groups
-        if group.get("moving_to")
+
+def _node_table(nodes: Sequence[NodeStatus]) -> RenderableType:
+    columns: list[Column[NodeStatus]] = [
+        ("node", lambda node: node.name),
+        ("state", lambda node: node.state),
+        ("incarnation", lambda node: node.incarnation),
     ]
-    return Group(table(columns, rows), *problems, *moves)
+    if len({node.version for node in nodes}) > 1:  # during an upgrade
+        columns.append(("version", lambda node: node.version))
+    return record_table(columns, nodes)
 
 
-def _problems(group: Mapping[str, Any]) -> list[str]:
-    """Why a group is not served, and the problems of its replicas."""
-    reason = group.get("reason", "")
-    lines = [f"group {group['id']} is {group['state']}: {reason}"] if reason else []
-    for member in group["members"]:
-        if member["problem"] and member["problem"] not in reason:
-            lines.append(f"group {group['id']} on {member['node']}: {member['problem']}")
+def _process_table(processes: Sequence[ProcessStatus]) -> RenderableType:
+    columns: list[Column[ProcessStatus]] = [
+        ("node", lambda process: process.node),
+        ("process", lambda process: process.name),
+        ("pid", lambda process: process.pid or ""),
+        ("state", lambda process: process.state),
+    ]
+    # Empty optional columns are left out, so that the table fits narrow terminals.
+    optional: list[Column[ProcessStatus]] = [
+        ("restarts", lambda process: process.restarts or ""),
+        ("endpoint", _short_endpoint),
+        ("reason", _process_reason),
+    ]
+    columns += [(title, cell) for title, cell in optional if any(map(cell, processes))]
+    return record_table(columns, processes)
+
+
+def _short_endpoint(process: ProcessStatus) -> str:
+    return process.endpoint.rsplit("/", 1)[-1] if process.endpoint.startswith("ipc:") else process.endpoint
+
+
+def _process_reason(process: ProcessStatus) -> str:
+    """Return what the process is waiting for, or else why it last crashed."""
+    crash = process.last_end
+    if crash.startswith(EXTERNAL_KILLS):
+        crash = crash.partition(LAST_LINE)[0]  # the log does not explain such an exit
+    return process.reason or (f"restarted after: {crash}" if crash else "")
+
+
+def _gateway_table(gateways: Sequence[GatewayStatus]) -> RenderableType:
+    columns: list[Column[GatewayStatus]] = [
+        ("gateway", lambda gateway: gateway.endpoint),
+        ("node", lambda gateway: gateway.node),
+        ("clients", lambda gateway: gateway.clients),
+        ("messages/s", lambda gateway: f"{gateway.messages_per_s:.0f}"),
+    ]
+    return record_table(columns, gateways)
+
+
+def _group_table(groups: Sequence[GroupStatus]) -> RenderableType:
+    """Return a table with a row for each replica. Only a group's first row fills the group's columns."""
+    group_columns: list[Column[GroupStatus]] = [
+        ("group", lambda group: group.id),
+        ("partitions", _partitions),
+        ("state", lambda group: group.state),
+        ("view", lambda group: format_view(group.view)),
+    ]
+    rows = []
+    for group in groups:
+        replicas = [_replica_cells(group, replica) for replica in group.members]
+        first, *others = replicas or [["none yet", "", group.commit, "", group.archived]]
+        rows.append([*(cell(group) for _, cell in group_columns), *first])
+        rows += [[*[""] * len(group_columns), *cells] for cells in others]
+    titles = [title for title, _ in group_columns]
+    return table([*titles, "node", "replica", "commit", "lag", "archived"], rows)
+
+
+def _replica_cells(group: GroupStatus, replica: ReplicaStatus) -> list[object]:
+    is_primary = group.state == "ready" and replica.node == group.primary and replica.status == "normal"
+    numbers = (replica.commit, replica.lag, group.archived if is_primary else replica.archived)
+    state = _replica_state(group, replica)
+    return [replica.node, state, *("" if number is None else number for number in numbers)]
+
+
+def _replica_state(group: GroupStatus, replica: ReplicaStatus) -> str:
+    """Describe a replica's role and lag or, if its group is not served, how much of the log it has."""
+    if replica.status != "normal":
+        return REPLICA_STATES.get(replica.status, replica.status)
+    if group.state != "ready":
+        return f"has the log up to op {replica.head}"
+    backup = f"behind by {replica.lag} ops" if replica.lag else "up to date"
+    state = "primary" if replica.node == group.primary else backup
+    return state if replica.ready else f"{state}, no worker ready"
+
+
+def _group_problems(group: GroupStatus) -> list[str]:
+    """Return why a group is not served, and problems of its replicas that the reason does not include."""
+    lines = [f"group {group.id} is {group.state}: {group.reason}"] if group.reason else []
+    for replica in group.members:
+        if replica.problem and replica.problem not in group.reason:
+            lines.append(f"group {group.id} on {replica.node}: {replica.problem}")
     return lines
 
 
-def _group_rows(group: Mapping[str, Any]) -> list[tuple[Any, ...]]:
-    """A row for each replica of a group; the first also has what belongs to the whole group."""
-    partitions = f"{group['first_partition']}–{group['last_partition']}"
-    head = (group["id"], partitions, group.get("state", ""), shown_view(group["view"]))
-    members = group["members"]
-    if not members:
-        return [(*head, "none yet", "", group["commit"], "", group["archived"])]
-    rows = []
-    for number, member in enumerate(members):
-        served = group.get("state", "ready") == "ready"
-        leads = served and member["node"] == group["primary"] and member["status"] == "normal"
-        known = [_shown(member[name]) for name in ("commit", "lag")]
-        archived = group["archived"] if leads else _shown(member["archived"])
-        state = replica_state(member, leads=leads, served=served)
-        rows.append((*(head if not number else ("", "", "", "")), member["node"], state, *known, archived))
-    return rows
-
-
-def shown_view(view: int) -> int | str:
-    """A view for people: its number, after the number of the group's moves if there were any."""
-    moves, number = view >> 32, view & 0xFFFFFFFF
-    return f"{moves}.{number}" if moves else number
-
-
-def _shown(number: int | None) -> str:
-    return "" if number is None else str(number)
-
-
-REPLICA_STATES: Final = {
-    "unknown": "no report",
-    "blank": "being formed",
-    "forming": "being formed",
-    "view_change": "changing view",
-    "recovering": "recovering",
-}
-
-
-def replica_state(member: Mapping[str, Any], *, leads: bool, served: bool) -> str:
-    """The state of a replica for people; if its group is not served, how much of the log it has."""
-    if member["status"] != "normal":
-        return REPLICA_STATES.get(member["status"], str(member["status"]))
-    if not served:
-        return f"has the log up to op {member['head']}"
-    backup = f"behind by {member['lag']} ops" if member["lag"] else "up to date"
-    state = "primary" if leads else backup
-    return state if member["ready"] else f"{state}, no worker ready"
+def _partitions(group: GroupStatus | Route) -> str:
+    return f"{group.first_partition}–{group.last_partition}"
 
 
 @click.command("routes")
@@ -231,26 +226,22 @@ def routes_command(context: click.Context, as_json: bool) -> None:
       cs-cluster routes
     """
     with admin(context) as cluster:
-        answer = cluster.ask("routes")
+        routing_table = cluster.call(ListRoutes())
     if as_json:
-        print_json(answer)
+        print_json(routing_table)
         return
-    columns = ("group", "partitions", "state", "node", "view", "grant", "endpoint", "replicas", "reason")
-    rows = [
-        (
-            row["group"],
-            f"{row['first_partition']}–{row['last_partition']}",
-            row["state"],
-            row["node"] or "none yet",
-            shown_view(row["view"]),
-            row["grant"],
-            row["endpoint"].rsplit("/", 1)[-1],
-            " ".join(row["replicas"]),
-            row["reason"],
-        )
-        for row in answer["routes"]
+    columns: list[Column[Route]] = [
+        ("group", lambda route: route.group),
+        ("partitions", _partitions),
+        ("state", lambda route: route.state),
+        ("node", lambda route: route.node or "none yet"),
+        ("view", lambda route: format_view(route.view)),
+        ("grant", lambda route: route.grant),
+        ("endpoint", lambda route: route.endpoint.rsplit("/", 1)[-1]),
+        ("replicas", lambda route: " ".join(route.replicas)),
+        ("reason", lambda route: route.reason),
     ]
-    console().print(table(columns, rows))
+    console().print(record_table(columns, routing_table.routes))
 
 
 @click.command("route")
@@ -267,20 +258,16 @@ def route_command(context: click.Context, target: str, as_json: bool) -> None:
       cs-cluster route 4242
     """
     with admin(context) as cluster:
-        answer = cluster.ask("route", target=target)
+        route = cluster.call(FindRoute(target=target))
     if as_json:
-        print_json(answer)
+        print_json(route)
         return
-    primary = answer["primary"]
-    lines = [
-        f"object     {answer['oid']}" if answer["oid"] else "",
-        f"partition  {answer['partition']}",
-        f"group      {answer['group']}, view {shown_view(answer['view'])}, {answer['state']}"
-        + (f": {answer['reason']}" if answer["reason"] else ""),
-        f"primary    {primary['node']} at {primary['endpoint']}"
-        if primary["node"]
-        else "primary    none yet",
-        f"replicas   {' '.join(answer['replicas'])}",
-        f"gateways   {' '.join(gateway['endpoint'] for gateway in answer['gateways'])}",
-    ]
-    echo("\n".join(line for line in lines if line))
+    reason = f": {route.reason}" if route.reason else ""
+    primary = f"{route.primary.node} at {route.primary.endpoint}" if route.primary.node else "none yet"
+    if route.oid:
+        echo(f"object     {route.oid}")
+    echo(f"partition  {route.partition}")
+    echo(f"group      {route.group}, view {format_view(route.view)}, {route.state}{reason}")
+    echo(f"primary    {primary}")
+    echo(f"replicas   {' '.join(route.replicas)}")
+    echo(f"gateways   {' '.join(gateway.endpoint for gateway in route.gateways)}")

@@ -9,10 +9,8 @@ import msgspec
 
 from connserver.admin.operations import Group, Limit, Name
 from connserver.cli.console.caller import Answer, Caller
-from connserver.cli.console.jobs import Job
 from connserver.cli.console.measures import methods_of, node_usage
 from connserver.cli.host.deletions import room_deletions
-from connserver.errors import ClusterError
 
 DRILL_S: Final = 60
 """Longest drill, because its whole course is sent to the page once a second."""
@@ -34,28 +32,6 @@ def resources(caller: Caller) -> Answer:
 def method_list(caller: Caller) -> Answer:
     with caller.world() as world:
         return {"methods": methods_of(world.usage())}
-
-
-def failover(caller: Caller, group: Group, to: Name | None = None) -> Answer:
-    from connserver.cli.repair.failover import check_target, hand_off
-
-    with caller.cluster() as cluster:
-        move = hand_off(cluster, group, to)
-    check_target(move, to)
-    return move
-
-
-def balance(caller: Caller) -> Answer:
-    from connserver.cli.repair.failover import balance
-
-    def work(job: Job) -> Answer:
-        with caller.cluster() as cluster:
-            done = balance(cluster, job.say)
-        if done["failed"]:
-            raise ClusterError("; ".join(done["failed"]))
-        return done
-
-    return caller.start("balance", work)
 
 
 def backup(caller: Caller, file: Name) -> Answer:

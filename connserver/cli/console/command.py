@@ -7,10 +7,10 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
+from connserver.admin.polling import until
 from connserver.admin.roles import login_name
 from connserver.cli.find import admin, load
 from connserver.cli.output import echo, json_option, open_page, print_json
-from connserver.cli.waiting import until
 from connserver.errors import ClusterError
 from connserver.protocol.names import user_name_problem
 

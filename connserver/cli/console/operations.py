@@ -121,8 +121,6 @@ _LOCAL: Final = (
     _local("plugin.detach", OPERATOR, on_cluster.plugin_detach, harms=True),
     _local("plugin.release", OPERATOR, on_cluster.plugin_release),
     _local("call.retry", OPERATOR, on_world.call_retry),
-    _local("failover", OPERATOR, on_cluster.failover, harms=True),
-    _local("balance", OPERATOR, on_cluster.balance, harms=True),
     _local("backup", OPERATOR, on_cluster.backup),
     _local("drill", OPERATOR, on_cluster.drill, harms=True),
 )

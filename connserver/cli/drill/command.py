@@ -18,10 +18,11 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 
 from connserver.admin.client import Admin
+from connserver.admin.polling import until
 from connserver.cli.find import load
 from connserver.cli.output import echo, json_option, print_json
 from connserver.cli.tokens import guest_tokens
-from connserver.cli.waiting import confirm, until
+from connserver.cli.waiting import confirm
 from connserver.errors import ClusterError
 from connserver.protocol.ids import Groups
 from connserver.system import runs_here

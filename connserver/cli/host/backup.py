@@ -16,13 +16,13 @@ from typing import IO, TYPE_CHECKING, Any, Final
 import click
 
 from connserver.admin.client import Admin
+from connserver.admin.polling import until
 from connserver.cli.find import load
 from connserver.cli.host.backup_target import backup_path, replaced_bytes
 from connserver.cli.host.database import database_of_stopped, is_running
 from connserver.cli.host.kept_state import database_problem
 from connserver.cli.output import ChangingText, echo, json_option, megabytes, print_json
 from connserver.cli.output_files import replacing
-from connserver.cli.waiting import until
 from connserver.errors import ClusterError, ConnServerError
 
 if TYPE_CHECKING:

@@ -9,10 +9,10 @@ import sys
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
+from connserver.admin.status import wait_until_listed
 from connserver.cli.host.outlook import Outlook
 from connserver.cli.output import echo, print_json
 from connserver.cli.screen import Screen, command, show_table
-from connserver.cli.waiting import until_shown
 from connserver.cluster.messages import ProcessRecord
 from connserver.errors import ClusterError
 from connserver.protocol.records import asdict
@@ -64,7 +64,7 @@ class Detached:
                 elif "up" in document:
                     outlook = Outlook(tuple(document.get("waits", ())), tuple(document.get("refused", ())))
                     records = _records(document["up"])
-                    until_shown(self._config, locations, records)
+                    wait_until_listed(self._config, locations, records)
                     return self._up(records, outlook)
                 else:
                     stopped = f"{self._config.cluster.name} was stopped during its start"

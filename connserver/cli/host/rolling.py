@@ -7,8 +7,8 @@ from collections.abc import Callable, Collection, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
 from connserver.admin.client import Admin
-from connserver.cli.repair.failover import hand_off
-from connserver.cli.waiting import until
+from connserver.admin.failover import hand_off
+from connserver.admin.polling import until
 from connserver.errors import ClusterError
 from connserver.runtime.process import ENTRY_MODULES
 

@@ -21,7 +21,8 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from msgspec.structs import asdict
 
-from connserver.cli.waiting import route_of, until
+from connserver.admin.polling import until
+from connserver.admin.status import route_of
 from connserver.errors import OUTCOME_UNKNOWN, TRY_AGAIN, ClusterError, PluginLoadError
 from connserver.limits import ADMIN_PLUGIN_MS
 from connserver.plugin.invisible_fields import InvisibleField, merged
@@ -160,7 +161,7 @@ def _retrying(cluster: Admin, group: int, request: Callable[[], T]) -> T:
 
 def _wait_for(cluster: Admin, group: int) -> None:
     """Wait until the group is served, at most FAILOVER_S."""
-    until(lambda: route_of(cluster, group)["state"] == "ready", FAILOVER_S)
+    until(lambda: route_of(cluster, group).state == "ready", FAILOVER_S)
 
 
 def _unchanged(error: ClusterError, where: str) -> ClusterError:
@@ -366,15 +367,15 @@ def _check(cluster: Admin, change: Change, group: int, checked: set[str]) -> Map
     """
     _wait_for(cluster, group)
     route = route_of(cluster, group)
-    if route["state"] != "ready":
-        raise ClusterError(f"group {group} is {route['state']}: {route['reason']}; nothing was changed")
+    if route.state != "ready":
+        raise ClusterError(f"group {group} is {route.state}: {route.reason}; nothing was changed")
     alive = {row["name"] for row in cluster.ask("status")["nodes"] if row["state"] == "alive"}
-    backups = [node for node in route["replicas"] if node != route["node"] and node in alive - checked]
+    backups = [node for node in route.replicas if node != route.node and node in alive - checked]
     # With the revision, a backup that has not applied the last change yet asks for another try.
     arguments = {**change.arguments(), "revision": _read_plugins(cluster, group)["revision"]}
     check = functools.partial(cluster.ask_within, REPLY_S, "replica.plugin.check", group=group, **arguments)
     plan: Mapping[str, Any] = {}
-    for node in [*backups, route["node"]]:
+    for node in [*backups, route.node]:
         try:
             plan = _retrying(cluster, group, functools.partial(check, node=node))
         except ClusterError as error:

@@ -10,8 +10,8 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
+from connserver.admin.polling import until
 from connserver.cli.repair.recovery import Choice
-from connserver.cli.waiting import until
 from connserver.errors import ClusterError
 
 if TYPE_CHECKING:

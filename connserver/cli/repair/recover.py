@@ -13,12 +13,14 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
+from connserver.admin.polling import until
+from connserver.admin.status import route_of
 from connserver.cli.find import admin, load
 from connserver.cli.host.deletions import counting
 from connserver.cli.output import counted, echo, json_option, print_json
 from connserver.cli.repair.common_moment import common_moment
 from connserver.cli.repair.recovery import ASKS_FOR_RECOVER, Archive, Choice, Holding, choose
-from connserver.cli.waiting import confirm, route_of, until
+from connserver.cli.waiting import confirm
 from connserver.errors import ClusterError, StorageError
 
 if TYPE_CHECKING:
@@ -208,7 +210,7 @@ def _take_archive(
 
 def _reachable(cluster: Admin, group: int) -> list[str]:
     states = {row["name"]: row["state"] for row in cluster.ask("status")["nodes"]}
-    return [name for name in route_of(cluster, group)["replicas"] if states.get(name) in LIVING]
+    return [name for name in route_of(cluster, group).replicas if states.get(name) in LIVING]
 
 
 def _choose(
@@ -222,7 +224,7 @@ def _choose(
     states = {row["name"]: row["state"] for row in status["nodes"]}
     found = []
     for group in groups or range(len(status["groups"])):
-        replicas = route_of(cluster, group)["replicas"]
+        replicas = route_of(cluster, group).replicas
         served = status["groups"][group]["state"] == "ready"
         if not groups and served and not is_foreign:
             continue
@@ -357,13 +359,13 @@ def _served(cluster: Admin, group: int) -> str:
 
     def ready() -> str | None:
         row = route_of(cluster, group)
-        return str(row["node"]) if row["state"] == "ready" else None
+        return str(row.node) if row.state == "ready" else None
 
     node = until(ready, SERVED_S)
     if node is None:
         row = route_of(cluster, group)
         raise ClusterError(
-            f"the new era of group {group} has begun, but it is {row['state']} after {SERVED_S:g} s: "
-            f"{row['reason']}; see `cs-cluster status`"
+            f"the new era of group {group} has begun, but it is {row.state} after {SERVED_S:g} s: "
+            f"{row.reason}; see `cs-cluster status`"
         )
     return node

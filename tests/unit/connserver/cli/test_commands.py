@@ -1,4 +1,4 @@
-"""failover, balance, recover and status with a fake cluster: the requests that they send and their output."""
+"""failover, balance and recover with a fake cluster: the requests that they send and their output."""
 
 from __future__ import annotations
 
@@ -9,20 +9,22 @@ from typing import Any
 import pytest
 from click.testing import CliRunner, Result
 
+from connserver.admin import failover, polling
 from connserver.cli import group, waiting
-from connserver.cli.repair import failover, recover
-from connserver.cli.status import _about_process, _group_rows, _problems, _processes, _report, replica_state
+from connserver.cli.repair import recover
+from connserver.cluster.admin_api.base import to_document
 from connserver.errors import ClusterError
+from tests.support.admin import FakeAdmin
+from tests.support.status import NODES, cluster_status, group_status, node_status, route
 
-NODES = ("n1", "n2", "n3")
 
-
-class FakeCluster:
+class FakeCluster(FakeAdmin):
     """Three groups with their primary on n1. `on`: functions that answer commands instead of this class."""
 
     def __init__(self) -> None:
+        super().__init__()
         self.asked: list[tuple[str, dict[str, Any]]] = []
-        self.routes = [route(number) for number in range(3)]
+        self.routes = [to_document(route(number)) for number in range(3)]
         self.holdings = {name: holding(name) for name in NODES}
         self.states = dict.fromkeys(NODES, "alive")
         self.archive: dict[str, Any] = {
@@ -31,21 +33,18 @@ class FakeCluster:
         self.world: dict[str, Any] = {"state": "known", "cut": [], "complete_at": "", "behind_s": 0.0}
         self.on: dict[str, Callable[..., Any]] = {}
 
-    def __enter__(self) -> FakeCluster:
-        return self
-
-    def __exit__(self, *exception: object) -> None:
-        pass
-
-    def ask(self, command: str, **arguments: Any) -> Any:
+    def answer(self, command: str, arguments: dict[str, Any]) -> object:
         self.asked.append((command, arguments))
+        if command == "failover":
+            self.on[command](**arguments)
+            return {"group": arguments["group"], "from": "n1", "view": 0}
         if command in self.on:
             return self.on[command](**arguments)
         if command == "routes":
-            return {"routes": [dict(row) for row in self.routes]}
+            return {"routes": self.routes, "version": 1}
         if command == "status":
-            groups = [{"id": row["group"], "state": row["state"]} for row in self.routes]
-            return {"nodes": [{"name": n, "state": s} for n, s in self.states.items()], "groups": groups}
+            groups = [group_status(row["group"], state=row["state"]) for row in self.routes]
+            return cluster_status(nodes=[node_status(*node) for node in self.states.items()], groups=groups)
         if command == "recover.world":
             return self.world
         assert command == "recover.look", command
@@ -58,11 +57,6 @@ class FakeCluster:
         self.routes[number] |= {"node": node, "view": self.routes[number]["view"] + 1, "state": "ready"}
 
 
-def route(number: int) -> dict[str, Any]:
-    names = {"group": number, "node": "n1", "replicas": list(NODES), "state": "ready", "reason": ""}
-    return {**names, "era": 1, "view": 0}
-
-
 def holding(node: str, status: str = "normal") -> dict[str, Any]:
     able = status in ("normal", "view_change")
     numbers = {"era": 1, "view": 4, "log_view": 3 if able else -1, "head": 100 * able, "commit": 95 * able}
@@ -72,13 +66,13 @@ def holding(node: str, status: str = "normal") -> dict[str, Any]:
 @pytest.fixture
 def cluster(monkeypatch: pytest.MonkeyPatch) -> FakeCluster:
     made = FakeCluster()
-    for module in (failover, recover):
-        monkeypatch.setattr(module, "admin", lambda context: made)
-    monkeypatch.setattr(failover, "HANDOFF_S", 0.1)
+    for module in ("failover", "repair.recover"):
+        monkeypatch.setattr(f"connserver.cli.{module}.admin", lambda context: made)
+    monkeypatch.setattr(failover, "HANDOFF_TIMEOUT_S", 0.1)
     monkeypatch.setattr(recover, "ARCHIVE_S", 0.1)
     monkeypatch.setattr(recover, "ENDED_S", 0.1)
     monkeypatch.setattr(recover, "SERVED_S", 0.1)
-    monkeypatch.setattr(waiting, "POLL_S", 0.001)
+    monkeypatch.setattr(polling, "POLL_INTERVAL_S", 0.001)
     return made
 
 
@@ -102,8 +96,10 @@ class TestFailover:
 
     def test_a_move_to_another_node_than_requested_is_an_error(self, cluster: FakeCluster) -> None:
         cluster.on["failover"] = lambda group, to: cluster.move(group, "n3")
-        error = run("failover", "0", "--to", "n2").exception
-        assert isinstance(error, ClusterError) and "went to n3, not to n2" in str(error)
+        result = run("failover", "0", "--to", "n2")
+        assert isinstance(result.exception, ClusterError) and "went to n3, not to n2" in str(result.exception)
+        assert result.output.startswith("group 0: n1 → n3 in ")
+        assert cluster.audited == [("failover", {"group": 0, "to": "n2"}, str(result.exception))]
 
     def test_a_move_that_does_not_complete_is_an_error(self, cluster: FakeCluster) -> None:
         cluster.on["failover"] = lambda group: cluster.move(group, "n1")
@@ -150,6 +146,7 @@ class TestBalance:
         done = run("balance")
         assert isinstance(done.exception, ClusterError) and "not in step" in str(done.exception)
         assert done.output.count("n1 → n2") == 2
+        assert json.loads(run("balance", "--json").output)["failed"] == ["n2 is not in step"]
 
     def test_a_group_that_is_not_served_is_an_error(self, cluster: FakeCluster) -> None:
         cluster.routes[1] |= {"state": "unavailable", "reason": "n2 is dead", "replicas": []}
@@ -169,7 +166,7 @@ class TestRecover:
         cluster.routes[1] |= {"state": "unavailable", "reason": "two disks were lost"}
         cluster.holdings |= {name: holding(name, "recovering") for name in ("n1", "n2")}
 
-        def begin(group: int, node: str, archive: bool, above: list[int]) -> dict[str, Any]:
+        def begin(group: int, node: str, archive: bool, above: list[int], roster: object) -> dict[str, Any]:
             cluster.move(group, node)
             return {"group": group, "node": node, "era": above[0] + 1}
 
@@ -181,7 +178,9 @@ class TestRecover:
         assert done.exit_code == 0, (done.output, done.exception)
         assert "group 1 from the log of n3: everything up to op 100 is kept" in done.output
         assert done.output.endswith("group 1 is in era 2, with its primary on n3\n")
-        assert lost.told("recover.begin") == [{"group": 1, "node": "n3", "archive": False, "above": [1, 4]}]
+        assert lost.told("recover.begin") == [
+            {"group": 1, "node": "n3", "archive": False, "above": [1, 4], "roster": [1, 0, [*NODES]]}
+        ]
 
     def test_an_isolated_node_recovers_nothing(self, lost: FakeCluster) -> None:
         lost.states |= dict.fromkeys(("n2", "n3"), "unreachable")
@@ -335,123 +334,3 @@ class TestRecover:
         self, cluster: FakeCluster, arguments: list[str]
     ) -> None:
         assert run("recover", *arguments).exit_code == 2
-
-
-def member(node: str, status: str = "normal", **more: Any) -> dict[str, Any]:
-    row = {"node": node, "status": status, "commit": 7, "head": 9, "lag": 0, "archived": 5}
-    return {**row, "ready": True, "problem": "", **more}
-
-
-class TestStatus:
-    GROUP: dict[str, Any] = {  # noqa: RUF012
-        "id": 2,
-        "first_partition": 0,
-        "last_partition": 65535,
-        "view": 4,
-        "state": "ready",
-        "primary": "n1",
-        "commit": 7,
-        "archived": 6,
-        "reason": "",
-        "members": [
-            member("n1"),
-            member("n2", lag=3),
-            member("n3", "unknown", commit=None, lag=None, archived=None),
-        ],
-    }
-
-    def test_values_of_the_whole_group_are_only_in_its_first_row(self) -> None:
-        assert _group_rows(self.GROUP) == [
-            (2, "0–65535", "ready", 4, "n1", "primary", "7", "0", 6),
-            ("", "", "", "", "n2", "behind by 3 ops", "7", "3", "5"),
-            ("", "", "", "", "n3", "no report", "", "", ""),
-        ]
-
-    def test_a_group_without_a_placement_has_a_row(self) -> None:
-        assert len(_group_rows({**self.GROUP, "members": []})) == 1
-
-    @pytest.mark.parametrize(
-        ("row", "leads", "served", "state"),
-        [
-            (member("n1"), True, True, "primary"),
-            (member("n1", ready=False), True, True, "primary, no worker ready"),
-            (member("n1"), False, True, "up to date"),
-            (member("n1", lag=2, ready=False), False, True, "behind by 2 ops, no worker ready"),
-            (member("n1"), False, False, "has the log up to op 9"),
-            (member("n1", "view_change"), False, True, "changing view"),
-            (member("n1", "recovering"), False, False, "recovering"),
-            (member("n1", "blank"), False, False, "being formed"),
-            (member("n1", "strange"), False, True, "strange"),
-        ],
-    )
-    def test_states_of_replicas(self, row: dict[str, Any], leads: bool, served: bool, state: str) -> None:
-        assert replica_state(row, leads=leads, served=served) == state
-
-    def test_why_a_group_is_not_served_is_shown_once(self) -> None:
-        problem = "two replicas lost their disks"
-        sick = {**self.GROUP, "state": "unavailable", "reason": f"n2: {problem}"}
-        sick["members"] = [member("n2", "recovering", problem=problem), member("n3", problem="it is full")]
-        assert _problems(sick) == [
-            f"group 2 is unavailable: n2: {problem}",
-            "group 2 on n3: it is full",
-        ]
-        assert _problems(self.GROUP) == []
-
-    @pytest.mark.parametrize(
-        ("row", "words"),
-        [
-            ({"reason": "", "last_end": ""}, ""),
-            ({"reason": "loading", "last_end": "exit status 1"}, "loading"),
-            (
-                {"reason": "", "last_end": "killed by SIGKILL; last log line: event=link.opened"},
-                "restarted after: killed by SIGKILL",
-            ),
-            (
-                {"reason": "", "last_end": "exit status 1; last log line: no room"},
-                "restarted after: exit status 1; last log line: no room",
-            ),
-        ],
-    )
-    def test_for_a_process_killed_from_outside_the_last_log_line_is_left_out(
-        self, row: dict[str, str], words: str
-    ) -> None:
-        assert _about_process(row) == words
-
-    @pytest.mark.parametrize(("restarts", "reason"), [(0, ""), (2, "loading")])
-    def test_restarts_and_reasons_have_a_column_when_there_are_any(self, restarts: int, reason: str) -> None:
-        from rich.console import Console
-
-        row = {"node": "n1", "name": "w-n1-0", "pid": 7, "state": "ready", "endpoint": "ipc:///run/w.sock"}
-        console = Console(width=60)
-        with console.capture() as shown:
-            console.print(_processes([{**row, "restarts": restarts, "reason": reason}]))
-        head, line = shown.get().splitlines()
-        assert ("restarts" in head, "reason" in head) == (bool(restarts), bool(reason))
-        assert line.split() == [
-            "n1",
-            "w-n1-0",
-            "7",
-            "ready",
-            *([str(restarts)] * bool(restarts)),
-            "w.sock",
-            *reason.split(),
-        ]
-
-    def test_four_groups_fit_on_a_screen(self) -> None:
-        from rich.console import Console
-
-        status = {
-            "cluster": "demo",
-            "nodes": [],
-            "processes": [],
-            "gateways": [],
-            "groups": [{**self.GROUP, "id": number} for number in range(4)],
-            "storage": {"state": "ok", "lag_ops": 0},
-            "alerts": [],
-        }
-        console = Console(width=100)
-        with console.capture() as shown:
-            console.print(_report(status))
-        lines = shown.get().splitlines()
-        assert sum("behind by 3 ops" in line for line in lines) == 4, lines
-        assert len(lines) < 30

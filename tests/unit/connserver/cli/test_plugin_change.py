@@ -16,11 +16,14 @@ from connserver.cli.plugins import commands
 from connserver.cli.plugins.change import Change, apply, follow_files, groups_of, package_of
 from connserver.cli.plugins.differing import differing
 from connserver.cli.plugins.folders import reload_of
+from connserver.cluster.admin_api.base import to_document
+from connserver.cluster.admin_api.status import ListRoutes, RoutingTable
 from connserver.config import ClusterConfig
 from connserver.errors import OUTCOME_UNKNOWN, OUTCOME_UNKNOWN_CHECK_FIRST, TRY_AGAIN, ClusterError
 from connserver.plugin.invisible_fields import InvisibleField
 from connserver.protocol.ids import Groups, even_groups
 from tests.support.plugin_folders import plugin_folder
+from tests.support.status import route
 
 NODES = ("n1", "n2", "n3")
 
@@ -62,12 +65,10 @@ class Cluster:
             return {"nodes": [{"name": n, "state": "dead" if n in self.dead else "alive"} for n in NODES]}
         assert command == "routes"
         leaders = NODES[: len(self.groups)]
-        return {
-            "routes": [
-                {"group": group, "node": node, "state": "ready", "reason": "", "replicas": list(NODES)}
-                for group, node in enumerate(leaders)
-            ]
-        }
+        return to_document(RoutingTable([route(n, node=node) for n, node in enumerate(leaders)], version=1))
+
+    def call(self, request: ListRoutes) -> Any:
+        return request.parse_result(self.ask(request.command.name))
 
     def ask_within(self, timeout_s: float, command: str, /, **arguments: Any) -> Any:
         group = arguments["group"]

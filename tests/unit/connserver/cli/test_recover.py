@@ -9,15 +9,22 @@ import pytest
 from connserver.cli.repair import recover
 from connserver.cli.repair.recovery import Choice
 from connserver.errors import ClusterError
+from tests.support.admin import FakeAdmin
+from tests.support.status import route
 
 
-class Cluster:
+class Cluster(FakeAdmin):
     """Answers as gossip does; group 0 cannot begin, group 1 is not served again."""
 
-    def ask(self, command: str, **arguments: Any) -> dict[str, Any]:
+    def answer(self, command: str, arguments: dict[str, Any]) -> object:
         if command == "routes":
             states = ("unavailable", "starting", "ready")
-            return {"routes": [{"state": state, "node": "n2", "reason": "it loads"} for state in states]}
+            return {
+                "routes": [
+                    route(n, state=state, node="n2", reason="it loads") for n, state in enumerate(states)
+                ],
+                "version": 1,
+            }
         if command == "status":
             return {"groups": [{"since": [1, group], "replicas": ["n2"]} for group in range(3)]}
         assert command == "recover.begin" and arguments["roster"] == [1, arguments["group"], ["n2"]]
@@ -36,16 +43,16 @@ def test_an_error_of_one_group_does_not_stop_the_others(monkeypatch: pytest.Monk
     assert "group 1 has begun" in failures[1] and len(failures) == 2
 
 
-class Moved:
+class Moved(FakeAdmin):
     """Group 0 was on n1, which has no replica of it any more. n3 is to have it, and n2 has nothing to do with
     it."""
 
-    def ask(self, command: str, **arguments: Any) -> dict[str, Any]:
+    def answer(self, command: str, arguments: dict[str, Any]) -> object:
         if command == "status":
             nodes = [{"name": name, "state": "alive"} for name in ("n1", "n2", "n3")]
             return {"nodes": nodes, "groups": [{"state": "unavailable"}]}
         if command == "routes":
-            return {"routes": [{"replicas": ["n1"]}]}
+            return {"routes": [route(0, replicas=["n1"])], "version": 1}
         assert command == "recover.look"
         if arguments["node"] != "n3":
             raise ClusterError(f"{arguments['node']} has no replica of group 0 yet")

@@ -9,24 +9,27 @@ from typing import Any
 
 import pytest
 
-from connserver.cli import waiting
+from connserver.admin import polling
 from connserver.cli.host import rolling
 from connserver.cli.host.rolling import Rollout
 from connserver.config import ClusterConfig, LocalConfig, Locations, NodeConfig
 from connserver.errors import ClusterError
+from tests.support.admin import FakeAdmin
+from tests.support.status import route
 
 NODES = ("n1", "n2", "n3")
 OLD = ClusterConfig(nodes=tuple(NodeConfig(name=name) for name in NODES))
 NEW = replace(OLD, rooms=replace(OLD.rooms, idle_s=7))
 
 
-class Host:
+class Host(FakeAdmin):
     """Three nodes with a worker each, and one group that n1 leads. A node restarts when its settings change.
 
     `on_restart` can change what `status` shows of it then. `steps`: what happened, in order.
     """
 
     def __init__(self) -> None:
+        super().__init__()
         self.workers = {name: {"state": "ready", "reason": "", "restarts": 0, "pid": 1} for name in NODES}
         self.alerts: list[dict[str, str]] = []
         self.leader = "n1"
@@ -36,36 +39,19 @@ class Host:
     def __call__(self, config: ClusterConfig, locations: Locations) -> Host:
         return self
 
-    def __enter__(self) -> Host:
-        return self
-
-    def __exit__(self, *exception: object) -> None:
-        pass
-
     def restart(self, node: str) -> None:
         """Restart a node."""
         self.steps.append(f"{node} restarts")
         self.workers[node]["restarts"] += 1  # type: ignore[operator]
         self.on_restart(node)
 
-    def ask_within(self, timeout_s: float, command: str, **arguments: Any) -> Any:
-        return self.ask(command, **arguments)
-
-    def ask(self, command: str, **arguments: Any) -> Any:
-        route = {
-            "group": 0,
-            "node": self.leader,
-            "replicas": [*NODES],
-            "state": "ready",
-            "reason": "",
-            "view": 1,
-        }
+    def answer(self, command: str, arguments: dict[str, Any]) -> object:
         if command == "routes":
-            return {"routes": [route]}
+            return {"routes": [route(0, node=self.leader)], "version": 1}
         if command == "failover":
             self.leader = arguments.get("to") or next(name for name in NODES if name != self.leader)
             self.steps.append(f"{self.leader} leads")
-            return {}
+            return {"group": 0, "from": "n1", "view": 1}
         assert command == "status"
         members = [{"node": n, "ready": self.workers[n]["state"] == "ready", "problem": ""} for n in NODES]
         return {
@@ -82,7 +68,7 @@ class Host:
 def host(monkeypatch: pytest.MonkeyPatch) -> Host:
     made = Host()
     monkeypatch.setattr(rolling, "Admin", made)
-    monkeypatch.setattr(waiting, "POLL_S", 0.001)
+    monkeypatch.setattr(polling, "POLL_INTERVAL_S", 0.001)
     for name in ("READY_S", "STOP_S", "BACK_S", "POLL_INTERVAL_S"):
         monkeypatch.setattr(rolling, name, 0.001)
     return made

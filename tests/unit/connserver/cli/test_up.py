@@ -5,7 +5,6 @@ from __future__ import annotations
 import socket
 import subprocess
 import sys
-from contextlib import ExitStack
 from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
@@ -23,7 +22,6 @@ from connserver.cli.host.outside import (
 )
 from connserver.cli.host.taken_ports import refuse_taken_endpoints
 from connserver.cli.screen import SLOW_S, Screen
-from connserver.cli.waiting import until_shown
 from connserver.cluster.messages import ProcessRecord
 from connserver.config import (
     AuthConfig,
@@ -36,7 +34,6 @@ from connserver.config import (
     StorageConfig,
 )
 from connserver.errors import ClusterError
-from connserver.protocol.records import asdict
 from connserver.runtime import free_space
 from tests.support.ports import free_ports
 
@@ -82,27 +79,6 @@ def status(
 )
 def test_the_outlook_follows_from_status(given: dict[str, Any], expected: Outlook) -> None:
     assert read_outlook(given, {"n1"}) == expected
-
-
-def test_a_start_ends_when_every_node_shows_what_it_has_started(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A gateway reports to one gossip process, and the others learn it later."""
-    roles = {"g-n1": "gossip", "g-n2": "gossip", "gw-n1-0": "gateway"}
-    table = [ProcessRecord(name[-2:], role, name, 1, "ready", 0, "", "") for name, role in roles.items()]
-    asked: list[str] = []
-
-    class Admin(ExitStack):
-        def __init__(self, config: ClusterConfig, locations: object) -> None:
-            super().__init__()
-            self.node = config.local.node
-
-        def ask_within(self, timeout_s: float, command: str, *, verbose: bool) -> dict[str, Any]:
-            asked.append(f"{self.node} {command}")
-            gateways = [{"name": "gw-n1-0"}] if asked.count(asked[-1]) == 3 else []
-            return {"processes": [asdict(row) for row in table], "gateways": gateways}
-
-    monkeypatch.setattr("connserver.admin.client.Admin", Admin)
-    until_shown(ClusterConfig(), None, table)
-    assert asked == ["n1 status"] * 3 + ["n2 status"] * 3
 
 
 def test_the_state_of_a_renamed_node_is_named(tmp_path: Path) -> None:

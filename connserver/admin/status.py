@@ -1,0 +1,82 @@
+"""Questions about the cluster's status and routing table that several operations ask."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from connserver.admin.client import Admin
+from connserver.admin.polling import until
+from connserver.cluster.admin_api.status import GetStatus, GroupStatus, ListRoutes, Route, Status
+from connserver.errors import ClusterError
+
+if TYPE_CHECKING:
+    from connserver.cluster.messages import ProcessRecord
+    from connserver.config import ClusterConfig, Locations
+
+LIVE_STATES: Final = ("alive", "suspect")
+LISTED_TIMEOUT_S: Final = 3.0
+"""Gateways report once a second, so a process that is not listed by then will not be."""
+
+
+def route_of(admin: Admin, group: int) -> Route:
+    """Return a group's row of the routing table. Raises ClusterError if the group does not exist."""
+    routes = admin.call(ListRoutes()).routes
+    if not 0 <= group < len(routes):
+        raise ClusterError(f"there is no partition group {group}; the groups are 0 to {len(routes) - 1}")
+    return routes[group]
+
+
+def live_nodes(status: Status) -> list[str]:
+    """Return the names of the nodes that are alive or only suspected."""
+    return [node.name for node in status.nodes if node.state in LIVE_STATES]
+
+
+def format_view(view: int) -> str:
+    """Format a view number. The number of reconfigurations precedes it, if there were any."""
+    reconfigurations, number = view >> 32, view & 0xFFFFFFFF
+    return f"{reconfigurations}.{number}" if reconfigurations else str(number)
+
+
+def describe_move(group: GroupStatus) -> str:
+    """Describe where a moving group goes, and what the move is waiting for."""
+    return f"group {group.id} moves to {' '.join(group.moving_to)}: {group.move}"
+
+
+def current_move(status: Status) -> str | None:
+    """Describe the move that is in progress, if there is one."""
+    return next((describe_move(group) for group in status.groups if group.moving_to), None)
+
+
+def refuse_lost_groups(status: Status, names: Collection[str]) -> None:
+    """Raise ClusterError if a node list `names` omits a live replica of a group, or most of its replicas."""
+    live = set(live_nodes(status))
+    for group in status.groups:
+        missing = [name for name in group.replicas if name not in names]
+        if live.intersection(missing) or 2 * len(missing) > max(1, len(group.replicas)):
+            raise ClusterError(
+                f"{missing[0]} has group {group.id}, and cluster.toml does not name it. Nothing is changed. "
+                "If the file is outdated, copy the current one or repeat `cs-cluster node add` here. To "
+                f"remove the node, run `cs-cluster node remove {missing[0]}`, which moves its groups first"
+            )
+
+
+def wait_until_listed(config: ClusterConfig, locations: Locations, started: Sequence[ProcessRecord]) -> None:
+    """Wait until the status lists the processes that have started, whichever node of this host answers."""
+    ready = [process for process in started if process.state == "ready"]
+    processes = {(process.name, process.pid, process.state) for process in ready}
+    gateways = {process.name for process in ready if process.role == "gateway"}
+
+    def are_listed(admin: Admin) -> bool:
+        status = admin.call(GetStatus(), timeout_s=LISTED_TIMEOUT_S)
+        listed = {(process.name, process.pid, process.state) for process in status.processes}
+        return gateways <= {gateway.name for gateway in status.gateways} and processes <= listed
+
+    with suppress(ClusterError):  # a gossip process may have failed since it started
+        for node in [process.node for process in ready if process.role == "gossip"]:
+            only_node = replace(config, local=replace(config.local, node=node))
+            with Admin(only_node, locations) as admin:
+                until(partial(are_listed, admin), LISTED_TIMEOUT_S)
