@@ -52,6 +52,7 @@ from gossip.workers.replication import (
     SendToProcess,
     WatchProcesses,
 )
+from tests.support import alert_coverage
 from tests.unit.gossip.mesh_host import Host, HostLogs
 from tests.unit.gossip.model_worker import ModelWorker
 
@@ -329,7 +330,9 @@ class Mesh:
 
     def alerts(self, name: str) -> list[str]:
         """The texts of a node's alerts."""
-        return [row["text"] for row in self.result(name, "status")["alerts"]]
+        status = self.result(name, "status")
+        alert_coverage.observe(status)
+        return [row["text"] for row in status["alerts"]]
 
     def payloads(self, name: str, group: int) -> list[bytes]:
         """The committed payloads in a node's log."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Callable
 from typing import Any
+from unittest.mock import ANY
 
 import pytest
 from click.testing import CliRunner, Result
@@ -91,8 +92,7 @@ class TestFailover:
     def test_to_a_node_as_json(self, cluster: FakeCluster) -> None:
         cluster.on["failover"] = lambda group, to: cluster.move(group, to)
         answer = json.loads(run("failover", "0", "--to", "n2", "--json").output)
-        assert answer.pop("took_ms") >= 0
-        assert answer == {"group": 0, "from": "n1", "to": "n2", "view": 1}
+        assert answer == {"group": 0, "from": "n1", "to": "n2", "view": 1, "took_ms": ANY}
 
     def test_a_move_to_another_node_than_requested_is_an_error(self, cluster: FakeCluster) -> None:
         cluster.on["failover"] = lambda group, to: cluster.move(group, "n3")

@@ -166,6 +166,12 @@ def test_what_a_dead_node_said_of_the_storage_is_no_alert(mesh: Mesh) -> None:
     assert [text for text in mesh.alerts("n1") if "are not archived" in text] == []
 
 
+def test_an_archive_that_stays_behind_is_an_alert(mesh: Mesh) -> None:
+    mesh.report("n1", b"worker:0:10000", 20, 17, storage="behind", storage_error="group 2 is not archived")
+    mesh.run(1.5)
+    assert any(text.startswith("Group 2 is not archived. A backup of") for text in mesh.alerts("n2"))
+
+
 def test_a_supervisor_can_report_that_storage_is_down(mesh: Mesh) -> None:
     mesh.local("n1", b"supervisor:9", ProcessTable("host", [], {"state": "down", "error": "no disk"}))
     mesh.run(0.3)
