@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import shlex
+import subprocess
+import sys
 from collections import Counter
 from collections.abc import Callable
 
@@ -9,6 +12,7 @@ from tests.simulation import mutations, runner, upgrades
 from tests.simulation.runner import Outcome
 from tests.simulation.whole import mutations_of_rounds as _  # noqa: F401  (enters all into the table)
 from tests.simulation.whole import runner as whole
+from tests.support.source_tree import ROOT
 
 CORE, WHOLE, BOTH, UPGRADE = "core", "whole", "both", "upgrade"
 EVERY = 3
@@ -68,3 +72,10 @@ def check_seeds(
 def worlds_of(mutation: str) -> str:
     """The kind of world in which a bug shows."""
     return mutations.MUTATIONS[mutation].worlds
+
+
+def replayed(command: str) -> str:
+    """Run a command that `replay` has returned, and return the trace hash that it prints."""
+    arguments = [sys.executable, *shlex.split(command)]
+    done = subprocess.run(arguments, cwd=ROOT, capture_output=True, text=True, check=True)
+    return done.stdout.split()[-1]

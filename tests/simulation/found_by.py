@@ -112,3 +112,10 @@ SEEDS: dict[str, int] = {
     "timer_not_logged": 5,
     "worker_kept": 25,
 }
+
+
+RANDOM_ONLY = (
+    "worker_kept", "no_dedup", "errors_without_barrier", "replies_before_commit", "archives_uncommitted",
+    "archive_not_fenced",
+)  # fmt: skip
+"""Bugs of the models around the core that need no directed trace, because a few seeds detect them."""

@@ -7,12 +7,7 @@ from collections.abc import Callable
 import pytest
 
 from tests.simulation import mutations, traces
-
-RANDOM_ONLY = (
-    "worker_kept", "no_dedup", "errors_without_barrier", "replies_before_commit", "archives_uncommitted",
-    "archive_not_fenced",
-)  # fmt: skip
-"""Bugs of the models around the core that any few seeds show (`test_simulation`)."""
+from tests.simulation.found_by import RANDOM_ONLY
 
 
 @pytest.mark.parametrize("trace", traces.TRACES, ids=lambda trace: trace.__name__)

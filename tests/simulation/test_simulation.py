@@ -2,20 +2,16 @@
 
 from __future__ import annotations
 
-import shlex
-import subprocess
-import sys
 from functools import cache
-from pathlib import Path
 
 import pytest
 
 from tests.simulation import batches, found_by, mutations, runner
-from tests.simulation.test_directed import RANDOM_ONLY
+from tests.simulation.batches import replayed
+from tests.simulation.found_by import RANDOM_ONLY
 
 pytestmark = pytest.mark.slow
 
-ROOT = Path(__file__).resolve().parents[2]
 SEEDS = 30
 MOST = 90
 """Seeds within which everything in MINIMA has to be reached."""
@@ -38,13 +34,6 @@ def test_the_printed_command_runs_the_same_trace() -> None:
     assert batches.world_of(seed, batches.BOTH) == batches.WHOLE
     assert replayed(batches.replay(seed, batches.CORE)) == run_once(seed).trace_hash
     assert run_once(seed).trace_hash != run_once(other).trace_hash
-
-
-def replayed(command: str) -> str:
-    """The trace hash that a printed command shows."""
-    arguments = [sys.executable, *shlex.split(command)]
-    done = subprocess.run(arguments, cwd=ROOT, capture_output=True, text=True, check=True)
-    return done.stdout.split()[-1]
 
 
 @pytest.mark.parametrize("name", [*RANDOM_ONLY, "own_log"])

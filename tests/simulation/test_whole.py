@@ -12,7 +12,7 @@ from functools import cache
 import pytest
 
 from tests.simulation import batches, found_by, mutations, traces
-from tests.simulation.test_simulation import replayed
+from tests.simulation.batches import replayed
 from tests.simulation.whole import directed, runner
 
 SEEDS = 6

@@ -13,7 +13,7 @@ from connserver.protocol.ids import GroupId
 from gossip.admin.replica_commands import replica_commands
 from gossip.consensus.protocol import ConfigId, Status
 from gossip.consensus.replica import ReplicaStatus
-from tests.unit.gossip.admin.test_replica_status import NAMES, cluster_state, row
+from tests.support.cluster_state import NAMES, cluster_state, row
 
 REPLICA = ReplicaStatus(
     group=GroupId(0),

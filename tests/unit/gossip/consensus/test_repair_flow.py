@@ -12,7 +12,7 @@ from gossip.consensus.replica_state import ReplicaTiming
 from gossip.consensus.wire import Decoder, Encoder
 from tests.simulation.directed import formed
 from tests.simulation.stage import GROUP, NAMES
-from tests.unit.gossip.consensus.test_replica_rules import entry, inject
+from tests.support.replica_messages import entry, inject
 
 
 def test_the_answers_of_one_turn_fit_into_a_message() -> None:

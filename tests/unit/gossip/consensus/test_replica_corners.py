@@ -19,7 +19,7 @@ from gossip.consensus.replica_state import ReplicaTiming
 from gossip.wal.encoding import SEGMENT_HEADER_BYTES
 from tests.simulation.directed import formed
 from tests.simulation.stage import GROUP, NAMES, Stage
-from tests.unit.gossip.consensus.test_replica_rules import arrived, inject
+from tests.support.replica_messages import arrived, inject
 
 # --- what must outlive the machine ---
 

@@ -27,7 +27,7 @@ from gossip.wal.encoding import restore
 from tests.simulation.directed import formed
 from tests.simulation.directed_eras import two_disks_lost
 from tests.simulation.stage import GROUP, NAMES, Stage
-from tests.unit.gossip.consensus.test_replica_rules import silences
+from tests.support.replica_messages import silences
 
 STEP_MS = ReplicaTiming().tick_ms
 

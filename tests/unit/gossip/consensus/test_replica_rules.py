@@ -6,14 +6,12 @@ import pytest
 
 from gossip.consensus.protocol import (
     Entries,
-    Entry,
     ExitView,
     Fetch,
     FormOk,
     JoinView,
     Prepare,
     Status,
-    entry_crc,
 )
 from gossip.consensus.records import NodeGeneration
 from gossip.consensus.repair import Transfer
@@ -22,32 +20,9 @@ from gossip.consensus.replica_log import ReplicaLog
 from gossip.consensus.replica_state import ReplicaTiming
 from tests.simulation.directed import formed
 from tests.simulation.stage import GROUP, NAMES, Stage
+from tests.support.replica_messages import arrived, entry, inject, silences
 
 STEP_MS = ReplicaTiming().tick_ms
-
-
-def silences(stage: Stage, name: str) -> list[float]:
-    """How long ago a replica heard each of its peers, in seconds, once `status` has updated its clocks."""
-    stage.sets[name].status(GROUP)
-    replica = stage.replica(name)
-    return [replica.now - peer.contact_at for peer in replica.peers.values()]
-
-
-def entry(op: int, view: int, text: str = "x") -> Entry:
-    """An entry that a primary of `view` wrote."""
-    payload = text.encode()
-    return Entry(op, view, entry_crc(op, payload), payload)
-
-
-def arrived(stage: Stage, source: str, target: str, kind: str) -> int:
-    """How many messages of a kind have arrived."""
-    return sum(line.startswith(f"{source} > {target}: {kind} ") for line in stage.lines)
-
-
-def inject(stage: Stage, source: str, target: str, message: object) -> None:
-    """Deliver a message that no replica of this stage would send now."""
-    stage.receive(source, target, stage.sets[source].generation, (message,))  # type: ignore[arg-type]
-    stage.deliver()
 
 
 # --- repair ---

@@ -10,32 +10,9 @@ from unittest.mock import patch
 import pytest
 
 from connserver.errors import ClusterError
-from connserver.protocol.ids import GroupId
-from gossip.consensus.protocol import Entry, entry_crc
-from gossip.consensus.records import Append, Base, Boot, Formed, NodeGeneration, Opened, Phase, Record
+from gossip.consensus.records import Base, Phase
 from gossip.wal import files as wal_files
-from gossip.wal.files import Opened as OpenedLog
-from gossip.wal.files import WalFiles
-
-G = GroupId(0)
-
-
-def append(op: int, size: int = 20) -> Append:
-    """An entry of some size."""
-    payload = bytes([op % 256]) * size
-    return Append(G, Entry(op, 0, entry_crc(op, payload), payload))
-
-
-START: tuple[Record, ...] = (
-    NodeGeneration(1),
-    Formed(G, 1, 0, ("n1", "n2", "n3"), False, "n1"),
-    Opened(G),
-)
-
-
-def reopened(folder: Path, power: bool = False, boot: str = "boot 1") -> OpenedLog:
-    """Open it and let the lock go at the end of the test by garbage collection of the test's folder."""
-    return WalFiles.open(folder, Boot(boot, power, "demo", "n1"))
+from tests.support.wal import START, G, append, reopened
 
 
 def test_what_is_written_is_there_after_a_kill(tmp_path: Path) -> None:

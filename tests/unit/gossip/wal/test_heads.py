@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from gossip.wal.heads import stored_heads
-from tests.unit.gossip.wal.test_files import START, G, append, reopened
+from tests.support.wal import START, G, append, reopened
 
 
 def test_the_last_op_of_each_group_is_read_and_nothing_is_changed(tmp_path: Path) -> None:

@@ -20,7 +20,7 @@ from gossip.consensus.records import Base
 from gossip.wal import files as wal_files
 from gossip.wal.files import MARKER, WalFiles
 from gossip.wal.writer import QUICK_AGAIN_S, REST_S, SLOW_WRITE_S, WalThread, times_waited
-from tests.unit.gossip.wal.test_files import START, G, append, reopened
+from tests.support.wal import START, G, append, reopened
 
 
 def test_the_thread_writes_what_gathered_at_once(tmp_path: Path) -> None:
