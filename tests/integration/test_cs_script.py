@@ -27,6 +27,7 @@ TREE = (
     "README.md",
     "ARCHITECTURE.md",
     "CHANGELOG.md",
+    "CONTRIBUTING.md",
     "LICENSE",
     "cluster.toml",
     "connserver",

@@ -9,7 +9,7 @@ const EXCERPT_CHARS = 220;
 const WORD = /[\p{L}\p{N}]+/gu;
 /* Pages about internals, and the API references, rank below guides that contain the same words. */
 const WEIGHTS = [
-  [/^(ARCHITECTURE|CHANGELOG|docs\/testing)/, 0.3],
+  [/^(ARCHITECTURE|CHANGELOG|CONTRIBUTING|docs\/(testing|internals|failures|formats))/, 0.3],
   [/^docs\/([\w-]+-)?api\.html/, 0.6],
 ];
 const STOP_WORDS = new Set(
