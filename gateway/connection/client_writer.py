@@ -162,10 +162,12 @@ class ClientWriter(asyncio.Protocol):
         return b"".join([frame(_JSON if payload[0] < 0x80 else _MSGPACK, payload) for payload in payloads])
 
     def _write_now(self, data: bytes) -> None:
-        """Write to a client that is not blocked, at once unless other messages are queued."""
-        if self._queue is not None or self._tls is not None:
+        """Write to a client that is not blocked, at once unless more than held replies are queued."""
+        if (self._queue is not None and not self._is_held) or self._tls is not None:
             self._write_soon(data)
         elif not self._transport.is_closing():
+            if self._queue is not None:
+                data, self._queue, self._is_held = b"".join([*self._queue, data]), None, False
             self._sent_at = self._gateway.loop.time()
             self._transport.write(data)
             if self.is_blocked:

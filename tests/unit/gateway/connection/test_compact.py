@@ -17,6 +17,7 @@ from connserver.protocol.model import pack
 from connserver.protocol.records import pack_record
 from connserver.protocol.shared_changes import apply, difference
 from gateway.connection.compact import MAX_ROOMS
+from gateway.connection.delivery import Broadcast
 from gateway.distribution import Distribution
 from partition.group.sync.compact_form import SPARE_NAMES, CompactForm
 from tests.support.gateway_connection import Clock, Wire, connected, played
@@ -290,3 +291,13 @@ def test_an_update_that_the_window_splits_is_sent_as_json() -> None:
     reader = Reader(gateway, compact=True, unread_bytes=16_384)
     messages = [gateway.update([reader], pawns(count)) for count in (200, 2)]
     assert reader.read() == messages and len(reader.sizes) == 1
+
+
+def test_an_update_is_written_at_once_behind_the_held_replies() -> None:
+    gateway, reply = Gateway(), {"msg": "go", "status": 0}
+    reader = Reader(gateway)
+    assert reader.protocol.hold(Broadcast(pack(reply)))
+    message = gateway.update([reader], pawns(1))
+    assert reader.wire.written
+    reader.protocol.release()
+    assert reader.read() == [reply, message]
