@@ -129,3 +129,8 @@ def identity_names(token: str, providers: Sequence[IdentityProvider]) -> list[st
     first, *others = dict.fromkeys(name for provider in candidates for name in _strings(provider.issuer))
     spellings = [*dict.fromkeys([issuer, *others]), first] if others else [first]
     return [f"{spelling} {subject}" for spelling in spellings]
+
+
+def identity_in(token: str, providers: Sequence[IdentityProvider]) -> str:
+    """Return the first of `identity_names`, for games that have copied `Accounts` from release 4ef248e."""
+    return identity_names(token, providers)[0]

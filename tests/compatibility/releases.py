@@ -13,7 +13,9 @@ import subprocess
 import sys
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
+from importlib.util import module_from_spec, spec_from_file_location
 from pathlib import Path
+from types import ModuleType
 from typing import Any
 
 from connserver.storage.account import own_account
@@ -53,6 +55,14 @@ class Release:
             skip_without(missing)
         give_programs(folder)
         return cls(commit, folder)
+
+    def copy_of_part(self, name: str) -> ModuleType:
+        """Run a file of the release's `connserver.parts` on today's server, as a game's own copy of it."""
+        spec = spec_from_file_location(f"copy_of_{name}", self.folder / "connserver" / "parts" / f"{name}.py")
+        assert spec and spec.loader
+        module = sys.modules[spec.name] = module_from_spec(spec)
+        spec.loader.exec_module(module)
+        return module
 
     @property
     def environment(self) -> dict[str, str]:

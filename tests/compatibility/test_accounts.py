@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 import json
-import sys
 from collections.abc import Iterator
 from pathlib import Path
-from types import ModuleType
 from typing import Any
 from unittest.mock import patch
 
@@ -15,7 +13,6 @@ import pytest
 from connserver import Plugin, parts
 from connserver.auth.player_keys import player_of
 from connserver.cluster.feature_levels import Level
-from connserver.protocol import names as protocol_names
 from connserver.protocol.ids import named_id
 from partition.testing import TestWorld
 from tests.compatibility.releases import Release, output_of, run_python
@@ -76,12 +73,7 @@ def test_accounts_survive_an_upgrade_a_rollback_and_the_finished_upgrade(
 
 def released_plugin(release: Release, provider: IdentityProvider) -> Plugin:
     """The game with the release's `Accounts`, on today's server."""
-    with patch.dict(sys.modules, {"connserver.names": protocol_names}):  # its path in the release
-        for name in ("naming", "passwords", "identity_providers", "accounts"):
-            module = sys.modules[f"connserver.parts.{name}"] = ModuleType(f"connserver.parts.{name}")
-            path = release.folder / "connserver" / "parts" / f"{name}.py"
-            exec(compile(path.read_text(), path, "exec", dont_inherit=True), vars(module))
-    vars(module)["identity_in"] = lambda token, providers: f"issuer {providers[0].subject(token)}"
+    module = release.copy_of_part("accounts")
     plugin = Plugin("game", "1.0")
     module.Accounts(plugin, "account", providers=[parts.IdentityProvider("issuer", "web", provider.address)])
     return plugin
