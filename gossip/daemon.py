@@ -216,7 +216,7 @@ class Daemon:
         answers = self._node.admin_answers
         alerts = answers.alerts(self._loop.time())
         return [
-            *metrics.log_samples(self._logs.machine.set, refused_messages),
+            *metrics.log_samples(self._logs.machine.host, refused_messages),
             *metrics.cluster_samples(answers.cluster, answers.routes.entries, alerts),
         ]
 
@@ -263,8 +263,8 @@ class Daemon:
             self._perform(self._node.receive_direct(peer, message, self._loop.time()))
 
     def _arriving(self, peer: str) -> None:
-        if self._node.hears(peer, self._loop.time()):
-            self._logs.hears(peer)
+        if self._node.on_partial_message(peer, self._loop.time()):
+            self._logs.on_partial_message(peer)
 
     def _compare_secret(self, peer: str, fits: bool) -> None:
         self._perform(self._node.compare_secret(peer, fits, self._secret_file, self._loop.time()))
@@ -434,7 +434,7 @@ class Daemon:
 
 def _refuse_unknown(folder: Path, logs: LogShell) -> None:
     """Raise ClusterError if logs exist without a placement, since they may be another cluster's."""
-    if logs.machine.set.replicas:
+    if logs.machine.host.replicas:
         raise ClusterError(
             f"{folder} has logs of partition groups, but no file `placement` that says of which cluster they "
             "are: restore it from a backup; or move the whole folder away, and the node copies the groups "

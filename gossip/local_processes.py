@@ -47,7 +47,7 @@ class Logs(Log, Protocol):
     def supervised(self, processes: Iterable[ProcessRecord]) -> None:
         """Handle the supervisor's process table."""
 
-    def keep_time_of(self, peer: str, heartbeat_ms: int, suspicion_ms: int) -> None:
+    def adopt_peer_timing(self, peer: str, heartbeat_ms: int, suspicion_ms: int) -> None:
         """Take a peer's `[replication]` timing settings into account."""
 
 

@@ -158,13 +158,13 @@ class GossipNode:
                 self._updates.changed(Urgency.AT_ONCE)
         return is_admitted
 
-    def hears(self, peer: str, now: float) -> bool:
+    def on_partial_message(self, peer: str, now: float) -> bool:
         """Handle a chunk of a long message, which shows that a node is alive. Returns whether it is
         accepted."""
         if not self.accepts(peer):
             return False
         self._search.heard(peer, now)
-        self.membership.hears(peer, now)
+        self.membership.on_partial_message(peer, now)
         return True
 
     def receive_published(self, peer: str, message: Any, now: float) -> list[NodeEffect]:
@@ -272,7 +272,7 @@ class GossipNode:
     def _receive_heartbeat(self, peer: str, heartbeat: Heartbeat, now: float) -> None:
         self.node_placement.heartbeat(peer, heartbeat.placement, heartbeat.nodes)
         if heartbeat.suspicion_ms:
-            self._logs.keep_time_of(peer, heartbeat.heartbeat_ms, heartbeat.suspicion_ms)
+            self._logs.adopt_peer_timing(peer, heartbeat.heartbeat_ms, heartbeat.suspicion_ms)
         if heartbeat.failure:
             self._parts.failures[peer] = heartbeat.incarnation, heartbeat.failure
         if heartbeat.level > self.peering.level:

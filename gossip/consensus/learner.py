@@ -15,7 +15,7 @@ from gossip.consensus.protocol import (
     FIRST_CONFIG,
     NEVER_INSTALLED,
     NOWHERE,
-    TAKING_PART,
+    PARTICIPATING,
     UNASKED,
     ConfigId,
     CurrentConfig,
@@ -38,9 +38,9 @@ from gossip.consensus.repair import Transfer
 from gossip.consensus.replica_state import Host, PeerReplica
 
 WITHOUT_LOG = (Status.BLANK, Status.RECOVERING)
-PATIENCE_S = 5.0
+SLOW_RECONFIG_S = 5.0
 """A reconfiguration that takes longer than this reports what it is waiting for."""
-ASK_ALL = 8
+BROADCAST_EVERY = 8
 """Once in this many Recover rounds, a node that lost its log asks all nodes instead of only its peers."""
 
 
@@ -49,14 +49,14 @@ class Learner(Recovery):
 
     def __init__(self, group: GroupId, host: Host, durable: DurableGroup, now: float) -> None:
         super().__init__(group, host, durable, now)
-        self.wanted: ReplicaNodes | None = None
+        self.target_nodes: ReplicaNodes | None = None
         self.learners: dict[str, PeerReplica] = {}  # those that copy this primary's log
-        self.later: tuple[ConfigId, ReplicaNodes] | None = None  # entered once its log is copied
+        self.pending_config: tuple[ConfigId, ReplicaNodes] | None = None  # entered once its log is copied
         self.behind_since = now  # since when it has lacked the current configuration's log
         self.copied: Transfer | None = None
         self.copied_at = float("-inf")
-        self.next_question_at = now
-        self.questions = self.rounds = 0
+        self.next_request_at = now
+        self.log_requests = self.rounds = 0
         self.asked_at: dict[str, float] = {}
         self.is_leaving = False  # it has stopped acknowledging, and is asking whether it may drop its log
         self.left_write = 0
@@ -75,22 +75,22 @@ class Learner(Recovery):
             return
         if self.status in WITHOUT_LOG:
             self.lose_log(since[0], nodes, since[1])
-        elif self.status in TAKING_PART:
-            self._hear_later(since, nodes)
+        elif self.status in PARTICIPATING:
+            self._note_later_config(since, nodes)
 
-    def _hear_later(self, since: ConfigId, nodes: ReplicaNodes) -> None:
-        if self.later is None or since > self.later[0]:
-            self.later, self.behind_since = (since, nodes), self.now
+    def _note_later_config(self, since: ConfigId, nodes: ReplicaNodes) -> None:
+        if self.pending_config is None or since > self.pending_config[0]:
+            self.pending_config, self.behind_since = (since, nodes), self.now
             self.tick_soon()
 
     def alert_if_left_behind(self) -> None:
         """Alert the operator if the group belongs on this node but no node supplies its log."""
-        if self.later is None and (self.status is not Status.RECOVERING or not self.is_learner):
+        if self.pending_config is None and (self.status is not Status.RECOVERING or not self.is_learner):
             return
-        if self.now - max(self.behind_since, self.copied_at) <= PATIENCE_S:
+        if self.now - max(self.behind_since, self.copied_at) <= SLOW_RECONFIG_S:
             return
-        nodes = self.later[1] if self.later else self.placement
-        if self.me in nodes or self.me in (self.wanted or ()):
+        nodes = self.pending_config[1] if self.pending_config else self.placement
+        if self.me in nodes or self.me in (self.target_nodes or ()):
             others = ", ".join(name for name in nodes if name != self.me)
             self.alert(
                 f"{self.me} finds no node with the present log of this group; "
@@ -102,14 +102,14 @@ class Learner(Recovery):
         self, now: float, base: int | None, above: tuple[int, int], nodes: ReplicaNodes | None = None
     ) -> str:
         """Start an era on the latest configuration, or on the target nodes if this node is only in those."""
-        if self.later is not None:
-            (era, _), nodes = self.later
+        if self.pending_config is not None:
+            (era, _), nodes = self.pending_config
             above = max(above[0], era), above[1]
-        if self.me not in (nodes or self.placement) and self.me in (self.wanted or ()):
-            nodes = self.wanted
+        if self.me not in (nodes or self.placement) and self.me in (self.target_nodes or ()):
+            nodes = self.target_nodes
         refusal = super().begin_era(now, base, above, nodes)
         if not refusal:
-            self.later = None
+            self.pending_config = None
         return refusal
 
     # --- entering a configuration ---
@@ -124,8 +124,8 @@ class Learner(Recovery):
             self.host.count("configs_entered_late" if log else "configs_entered_in_step")
         self.mark()  # first, because it applies the timestamps and lease promises of idle bundles
         self.revoke()
-        self.forget_view()
-        self.later = self.copied = None
+        self.reset_view_state()
+        self.pending_config = self.copied = None
         self.alerted = ""
         self.lease_promise = LeasePromise()  # rule 13: every lease has expired
         self.adopt_placement(nodes)
@@ -145,15 +145,15 @@ class Learner(Recovery):
         else:
             super().install_is_durable()
 
-    def forget_view(self) -> None:
+    def reset_view_state(self) -> None:
         self.learners = {}
         self.is_leaving = False
-        super().forget_view()
+        super().reset_view_state()
 
-    def _void(self, era: int, status: Status) -> None:
-        self.later = self.copied = None
+    def _discard_log(self, era: int, status: Status) -> None:
+        self.pending_config = self.copied = None
         self.behind_since = self.now
-        super()._void(era, status)
+        super()._discard_log(era, status)
 
     def peer_restarted(self, node: str) -> None:
         """Forget a learner that has restarted."""
@@ -161,7 +161,7 @@ class Learner(Recovery):
 
     # --- messages from outside the configuration ---
 
-    def on_stranger(self, sender: str, message: ReplicaMessage) -> None:
+    def on_foreign_message(self, sender: str, message: ReplicaMessage) -> None:
         """Handle a message from a non-member or another configuration.
 
         Rule 15: it counts towards no quorum, and can only lead to a log being copied in one direction or the
@@ -178,16 +178,16 @@ class Learner(Recovery):
                 if message.nonce == UNASKED or self._reveals_config(message):
                     self.on_recover_response(sender, message)
             case _ if (message.era, config_number(message.view)) > self.position:
-                self._on_later(sender, message)
+                self._on_later_config(sender, message)
             case _ if (message.era, config_number(message.view)) < self.position:
-                self._on_earlier(sender, message)
-            case _ if self.status in TAKING_PART:
+                self._on_earlier_config(sender, message)
+            case _ if self.status in PARTICIPATING:
                 if self.is_learner:
-                    self._on_followed(sender, message)
+                    self._on_member_message(sender, message)
                 elif sender not in self.peers:
                     self._on_learner(sender, message)
 
-    def _on_earlier(self, sender: str, message: ReplicaMessage) -> None:
+    def _on_earlier_config(self, sender: str, message: ReplicaMessage) -> None:
         """Tell a sender in an earlier configuration about the current one, and send the log on request."""
         if self.form_write or self.status in WITHOUT_LOG:
             return
@@ -198,7 +198,7 @@ class Learner(Recovery):
             op, view = self._reconfig_point()
             self.send(sender, CurrentConfig(self.group, self.era, self.view, self.placement, op, view))
         if type(message) is GetView:
-            self._give_log(sender, message.outline)
+            self._send_log(sender, message.outline)
 
     def _reconfig_point(self) -> tuple[int, int]:
         """The op and view of the reconfiguration entry that ended the previous configuration."""
@@ -209,8 +209,8 @@ class Learner(Recovery):
         assert view is not None
         return op, view
 
-    def _give_log(self, node: str, outline: Outline) -> None:
-        has_log = self.status in TAKING_PART and self.log_view != NEVER_INSTALLED
+    def _send_log(self, node: str, outline: Outline) -> None:
+        has_log = self.status in PARTICIPATING and self.log_view != NEVER_INSTALLED
         if has_log and not self.install_write and not self.view_write:
             self.send(node, self.entries_for(node, outline))
 
@@ -219,7 +219,7 @@ class Learner(Recovery):
         if self.status is not Status.NORMAL:
             return
         if isinstance(message, GetView | Fetch):
-            self._give_log(sender, message.outline)
+            self._send_log(sender, message.outline)
         if not self.leads:
             return
         learner = self.learners.get(sender)
@@ -238,19 +238,19 @@ class Learner(Recovery):
         """Ask a node for its log and configuration, unless a copy is making progress."""
         timing = self.host.timing
         is_copying = self.copied is not None and self.now - self.copied_at < timing.suspicion
-        if not is_copying and self.may_repeat(self.asked_at.get(node, float("-inf")), timing.retry):
+        if not is_copying and self.may_retry(self.asked_at.get(node, float("-inf")), timing.retry):
             self._ask_log(node)
 
     def _ask_log(self, node: str) -> None:
         self.asked_at[node] = self.now
-        self.send(node, self._question)
+        self.send(node, self._log_request)
 
     @property
-    def _question(self) -> GetView:
+    def _log_request(self) -> GetView:
         return GetView(self.group, self.era, self.view, self.outline_with(self.copied))
 
-    def _on_later(self, sender: str, message: ReplicaMessage) -> None:
-        later = self.later
+    def _on_later_config(self, sender: str, message: ReplicaMessage) -> None:
+        later = self.pending_config
         is_same = later and later[0] == (self.era, config_number(message.view)) and message.era == self.era
         if later and is_same and type(message) is Entries:
             self._on_copied(sender, message, later[1])
@@ -277,20 +277,20 @@ class Learner(Recovery):
             self.set_commit(message.reconfig_op)
             self.enter(message.view, message.nodes)
         else:
-            self._hear_later((message.era, config_number(message.view)), message.nodes)
+            self._note_later_config((message.era, config_number(message.view)), message.nodes)
             self._ask_if_idle(sender)
 
     def _on_copied(self, sender: str, message: Entries, nodes: ReplicaNodes) -> None:
         """Stage a chunk of another replica's log, which is complete up to the start of its configuration."""
-        works = message.log_view == message.view
+        has_started = message.log_view == message.view
         if self.me not in nodes:
-            if not works:
+            if not has_started:
                 return  # a learner copies only the log of a view that has started
             is_over = config_number(message.view) > config_number(self.view)
-            if is_over and self.wanted is not None and self.me not in self.wanted:
+            if is_over and self.target_nodes is not None and self.me not in self.target_nodes:
                 self._release(message.view, nodes)
                 return
-        if self.takes_no_entries and message.entries:
+        if self.rejects_entries and message.entries:
             return
         copied = self.copied
         if copied is None or copied.log_view < message.log_view:
@@ -313,7 +313,7 @@ class Learner(Recovery):
 
     # --- as a learner ---
 
-    def _on_followed(self, sender: str, message: ReplicaMessage) -> None:
+    def _on_member_message(self, sender: str, message: ReplicaMessage) -> None:
         """As a learner, handle a message from a member of the configuration."""
         if sender not in self.peers:
             return
@@ -343,27 +343,27 @@ class Learner(Recovery):
         self.leave_if_released()
         if self.is_released or self.status in WITHOUT_LOG:
             return self.is_released
-        is_in_step = self.status is Status.NORMAL
-        patience = self.silence_timeout if is_in_step else 2 * self.host.timing.retry
-        heard_at = self.primary_seen_at if is_in_step else self.copied_at
-        if self.may_repeat(heard_at, patience) and self.now >= self.next_question_at:
-            self.next_question_at = self.now + patience
-            self.questions += 1
-            at = self.questions % (len(self.peers) + 1)
+        is_caught_up = self.status is Status.NORMAL
+        timeout = self.silence_timeout if is_caught_up else 2 * self.host.timing.retry
+        heard_at = self.primary_seen_at if is_caught_up else self.copied_at
+        if self.may_retry(heard_at, timeout) and self.now >= self.next_request_at:
+            self.next_request_at = self.now + timeout
+            self.log_requests += 1
+            at = self.log_requests % (len(self.peers) + 1)
             if at < len(self.peers):
                 self._ask_log(list(self.peers)[at])
             else:
-                self.host.publish(self._question)  # the members may all have left the group
+                self.host.publish(self._log_request)  # the members may all have left the group
         return True
 
     # --- release ---
 
     def leave_if_released(self) -> None:
         """Rule 16: if this node is neither a member nor a target, drop the log once that is safe."""
-        if self.is_released or not self.is_learner or self.wanted is None:
+        if self.is_released or not self.is_learner or self.target_nodes is None:
             return
         was_leaving, reconfig_entry = self.is_leaving, self.reconfig_entry
-        self.is_leaving = self.me not in self.wanted and (
+        self.is_leaving = self.me not in self.target_nodes and (
             reconfig_entry is None or self.me not in reconfig_entry.nodes
         )
         if not self.is_leaving:
@@ -374,9 +374,9 @@ class Learner(Recovery):
             self.mark()  # first, so that no earlier acknowledgement is repeated
             self.ask_peers()
 
-    def _leave_if_free(self) -> None:
+    def _leave_if_safe(self) -> None:
         """Rule 16: leave once the primary and a majority are NORMAL in one view and not reconfiguring."""
-        views = {name: answer.view for name, answer in self._at_work.items()}
+        views = {name: answer.view for name, answer in self._normal_replies.items()}
         view = max([self.view, *views.values()])
         agree = [name for name in views if views[name] == view]
         if self.primary_of(view) in agree and len(agree) >= self.majority:
@@ -385,7 +385,7 @@ class Learner(Recovery):
     def _release(self, view: int, nodes: ReplicaNodes) -> None:
         self.host.count("replicas_released")
         has_record = self.status not in WITHOUT_LOG
-        self._void(self.era, Status.BLANK)
+        self._discard_log(self.era, Status.BLANK)
         self.adopt_placement(nodes)
         self.view = view
         self.is_released = True
@@ -402,11 +402,11 @@ class Learner(Recovery):
         17)."""
         super().ask_peers()
         self.rounds += 1
-        is_stuck = self.status is Status.RECOVERING and self.rounds % ASK_ALL == 0
+        is_stuck = self.status is Status.RECOVERING and self.rounds % BROADCAST_EVERY == 0
         if self.host.level >= Level.RECONFIGURATION and (is_stuck or not self.peers):
             self.host.publish(Recover(self.group, self.era, self.view, self.nonce))
 
-    def _helps_without_log(self, message: RecoverResponse) -> bool:
+    def _answers_own_recover(self, message: RecoverResponse) -> bool:
         """Whether this replica has no log and the reply belongs to its current Recover round."""
         return message.nonce == self.nonce != UNASKED and self.status in WITHOUT_LOG
 
@@ -416,20 +416,20 @@ class Learner(Recovery):
         The configuration that this node was given at startup may be stale, while a replica with a log knows
         its own.
         """
-        if not self._helps_without_log(message):
+        if not self._answers_own_recover(message):
             return False
         is_present = (message.era, config_number(message.view)) >= self.position
-        return is_present and message.status in TAKING_PART and message.placement != self.placement
+        return is_present and message.status in PARTICIPATING and message.placement != self.placement
 
     def _is_left_over(self, message: RecoverResponse) -> bool:
         """Whether the group runs elsewhere in an earlier era, and this node should have no replica.
 
         That happens if `recover` started an era here and its log was lost before any other node had it.
         """
-        if not self._helps_without_log(message) or message.era >= self.era:
+        if not self._answers_own_recover(message) or message.era >= self.era:
             return False
         is_elsewhere = message.status is Status.NORMAL and self.me not in message.placement
-        return is_elsewhere and self.wanted is not None and self.me not in self.wanted
+        return is_elsewhere and self.target_nodes is not None and self.me not in self.target_nodes
 
     def on_recover_response(self, sender: str, message: RecoverResponse) -> None:
         if self._reveals_config(message):
@@ -438,12 +438,12 @@ class Learner(Recovery):
             self._release(self.view, self.placement)
         elif self.is_leaving and message.nonce == self.nonce:
             self.answers[sender] = message
-            self._leave_if_free()
+            self._leave_if_safe()
         else:
             super().on_recover_response(sender, message)
 
     @property
-    def _at_work(self) -> dict[str, RecoverResponse]:
+    def _normal_replies(self) -> dict[str, RecoverResponse]:
         """The replies from replicas that are NORMAL in this configuration and have no reconfiguration
         entry."""
         expected = Status.NORMAL, self.era, self.placement
@@ -462,7 +462,7 @@ class Learner(Recovery):
         if not self.is_learner:
             super()._proceed()
             return
-        agree = self._at_work.values()
+        agree = self._normal_replies.values()
         if not self.era or len(agree) < self.majority:
             return
         known = self.host.ensure_generation(max(answer.recorded for answer in self.answers.values()))

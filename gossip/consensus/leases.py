@@ -116,7 +116,7 @@ class LeasePromise:
         elif view != self._over:
             self._until = max(self._until, at + PROMISE_S)
 
-    def forgotten(self, view: int, now: float) -> None:
+    def assume_after_restart(self, view: int, now: float) -> None:
         """Assume that promises were given just before a restart, the latest in `view` (-1 if unknown)."""
         self.view, self._until, self._earlier = view, now + PROMISE_S, now + PROMISE_S
 

@@ -70,9 +70,9 @@ class Outgoing:
         acks: list[SendTo] = []
         sent: list[ReplicaEffect] = []
         for node, messages in self._sent.items():
-            one = SendTo(node, tuple(messages), self._beats.answered(node))
+            send_to = SendTo(node, tuple(messages), self._beats.answered(node))
             with_publish = self._published and {type(message) for message in messages} == {PrepareOk}
-            (acks if with_publish else sent).append(one)
+            (acks if with_publish else sent).append(send_to)
         if self._published:
             beat = self._beats.send(generation, boot_time)
             effects.append(Publish(tuple(self._published), beat, tuple(acks)))

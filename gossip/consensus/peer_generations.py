@@ -10,7 +10,7 @@ from collections.abc import Mapping
 
 from gossip.consensus.protocol import ReplicaMessage
 
-HELD_BUNDLES = 256
+MAX_HELD_BUNDLES = 256
 """The most bundles held for a peer while its new generation is being written. Further ones are dropped, and
 repair makes up for them."""
 
@@ -49,7 +49,7 @@ class PeerGenerations:
     def hold(self, peer: str, generation: int, messages: tuple[ReplicaMessage, ...]) -> None:
         """Keep a bundle until its generation is on disk, if there is room."""
         held = self._held[peer]
-        if len(held) < HELD_BUNDLES:
+        if len(held) < MAX_HELD_BUNDLES:
             held.append((generation, messages))
 
     def written(self, upto: int) -> list[str]:
@@ -66,4 +66,4 @@ class PeerGenerations:
         assert self._writing.keys() == self._held.keys()
         assert all(self._on_disk.get(peer, 0) <= highest for peer, highest in self._highest.items())
         assert all(self._highest[peer] > self._on_disk.get(peer, 0) for peer in self._writing)
-        assert all(len(held) <= HELD_BUNDLES for held in self._held.values())
+        assert all(len(held) <= MAX_HELD_BUNDLES for held in self._held.values())

@@ -122,7 +122,7 @@ class Status(Enum):
     RECOVERING = "recovering"
 
 
-TAKING_PART = (Status.NORMAL, Status.VIEW_CHANGE)
+PARTICIPATING = (Status.NORMAL, Status.VIEW_CHANGE)
 """The statuses of a replica that has a usable log and takes part in views."""
 
 
@@ -199,14 +199,14 @@ class ExitView(Positioned, tag=5):
 class JoinView(Positioned, tag=6):
     """To the primary of `view`: the sender's log, which is frozen until the view starts (VR's DoViewChange).
 
-    `bound_ms` is the time that remains of the sender's lease promises, and `bound_view` the view in which
+    `promise_ms` is the time that remains of the sender's lease promises, and `promise_view` the view in which
     they were given, or -1 if that is unknown or there are several (rule 12).
     """
 
     log_view: LogView
     outline: Outline
-    bound_ms: Number = 0
-    bound_view: LogView = -1
+    promise_ms: Number = 0
+    promise_view: LogView = -1
 
 
 class View(Positioned, tag=7):
@@ -352,7 +352,7 @@ class ReplicaAlert(Struct, frozen=True):
     text: str
 
 
-class GivenUp(Struct, frozen=True):
+class LogDiscarded(Struct, frozen=True):
     """The log of `era`, up to op `head`, was discarded because `recover` started era `by` without it."""
 
     group: GroupId
@@ -361,4 +361,4 @@ class GivenUp(Struct, frozen=True):
     by: int
 
 
-ReplicaEffect: TypeAlias = Write | Publish | SendTo | SendToWorker | ReplicaAlert | GivenUp
+ReplicaEffect: TypeAlias = Write | Publish | SendTo | SendToWorker | ReplicaAlert | LogDiscarded

@@ -7,7 +7,7 @@ continue or abandon the change.
 from __future__ import annotations
 
 from connserver.protocol.ids import GroupId
-from gossip.consensus.learner import PATIENCE_S, Learner
+from gossip.consensus.learner import SLOW_RECONFIG_S, Learner
 from gossip.consensus.protocol import (
     NO_BARRIER,
     ReconfigEntry,
@@ -22,9 +22,9 @@ from gossip.consensus.records import DurableGroup
 from gossip.consensus.replica_state import Host, PeerReplica
 from gossip.consensus.worker_side import Handoff
 
-IN_STEP = 256
+MAX_LEARNER_LAG = 256
 """A reconfiguration proceeds once the new nodes are at most this many entries behind."""
-LOST_S = 3.0
+LEARNER_TIMEOUT_S = 3.0
 """A learner that has been silent for this long is forgotten."""
 
 
@@ -33,19 +33,19 @@ class Reconfiguration(Learner):
 
     def __init__(self, group: GroupId, host: Host, durable: DurableGroup, now: float) -> None:
         super().__init__(group, host, durable, now)
-        self.wanted_at = self.next_drain_at = now
-        self.counts_from = NO_BARRIER  # rule 13: acknowledgements of older barriers do not count
+        self.target_set_at = self.next_drain_at = now
+        self.min_ack_barrier = NO_BARRIER  # rule 13: acknowledgements of older barriers do not count
 
     # --- the target configuration ---
 
-    def want(self, nodes: ReplicaNodes, now: float) -> None:
+    def set_target(self, nodes: ReplicaNodes, now: float) -> None:
         """Set the nodes that should hold the group; see `ReplicaHost.set_target_config`."""
         self.now = now
-        if nodes != self.wanted:
-            self.wanted, self.wanted_at, self.next_drain_at = nodes, now, now
+        if nodes != self.target_nodes:
+            self.target_nodes, self.target_set_at, self.next_drain_at = nodes, now, now
             self.mark_and_tick()
         if nodes == self.placement:
-            self.wanted = self.placement  # so that `wants_successor` can compare by identity
+            self.target_nodes = self.placement  # so that `wants_successor` can compare by identity
         for name in [name for name in self.learners if self._learner(name) is None]:
             del self.learners[name]
         self.leave_if_released()
@@ -53,38 +53,47 @@ class Reconfiguration(Learner):
     @property
     def new_nodes(self) -> ReplicaNodes:
         """The target nodes that are not in the current configuration."""
-        return tuple(name for name in self.wanted or () if name not in self.placement)
+        return tuple(name for name in self.target_nodes or () if name not in self.placement)
 
     @property
-    def is_changing(self) -> bool:
+    def is_reconfiguring(self) -> bool:
         """Whether this primary has a different target configuration, and every new node is a learner."""
-        if self.wanted is None or self.wanted == self.placement or not self.leads:
+        if self.target_nodes is None or self.target_nodes == self.placement or not self.leads:
             return False
         return all(self._learner(name) is not None for name in self.new_nodes)
 
     @property
     def wants_successor(self) -> bool:
         if self.worker_op is None or self.handoff is not None or self.disk_full:
-            return bool(self.peers) or self.handoff is not None or self.is_changing
-        return self.wanted is not None and self.wanted is not self.placement and self.is_changing
+            return bool(self.peers) or self.handoff is not None or self.is_reconfiguring
+        return (
+            self.target_nodes is not None
+            and self.target_nodes is not self.placement
+            and self.is_reconfiguring
+        )
 
     def _learner(self, name: str) -> PeerReplica | None:
-        found = self.learners.get(name)
-        return found if found is not None and self.now - found.contact_at <= LOST_S else None
+        learner = self.learners.get(name)
+        return learner if learner is not None and self.now - learner.contact_at <= LEARNER_TIMEOUT_S else None
 
     @property
     def waits(self) -> str:
         """What a slow reconfiguration is waiting for, or ""."""
-        if self.wanted in (None, self.placement) or not self.leads or self.now - self.wanted_at < PATIENCE_S:
+        if (
+            self.target_nodes in (None, self.placement)
+            or not self.leads
+            or self.now - self.target_set_at < SLOW_RECONFIG_S
+        ):
             return ""
-        behind = [name for name in self.wanted or () if not self._is_in_step(name)]
+        behind = [name for name in self.target_nodes or () if not self._is_caught_up(name)]
         copied = [name for name in behind if name not in self.placement]
         if copied:
             return f"the log of group {self.group} is being copied to {' and '.join(copied)}"
         if behind:
             return f"group {self.group} moves as soon as {' and '.join(behind)} is in step"
         if self._first_primary(self._near_head) is None:
-            return f"group {self.group} moves as soon as one of {', '.join(self.wanted or ())} has a worker"
+            targets = ", ".join(self.target_nodes or ())
+            return f"group {self.group} moves as soon as one of {targets} has a worker"
         return f"group {self.group} moves as soon as its worker has finished what it is executing"
 
     # --- the primary: drain, then append the reconfiguration entry ---
@@ -93,26 +102,26 @@ class Reconfiguration(Learner):
         """The op up to which a node has acknowledged the log in this view (Raft's matchIndex)."""
         if name == self.me:
             return self.durable_head
-        peer = self._heard(name)
+        peer = self._progress_of(name)
         return -1 if peer is None else peer.match
 
-    def _heard(self, name: str) -> PeerReplica | None:
+    def _progress_of(self, name: str) -> PeerReplica | None:
         """A peer's or learner's progress. While the worker drains, None until it sends a fresh
         acknowledgement."""
         peer = self.peers.get(name) or self._learner(name)
         if peer is None or not self._is_draining:
             return peer
-        return peer if peer.last_ok is not None and peer.last_ok.barrier >= self.counts_from else None
+        return peer if peer.last_ok is not None and peer.last_ok.barrier >= self.min_ack_barrier else None
 
     @property
     def _is_draining(self) -> bool:
         return self.handoff is not None and self.handoff.reconfigures
 
-    def _count_anew(self) -> None:
+    def _require_fresh_acks(self) -> None:
         """Rule 13: start a new barrier, so that earlier acknowledgements do not count even if they arrive
         late."""
         self.barrier += 1
-        self.counts_from = self.host.generation, self.barrier
+        self.min_ack_barrier = self.host.generation, self.barrier
         self.mark()
 
     def on_recover(self, sender: str, message: Recover) -> None:
@@ -124,25 +133,25 @@ class Reconfiguration(Learner):
             peer.match, peer.last_ok = -1, None
             self.mark()  # so that its next acknowledgement is processed even if it repeats the last one
         if self._is_draining:
-            self._count_anew()
+            self._require_fresh_acks()
 
     @property
     def _near_head(self) -> int:
-        return max(0, self.log.head - IN_STEP)
+        return max(0, self.log.head - MAX_LEARNER_LAG)
 
-    def _is_in_step(self, name: str) -> bool:
+    def _is_caught_up(self, name: str) -> bool:
         return self._match(name) >= self._near_head
 
-    def _have(self, op: int) -> bool:
+    def _has_quorum_at(self, op: int) -> bool:
         """Whether a majority of the target nodes has the log up to `op`."""
-        nodes = self.wanted or ()
+        nodes = self.target_nodes or ()
         return sum(self._match(name) >= op for name in nodes) > len(nodes) // 2
 
     def _first_primary(self, op: int) -> str | None:
         """The target node that can take over soonest: one with a ready worker, or this one. None: wait."""
-        nodes = self.wanted or ()
+        nodes = self.target_nodes or ()
         for name in nodes:
-            peer = self._heard(name)
+            peer = self._progress_of(name)
             if peer is not None and peer.ready and peer.match >= op:
                 return name
         if self.me in nodes:
@@ -153,21 +162,21 @@ class Reconfiguration(Learner):
 
     def advance_reconfiguration(self) -> None:
         """Take the next step towards the target configuration, if there is one."""
-        if not self.is_changing:
+        if not self.is_reconfiguring:
             if self.handoff and self.handoff.reconfigures:
-                self._go_on_serving()  # the target has changed, or a learner is gone
+                self._resume_serving()  # the target has changed, or a learner is gone
             return
-        if self.reconfig_entry is not None or self.takes_no_entries:
+        if self.reconfig_entry is not None or self.rejects_entries:
             return
         if self.handoff is None:
-            in_step = all(map(self._is_in_step, self.new_nodes)) and self._have(self._near_head)
-            if in_step and self.now >= self.next_drain_at and self._first_primary(self._near_head):
+            caught_up = all(map(self._is_caught_up, self.new_nodes)) and self._has_quorum_at(self._near_head)
+            if caught_up and self.now >= self.next_drain_at and self._first_primary(self._near_head):
                 self._drain()
         elif self.handoff.reconfigures and self.handoff.drained:
             self._append_reconfig_entry()
 
     def _drain(self) -> None:
-        self._count_anew()
+        self._require_fresh_acks()
         self.handoff = Handoff(
             None, self.now + self.host.timing.handoff_ms / 1000, drained=not self.grant, reconfigures=True
         )
@@ -175,7 +184,7 @@ class Reconfiguration(Learner):
             self.send_to_worker(self.role)
         self.mark_and_tick()
 
-    def _go_on_serving(self) -> None:
+    def _resume_serving(self) -> None:
         self.handoff = None
         if self.grant:
             self.send_to_worker(self.role)
@@ -184,10 +193,10 @@ class Reconfiguration(Learner):
         """Append the reconfiguration entry, if the conditions of rule 13 hold."""
         head = self.log.head
         # Everything has committed, no earlier lease is in force, and the next majority has the log.
-        if self.commit != head or self.now < self.free_at or not self._have(head):
+        if self.commit != head or self.now < self.old_leases_until or not self._has_quorum_at(head):
             return
         first = self._first_primary(head)
-        nodes = self.wanted
+        nodes = self.target_nodes
         if first is None or nodes is None:
             return
         view = first_view(config_number(self.view) + 1)
@@ -203,15 +212,16 @@ class Reconfiguration(Learner):
             return None
         return super().successor()
 
-    def call_off_handoff(self) -> None:
+    def cancel_expired_handoff(self) -> None:
         handoff = self.handoff
         if handoff and handoff.reconfigures and self.now > handoff.until:
             self.next_drain_at = self.now + self.host.timing.handoff_ms / 1000
-            self._go_on_serving()
-            text = f"the change to {', '.join(self.wanted or ())} was put off: they were not in step in time"
+            self._resume_serving()
+            targets = ", ".join(self.target_nodes or ())
+            text = f"the change to {targets} was put off: they were not in step in time"
             self.host.effect(ReplicaAlert(self.group, text))
         else:
-            super().call_off_handoff()
+            super().cancel_expired_handoff()
 
     # --- the next configuration ---
 

@@ -238,8 +238,8 @@ class DurableGroup:
 
     def dense_entries(self) -> list[Entry] | None:
         """Entries base + 1 … head; None if one is missing."""
-        found = [self.entries.get(op) for op in range(self.base + 1, self.head + 1)]
-        return None if None in found else found  # type: ignore[return-value]
+        entries = [self.entries.get(op) for op in range(self.base + 1, self.head + 1)]
+        return None if None in entries else entries  # type: ignore[return-value]
 
 
 @dataclass(slots=True)
@@ -336,10 +336,10 @@ class Replay:
                 group.head = max(group.head, op)
 
     def _group(self, record: GroupRecord) -> DurableGroup:
-        found = self.node.groups.get(record.group)
-        if found is None:
-            found = self.node.groups[record.group] = DurableGroup(UNKNOWN_PLACEMENT)
-        return found
+        group = self.node.groups.get(record.group)
+        if group is None:
+            group = self.node.groups[record.group] = DurableGroup(UNKNOWN_PLACEMENT)
+        return group
 
     @staticmethod
     def _begin(group: DurableGroup, state: GroupState) -> None:

@@ -12,11 +12,11 @@ from zlib import crc32
 from connserver.protocol.ids import GroupId
 from gossip.consensus.protocol import (
     NEVER_INSTALLED,
-    TAKING_PART,
+    PARTICIPATING,
     UNASKED,
     Form,
     FormOk,
-    GivenUp,
+    LogDiscarded,
     Recover,
     RecoverResponse,
     ReplicaNodes,
@@ -29,7 +29,7 @@ from gossip.consensus.replica_state import Host
 from gossip.consensus.view_change import ViewChange
 
 FIRST_ERA = 1
-ERAS_OF_MOVED = 1 << 16
+RECONFIGURED_ERAS = 1 << 16
 """Eras from this number on were started after their group had been reconfigured. The remainder is a hash of
 the era's first configuration; see `Recovery._next_era`."""
 OPENED = (Status.NORMAL, Status.VIEW_CHANGE, Status.RECOVERING)
@@ -59,7 +59,7 @@ class Recovery(ViewChange):
                 self._tick_forming()
             return
         if self.transfer is not None and self.now - self.primary_seen_at <= timing.suspicion:
-            if self.may_repeat(self.peers[self.transfer.source].asked_at, 2 * timing.retry):
+            if self.may_retry(self.peers[self.transfer.source].asked_at, 2 * timing.retry):
                 self._fetch_now(self.transfer.source)
             return
         if self.install_write or self.form_write:
@@ -153,7 +153,7 @@ class Recovery(ViewChange):
         newer = message.era >= self.era if self.status is Status.BLANK else message.era > self.era
         # Rule 9: the group has been bootstrapped, so an empty disk means a lost log, not a first start.
         if message.status in OPENED and newer:
-            if message.status in TAKING_PART:
+            if message.status in PARTICIPATING:
                 self.lose_log(message.era, message.placement, config_number(message.view))
             else:
                 self.lose_log(message.era, self.placement)
@@ -187,7 +187,7 @@ class Recovery(ViewChange):
 
         `config` is the number of the configuration that `placement` belongs to, if known.
         """
-        self._void(era, Status.RECOVERING)
+        self._discard_log(era, Status.RECOVERING)
         self.adopt_placement(placement)
         self.write(Lost(self.group, era, placement), sync=True)
         if config:
@@ -197,7 +197,7 @@ class Recovery(ViewChange):
         self.mark()
 
     def _trusts_log(self) -> bool:
-        return self.status in TAKING_PART or (self.status is Status.FORMING and not self.seeded)
+        return self.status in PARTICIPATING or (self.status is Status.FORMING and not self.seeded)
 
     def distrust_log(self) -> None:
         """Treat the log as lost, because this node has since run with a different disk (rule 8)."""
@@ -308,7 +308,7 @@ class Recovery(ViewChange):
         """Handle a message that only a replica of an open group can have sent."""
         if self.coordinator == self.me:
             # the same era was also begun on another node, which found a majority for its own log
-            self.host.effect(GivenUp(self.group, self.era, self.log.head, self.era))
+            self.host.effect(LogDiscarded(self.group, self.era, self.log.head, self.era))
             self.lose_log(self.era, self.placement)
         elif not self.form_write:
             self.write(Opened(self.group), sync=True)
@@ -353,11 +353,11 @@ class Recovery(ViewChange):
         # This disk may have been lost too. A peer that knows a higher generation will report it.
         self.host.ensure_generation(max((answer.recorded for answer in self.answers.values()), default=0))
         if base is None:
-            self.forget_view()
+            self.reset_view_state()
             self.era = era  # set first, because Rebase carries it
             self.rebase_worker()
         else:
-            self._void(era, Status.FORMING)
+            self._discard_log(era, Status.FORMING)
             self.log.reset(base, 0)
             self.log_view = 0
             self.commit = self.archived_op = self.inherited = self.sent_op = self.durable_head = base
@@ -373,13 +373,15 @@ class Recovery(ViewChange):
         """
         era = max(self.era, known_era) + 1
         is_new = self.leads and self.log.head == self.log.base  # created by a split, and still unused
-        if is_new or not (is_moved or config or era >= ERAS_OF_MOVED):
+        if is_new or not (is_moved or config or era >= RECONFIGURED_ERAS):
             return era
-        later = era // ERAS_OF_MOVED + 1
-        return later * ERAS_OF_MOVED + crc32(" ".join(self.placement).encode(), config) % ERAS_OF_MOVED
+        later = era // RECONFIGURED_ERAS + 1
+        return (
+            later * RECONFIGURED_ERAS + crc32(" ".join(self.placement).encode(), config) % RECONFIGURED_ERAS
+        )
 
     def _era_refusal(self, base: int | None, known_era: int, nodes: ReplicaNodes) -> str:
-        holds = self.status in TAKING_PART
+        holds = self.status in PARTICIPATING
         holds |= self.status is Status.FORMING and self.seeded and self.coordinator == self.me
         holds &= self.log_view != NEVER_INSTALLED
         if self.me not in nodes:
@@ -404,13 +406,13 @@ class Recovery(ViewChange):
         """Discard the log, because `recover` has started a new era on another node."""
         self.host.count("eras_ended")
         if self.log.head:
-            self.host.effect(GivenUp(self.group, self.era, self.log.head, era))
-        self._void(era, Status.BLANK)
+            self.host.effect(LogDiscarded(self.group, self.era, self.log.head, era))
+        self._discard_log(era, Status.BLANK)
         self.write(Blank(self.group, era, self.placement), sync=True)
         self.mark()
 
-    def _void(self, era: int, status: Status) -> None:
-        self.forget_view()
+    def _discard_log(self, era: int, status: Status) -> None:
+        self.reset_view_state()
         self.era, self.status = era, status
         self.view, self.log_view = 0, NEVER_INSTALLED
         self.form_write = self.open_write = 0

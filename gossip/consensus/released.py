@@ -16,7 +16,7 @@ class Released:
 
     def __init__(self) -> None:
         self._groups: dict[GroupId, DurableGroup] = {}
-        self._told_at: dict[tuple[str, GroupId], float] = {}
+        self._answered_at: dict[tuple[str, GroupId], float] = {}
 
     @staticmethod
     def holds_nothing(node: str, durable: DurableGroup) -> bool:
@@ -40,7 +40,7 @@ class Released:
         if (message.era, config_number(message.view)) >= (known.era, config_number(known.view)):
             return None
         asked = sender, message.group
-        if now - self._told_at.get(asked, float("-inf")) < period:
+        if now - self._answered_at.get(asked, float("-inf")) < period:
             return None
-        self._told_at[asked] = now
+        self._answered_at[asked] = now
         return CurrentConfig(message.group, known.era, known.view, known.placement, NOWHERE, 0)

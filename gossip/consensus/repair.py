@@ -10,11 +10,11 @@ from __future__ import annotations
 from connserver.protocol.ids import GroupId
 from gossip.consensus.protocol import RECONFIG_MARKER, Entries, Entry, Fetch, Outline, Status
 from gossip.consensus.records import Append, Base, DurableGroup, Install, Staged, staged_crc
-from gossip.consensus.replica_log import extended, meeting_point
+from gossip.consensus.replica_log import common_prefix_end, extended
 from gossip.consensus.replica_state import Host
 from gossip.consensus.worker_side import WorkerSide
 
-QUEUED_S = 0.5
+RETRY_PAUSE_S = 0.5
 """How long retries are suspended after a chunk of a long log has arrived twice."""
 
 
@@ -30,9 +30,9 @@ class Transfer:
         self.source = source
         self.log_view = log_view
         self.target = target
-        self.begin_again()
+        self.reset()
 
-    def begin_again(self) -> None:
+    def reset(self) -> None:
         """Discard everything received so far."""
         self.prev_op = -1  # nothing received yet
         self.prev_view = 0
@@ -62,24 +62,24 @@ class Repair(WorkerSide):
         super().__init__(group, host, durable, now)
         self.transfer: Transfer | None = None
         self.forming_seen = False  # whether the primary of the new view was seen forming it
-        self.repeats_from = now
+        self.retry_from = now
 
     # --- answering ---
 
     def on_fetch(self, sender: str, message: Fetch) -> None:
         """Answer a Fetch of the same view, if this replica is NORMAL or the sender is forming that view."""
-        elect = self.status is Status.VIEW_CHANGE and sender == self.primary_of(self.view)
-        if elect:
+        is_primary_elect = self.status is Status.VIEW_CHANGE and sender == self.primary_of(self.view)
+        if is_primary_elect:
             self.primary_seen_at = self.now  # it is forming the view
             self.forming_seen = True
-        if self.install_write or self.view_write or not (elect or self.status is Status.NORMAL):
+        if self.install_write or self.view_write or not (is_primary_elect or self.status is Status.NORMAL):
             return
         self.peers[sender].contact_at = self.now
         self.send(sender, self.entries_for(sender, message.outline))
 
     def entries_for(self, node: str, outline: Outline) -> Entries:
         """The entries after the last op that both logs have in common, or after the base if there is none."""
-        meeting = meeting_point(self.log, outline)
+        meeting = common_prefix_end(self.log, outline)
         prev = self.log.base if meeting is None else meeting
         prev_view = self.log.view_at(prev)
         assert prev_view is not None
@@ -95,21 +95,21 @@ class Repair(WorkerSide):
 
     def fetch(self, source: str) -> None:
         """Send Fetch, at most once per `retry_ms` and peer."""
-        if self.may_repeat(self.peers[source].asked_at, self.host.timing.retry):
+        if self.may_retry(self.peers[source].asked_at, self.host.timing.retry):
             self._fetch_now(source)
 
-    def may_repeat(self, asked_at: float, after: float) -> bool:
+    def may_retry(self, asked_at: float, after: float) -> bool:
         """Whether a request for entries that was sent at `asked_at` has timed out after `after` seconds."""
-        return self.now - asked_at >= after and self.now >= self.repeats_from
+        return self.now - asked_at >= after and self.now >= self.retry_from
 
-    def _came_twice(self, message: Entries) -> None:
+    def _note_duplicate_reply(self, message: Entries) -> None:
         """Suspend retries if a duplicate reply is one chunk of a long transfer.
 
         Replies to later requests queue behind large ones. A replica that mistook this delay for loss would
         request entries faster than it could ever read them.
         """
         if message.entries and message.prev_op + len(message.entries) < message.head:
-            self.repeats_from = self.now + QUEUED_S
+            self.retry_from = self.now + RETRY_PAUSE_S
 
     def _fetch_now(self, source: str) -> None:
         self.peers[source].asked_at, self.peers[source].is_asked = self.now, True
@@ -133,7 +133,7 @@ class Repair(WorkerSide):
     def on_entries(self, sender: str, message: Entries) -> None:
         """Repair the log, or extend the transfer in progress. A full disk accepts no entries (rule 10)."""
         self.peers[sender].is_asked = False
-        if self.takes_no_entries and message.entries:
+        if self.rejects_entries and message.entries:
             return
         transfer = self.transfer
         if transfer is None:
@@ -164,7 +164,7 @@ class Repair(WorkerSide):
             self.ack_due = True
             self.mark()
         if self.log.head == before:
-            self._came_twice(message)
+            self._note_duplicate_reply(message)
         self.set_commit(min(message.commit, self.log.head))
 
     def append_matching(self, prev_op: int, prev_view: int, entries: tuple[Entry, ...]) -> bool:
@@ -199,9 +199,9 @@ class Repair(WorkerSide):
             transfer.jump = message.jump
         elif (message.prev_op, message.prev_view) != (transfer.head, transfer.head_view):
             if not message.jump or message.prev_op <= transfer.head:
-                self._came_twice(message)
+                self._note_duplicate_reply(message)
                 return False  # a stale reply, perhaps from a node with another base: keep what is staged
-            transfer.begin_again()  # the source has truncated the entries that come next
+            transfer.reset()  # the source has truncated the entries that come next
             return self.stage(transfer, message)
         transfer.entries.extend(message.entries)
         return True

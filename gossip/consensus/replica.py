@@ -10,7 +10,7 @@ from msgspec import Struct
 
 from connserver.protocol.ids import GroupId
 from gossip.consensus.protocol import (
-    TAKING_PART,
+    PARTICIPATING,
     CurrentConfig,
     Entries,
     Entry,
@@ -69,7 +69,7 @@ class Replica(Reconfiguration):
         self._prepared: Prepare | None = None
         self._acked: PrepareOk | None = None
         self._acked_at = NEVER
-        self.was_free = False  # whether the worker of this view may reply
+        self.old_leases_expired = False  # whether the worker of this view may reply
         self._heartbeat: Prepare | None = None  # the last one received in this view
         self._ahead_op = 0  # the next primary was sent entries up to here, the other backup up to sent_op
         self._entries_at = NEVER  # when entries were sent last
@@ -85,7 +85,7 @@ class Replica(Reconfiguration):
         """
         self.now = now
         if sender not in self.peers:  # rule 15
-            self.on_stranger(sender, message)
+            self.on_foreign_message(sender, message)
             return False
         if message.view == self.view and message.era == self.era and self.status is Status.NORMAL:
             if type(message) is Prepare:  # nearly all messages are these two
@@ -97,7 +97,7 @@ class Replica(Reconfiguration):
                 self.on_prepare(sender, message)
                 return False
             if type(message) is PrepareOk:
-                self.support(answered_at)
+                self.extend_lease(answered_at)
                 if message == self.peers[sender].last_ok and not self.wants_successor:
                     self.note_alive(sender, message, now)
                     return True
@@ -109,7 +109,7 @@ class Replica(Reconfiguration):
     def note_alive(self, sender: str, message: ReplicaMessage, at: float, acked_at: float = NEVER) -> None:
         """Record that a peer repeated its last message at `at`, and was last acknowledged at `acked_at`."""
         if type(message) is PrepareOk:
-            peer = self.known(sender)  # it may have left the configuration meanwhile
+            peer = self.peer_state(sender)  # it may have left the configuration meanwhile
             peer.contact_at = max(peer.contact_at, at)
             peer.vote_until = NEVER
         else:
@@ -135,7 +135,7 @@ class Replica(Reconfiguration):
     def _handle_in_era(self, sender: str, message: ReplicaMessage) -> None:
         if message.era != self.era:
             if message.era < self.era and type(message) is GetView:
-                self.on_stranger(sender, message)  # the new era may be on other nodes
+                self.on_foreign_message(sender, message)  # the new era may be on other nodes
             elif message.era < self.era:
                 self.send_higher(sender)
             elif self.era:
@@ -143,9 +143,9 @@ class Replica(Reconfiguration):
             return
         if self.status is Status.FORMING and type(message) is not Higher:
             self.opened_by(sender)  # (Higher also announces an era that is not open yet)
-        if self.status in TAKING_PART:
+        if self.status in PARTICIPATING:
             if self.is_learner or config_number(message.view) != config_number(self.view):  # rule 15
-                self.on_stranger(sender, message)
+                self.on_foreign_message(sender, message)
             else:
                 self._handle_in_group(sender, message)
         elif self.status is Status.RECOVERING and type(message) is Entries and message.view == self.view:
@@ -199,7 +199,7 @@ class Replica(Reconfiguration):
             self.barrier_seen = message.barrier
         self.ack_due = True
         self.mark()
-        if self.takes_no_entries and message.prev_op + len(message.entries) > self.log.head:
+        if self.rejects_entries and message.prev_op + len(message.entries) > self.log.head:
             return  # rule 10
         if not self.append_matching(message.prev_op, message.prev_view, message.entries):
             self.fetch(sender)
@@ -232,14 +232,14 @@ class Replica(Reconfiguration):
             self.mark()
 
     @property
-    def _has_spare(self) -> bool:
+    def _can_defer_backup(self) -> bool:
         """Whether the next primary alone can commit new entries, so that the other backup may wait."""
         if (
             not self.peers
             or self.is_learner
             or self.host.quiescent
             or self.wants_successor
-            or self.now >= self.host.beats_from
+            or self.now >= self.host.heartbeat_from
         ):
             return False
         return self.peers[self._next_primary].match >= self.commit
@@ -286,12 +286,12 @@ class Replica(Reconfiguration):
                 self.ack_due = True
                 self.mark()
 
-    def forget_view(self) -> None:
+    def reset_view_state(self) -> None:
         self._heartbeat = None
         self._ahead_op = 0
-        self.was_free = False
+        self.old_leases_expired = False
         self.tick_soon()
-        super().forget_view()
+        super().reset_view_state()
 
     def install_transfer(self, transfer: Transfer, commit: int) -> None:
         """A recovering replica promises the view in the same write."""
@@ -315,29 +315,29 @@ class Replica(Reconfiguration):
                 if self.is_primary or now - self.primary_seen_at > self.silence_timeout:
                     self.vote_if_suspicious()
                 if self.is_primary and self.wants_successor:
-                    self.call_off_handoff()
+                    self.cancel_expired_handoff()
                     self.leave_full_disk()
                     self.mark()
                 else:
                     self.idle_until = self.suspicion_at()
-                self._look_at_leases()
+                self._check_lease_expiry()
             case Status.VIEW_CHANGE:
                 self.tick_view_change()
                 self.vote_if_suspicious()
             case _:
                 self.tick_recovery()
 
-    def _look_at_leases(self) -> None:
+    def _check_lease_expiry(self) -> None:
         """Rule 12: let a new primary's worker reply once the leases of earlier primaries have expired."""
-        if not self.leads or self.was_free:
+        if not self.leads or self.old_leases_expired:
             return
-        self.was_free = self.now >= self.free_at
-        if self.was_free:
+        self.old_leases_expired = self.now >= self.old_leases_until
+        if self.old_leases_expired:
             self.pass_barriers(self.barrier_passed)
-            self.host.support(self.group)
+            self.host.mark_lease_changed(self.group)
             self.mark()
         else:
-            self.idle_until = min(self.idle_until, self.free_at)
+            self.idle_until = min(self.idle_until, self.old_leases_until)
 
     def loop_was_late(self, seconds: float, now: float) -> None:
         """Rule 7: this process was blocked for `seconds`, which must not count as silence of its peers."""
@@ -346,7 +346,7 @@ class Replica(Reconfiguration):
         for peer in self.peers.values():
             peer.contact_at = min(self.now, peer.contact_at + seconds)
 
-    def hears(self, node: str, now: float) -> None:
+    def on_partial_message(self, node: str, now: float) -> None:
         """Handle a chunk of a long message from a peer.
 
         The peer is alive, and need not be asked again for what it is sending. If it is the primary, it is
@@ -359,7 +359,7 @@ class Replica(Reconfiguration):
         peer.contact_at = now
         if peer.is_asked:
             peer.asked_at = now
-        if self.status in TAKING_PART and node == self.primary_of(self.view):
+        if self.status in PARTICIPATING and node == self.primary_of(self.view):
             self.primary_seen_at = now
             if self.status is Status.NORMAL:
                 self.ack_due = True
@@ -425,10 +425,10 @@ class Replica(Reconfiguration):
         if self.barrier > self.barrier_sent:
             self.host.wake()  # frequent heartbeats keep a lease alive for the next reads
         elif first_sent < self.log.head:
-            self.host.use()
+            self.host.note_submit()
             is_frequent = self.now - self._entries_at < self.host.timing.heartbeat / 2
             self._entries_at = self.now
-            if is_frequent and not for_all and self._has_spare and self._send_ahead(first_sent):
+            if is_frequent and not for_all and self._can_defer_backup and self._send_ahead(first_sent):
                 return
         self.heartbeat_due = False
         self.barrier_sent = self.barrier
@@ -492,8 +492,8 @@ class Replica(Reconfiguration):
     def describe(self) -> ReplicaStatus:
         return ReplicaStatus(
             self.group, self.era, self.view, self.log_view,
-            LearnerStatus.FOLLOWING if self.is_learner or self.later else self.status,
-            self.primary_of(self.view) if self.status in TAKING_PART else "",
+            LearnerStatus.FOLLOWING if self.is_learner or self.pending_config else self.status,
+            self.primary_of(self.view) if self.status in PARTICIPATING else "",
             self.log.head, self.commit, self.log.base, self.archived_op,
             self.worker_ready, self.placement, self.problem, self.waits,
         )  # fmt: skip

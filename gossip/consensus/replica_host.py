@@ -48,11 +48,11 @@ from gossip.consensus.requests import Requests
 GENERATION_STRIDE = 4_096
 """After losing its disk, a node continues at the next multiple of this. That skips any restarts that its
 peers have not heard of, so its old messages cannot be mistaken for new ones (rule 8)."""
-NEAR = 0.8
+EARLY_HEARTBEAT = 0.8
 """After this fraction of the interval, a heartbeat is sent early if the process is awake anyway."""
-FOLLOWING = 1.1
+ANSWERING_INTERVALS = 1.1
 """A node whose heartbeat answered a peer's waits this many intervals, so that it answers next time too."""
-FLUSH_PASSES = 8
+MAX_FLUSH_PASSES = 8
 """Flushing a group may mark it again, a few times at most."""
 
 
@@ -80,7 +80,7 @@ class ReplicaHost(Outgoing, Requests):
         self.cluster_id = ""
         self.level: int = Level.FIRST
         self.timing = self._own_timing = timing
-        self._beats_of: dict[str, tuple[int, int]] = {}
+        self._peer_timings: dict[str, tuple[int, int]] = {}
         self._tick_s = timing.tick_ms / 1000
         self.counters: Counter[str] = Counter()
         self._random = random
@@ -91,14 +91,16 @@ class ReplicaHost(Outgoing, Requests):
         self.quiescent = False
         self._used_at: deque[float] = deque(maxlen=timing.wake_submits)
         self._grants = 0
-        self._heard_at: dict[str, float] = {}
+        self._partial_message_at: dict[str, float] = {}
 
         self.payload_bytes = 0
         self._marked: dict[GroupId, None] = {}
         self._touched: set[GroupId] = set()
-        self._owed: dict[str, IdleBundle] = {}  # by sender: to be acknowledged with the next heartbeat
+        self._pending_acks: dict[
+            str, IdleBundle
+        ] = {}  # by sender: to be acknowledged with the next heartbeat
         self._acknowledged: list[IdleBundle] = []  # in this turn
-        self._supported: dict[GroupId, None] = {}  # groups whose lease must be recomputed
+        self._changed_leases: dict[GroupId, None] = {}  # groups whose lease must be recomputed
         self._leases = NodeLeases()
         self._idle = IdleBundles(self._note_alive)
         self._clocks_updated_at = now
@@ -138,15 +140,15 @@ class ReplicaHost(Outgoing, Requests):
         self.replicas[group] = Replica(group, self, durable, now)
         self.tick_soon()
 
-    def keep_time_of(self, peer: str, heartbeat_ms: int, suspicion_ms: int) -> None:
+    def adopt_peer_timing(self, peer: str, heartbeat_ms: int, suspicion_ms: int) -> None:
         """Take a peer's timing settings into account.
 
         They differ between nodes while they are being changed. All nodes then use the shortest heartbeat
         interval and the longest suspicion timeout.
         """
-        self._beats_of[peer] = heartbeat_ms, suspicion_ms
+        self._peer_timings[peer] = heartbeat_ms, suspicion_ms
         own = self._own_timing
-        times = [(own.heartbeat_ms, own.suspicion_ms), *self._beats_of.values()]
+        times = [(own.heartbeat_ms, own.suspicion_ms), *self._peer_timings.values()]
         shortest, longest = min(beat for beat, _ in times), max(silence for _, silence in times)
         if (shortest, longest) != (self.timing.heartbeat_ms, self.timing.suspicion_ms):
             self.timing = replace(self.timing, heartbeat_ms=shortest, suspicion_ms=longest)
@@ -163,7 +165,7 @@ class ReplicaHost(Outgoing, Requests):
         replica = self.replicas.get(group)
         if replica is not None:
             self._now = now
-            replica.want(nodes, now)
+            replica.set_target(nodes, now)
 
     # --- services for replicas (documented in replica_state.Host) ---
 
@@ -171,12 +173,12 @@ class ReplicaHost(Outgoing, Requests):
         replica = self.replicas.pop(group)
         phase = Phase.OPEN if replica.left_write else Phase.LOST
         if replica.era:
-            found = DurableGroup(replica.placement, replica.era, replica.view, phase=phase)
-            self._released.add(group, found)
+            durable = DurableGroup(replica.placement, replica.era, replica.view, phase=phase)
+            self._released.add(group, durable)
         self._idle.invalidate(group)
         self._leases.update(group, NO_LEASE)
         self._marked.pop(group, None)
-        self._supported.pop(group, None)
+        self._changed_leases.pop(group, None)
         self._touched.discard(group)
 
     def mark(self, group: GroupId) -> None:
@@ -185,8 +187,8 @@ class ReplicaHost(Outgoing, Requests):
         self._touched.add(group)
         self._idle.invalidate(group)
 
-    def support(self, group: GroupId) -> None:
-        self._supported[group] = None
+    def mark_lease_changed(self, group: GroupId) -> None:
+        self._changed_leases[group] = None
 
     def mark_idle(self, group: GroupId) -> None:
         self._marked[group] = None
@@ -204,7 +206,7 @@ class ReplicaHost(Outgoing, Requests):
                 replica.idle_until = -inf
             self.due = min(self.due, self._now + self._tick_s)
 
-    def use(self) -> None:
+    def note_submit(self) -> None:
         self._used_at.append(self._now)
         if len(self._used_at) == self._used_at.maxlen and self._now - self._used_at[0] <= 1:
             self.wake()
@@ -274,29 +276,29 @@ class ReplicaHost(Outgoing, Requests):
             self._receive(sender, generation, own, now, answered)
         if beat and self._peers.is_current(sender, generation):
             self._beats.heard(sender, beat)
-            self._keep_time_with(sender, answered, now)
-        elif sender in self._owed:
+            self._align_heartbeat(sender, answered, now)
+        elif sender in self._pending_acks:
             self._acknowledge([sender])
 
-    def _keep_time_with(self, peer: str, answered: int, now: float) -> None:
+    def _align_heartbeat(self, peer: str, answered: int, now: float) -> None:
         """Send the next heartbeat early, together with the acknowledgement of a peer's.
 
         This wakes the nodes with one burst per interval instead of three separate timers. The others answer
         the first sender, which acknowledges them at once. They acknowledge each other with their next
         heartbeats.
         """
-        if now >= self.beats_from:
-            self._pass_time(now, FOLLOWING)
+        if now >= self.heartbeat_from:
+            self._advance_time(now, ANSWERING_INTERVALS)
         elif answered != self._beats.number and self._idle.heartbeats and self._may_answer_later(peer):
             is_tie = now - self._last_beat < self._period / 4
             if is_tie and peer < self.node and self.due == self._next_beat:
-                self.due = self._next_beat = self._last_beat + FOLLOWING * self._period
+                self.due = self._next_beat = self._last_beat + ANSWERING_INTERVALS * self._period
             return
-        self._acknowledge(list(self._owed))
+        self._acknowledge(list(self._pending_acks))
 
     def _may_answer_later(self, peer: str) -> bool:
         """Whether the heartbeat of this peer can be acknowledged with this node's next one."""
-        owed = self._owed.get(peer)
+        owed = self._pending_acks.get(peer)
         if not self.quiescent or owed is None:
             return True
         return all(isinstance(message, Prepare) and message.quiescent for message in owed.messages)
@@ -304,7 +306,7 @@ class ReplicaHost(Outgoing, Requests):
     def _acknowledge(self, senders: list[str]) -> None:
         """Repeat the acknowledgements of their idle bundles, unless a group in one has changed since."""
         for sender in senders:
-            idle = self._owed.pop(sender)
+            idle = self._pending_acks.pop(sender)
             if self._idle.is_valid(sender, idle):
                 self._sent.setdefault(sender, []).extend(idle.acks)
                 self._acknowledged.append(idle)
@@ -321,9 +323,9 @@ class ReplicaHost(Outgoing, Requests):
             if idle is not None:
                 self.count("quiet_bundles")
                 if idle.acks:
-                    self._owed[sender] = idle
+                    self._pending_acks[sender] = idle
                 elif answered:
-                    self._supported_by(messages, self._beats.sent_at(answered))
+                    self._extend_leases(messages, self._beats.sent_at(answered))
                 return
         elif peers.is_outdated(sender, generation):
             self.count("old_generation_dropped")
@@ -337,11 +339,11 @@ class ReplicaHost(Outgoing, Requests):
             return
         self._dispatch(sender, messages, self._beats.sent_at(answered))
 
-    def _supported_by(self, messages: tuple[ReplicaMessage, ...], sent_at: float) -> None:
+    def _extend_leases(self, messages: tuple[ReplicaMessage, ...], sent_at: float) -> None:
         for message in messages:
             replica = self.replicas.get(message.group)
             if replica is not None:
-                replica.support(sent_at)
+                replica.extend_lease(sent_at)
 
     def _send_recorded_generation(self, sender: str, messages: tuple[ReplicaMessage, ...]) -> None:
         """Answer once per bundle, so that a node with a new disk raises its generation."""
@@ -354,14 +356,14 @@ class ReplicaHost(Outgoing, Requests):
     def _dispatch(self, sender: str, messages: tuple[ReplicaMessage, ...], answered_at: float = -inf) -> None:
         replicas = self.replicas
         now = self._now
-        again = True
+        all_repeated = True
         for message in messages:
             replica = replicas.get(message.group)
             if replica is None:
                 self._answer_for_released(sender, message)
             elif not replica.handle(sender, message, now, answered_at):
-                again = False
-        if again and messages:
+                all_repeated = False
+        if all_repeated and messages:
             self._idle.note_unchanged(sender, messages)
 
     def _answer_for_released(self, sender: str, message: ReplicaMessage) -> None:
@@ -377,16 +379,16 @@ class ReplicaHost(Outgoing, Requests):
 
     # --- from the shell ---
 
-    def hears(self, node: str, now: float) -> bool:
+    def on_partial_message(self, node: str, now: float) -> bool:
         """Handle a chunk of a long message from a peer, whose heartbeats are queued behind it.
 
         Returns whether a flush is needed.
         """
-        if now - self._heard_at.get(node, -inf) < self.timing.retry:
+        if now - self._partial_message_at.get(node, -inf) < self.timing.retry:
             return False
-        self._now = self._heard_at[node] = now
+        self._now = self._partial_message_at[node] = now
         for replica in self.replicas.values():
-            replica.hears(node, now)
+            replica.on_partial_message(node, now)
         return True
 
     def peer_down(self, node: str, now: float) -> None:
@@ -422,9 +424,9 @@ class ReplicaHost(Outgoing, Requests):
     def tick(self, now: float) -> None:
         """Call this at `due`. Calling it earlier is harmless; a late call means that the process was
         blocked."""
-        self._pass_time(now, 1)
+        self._advance_time(now, 1)
 
-    def _pass_time(self, now: float, periods: float) -> None:
+    def _advance_time(self, now: float, periods: float) -> None:
         """Tick the replicas and send any heartbeat that is due. The next follows after `periods`
         intervals."""
         late = now - self.due - self._tick_s
@@ -437,7 +439,7 @@ class ReplicaHost(Outgoing, Requests):
             # Without new entries the archive reports no progress, so truncation must not wait for that.
             for replica in self.replicas.values():
                 replica.truncate()
-        beats = now >= self.beats_from
+        beats = now >= self.heartbeat_from
         if beats and self.quiescent != self._is_quiescent(now):
             self._set_quiescent(not self.quiescent)
         period = periods * self._period
@@ -466,9 +468,9 @@ class ReplicaHost(Outgoing, Requests):
             self.due = self._next_beat
 
     @property
-    def beats_from(self) -> float:
+    def heartbeat_from(self) -> float:
         """The time from which `tick` sends heartbeats if it is called before `due`."""
-        return self._last_beat + NEAR * self._period
+        return self._last_beat + EARLY_HEARTBEAT * self._period
 
     def _next_tick(self, now: float) -> float:
         replicas = self.replicas.values()
@@ -488,7 +490,7 @@ class ReplicaHost(Outgoing, Requests):
         `now`.
         """
         self._now = now
-        for _ in range(FLUSH_PASSES):
+        for _ in range(MAX_FLUSH_PASSES):
             if not self._marked:
                 break
             marked, self._marked = self._marked, {}
@@ -500,16 +502,16 @@ class ReplicaHost(Outgoing, Requests):
         if has_written and self._published and len(self.replicas) == 1:
             self._replace_heartbeat(now)
         eventful = has_written or bool(self._effects)
-        if self._owed and self._published:
-            self._acknowledge(list(self._owed))
+        if self._pending_acks and self._published:
+            self._acknowledge(list(self._pending_acks))
         self._idle.end_turn(eventful, self._published, self._sent, now)
         for idle in self._acknowledged:
             idle.acked_at = now
         self._acknowledged.clear()
-        if self._supported:
-            for group in self._supported:
+        if self._changed_leases:
+            for group in self._changed_leases:
                 self._leases.update(group, self.replicas[group].lease)
-            self._supported.clear()
+            self._changed_leases.clear()
         if has_written:
             self.due = min(self.due, now + self._period)  # to update payload_bytes
         return self.take_effects(self.generation, now if boot_time is None else boot_time)

@@ -12,7 +12,7 @@ from bisect import bisect_left, bisect_right
 from connserver.protocol.records import replace
 from gossip.consensus.protocol import RECONFIG_MARKER, Entry, Outline
 
-OUTLINE_RUNS = 64
+MAX_OUTLINE_RUNS = 64
 """The most views in an outline. A log rarely spans more; if it does, `commit` is the fallback."""
 
 
@@ -133,7 +133,7 @@ class ReplicaLog:
         """Summarize the log. `commit` must be within base … head."""
         commit_view = self.view_at(commit)
         assert commit_view is not None
-        runs = tuple(zip(self._run_ops[-OUTLINE_RUNS:], self._run_views[-OUTLINE_RUNS:], strict=True))
+        runs = tuple(zip(self._run_ops[-MAX_OUTLINE_RUNS:], self._run_views[-MAX_OUTLINE_RUNS:], strict=True))
         return Outline(self.base, self.base_view, commit, commit_view, runs, self.head)
 
     def last_ops(self) -> list[tuple[int, int]]:
@@ -164,10 +164,10 @@ def extended(outline: Outline, prev_op: int, prev_view: int, entries: list[Entry
         if entry.view != last or not runs:
             runs.append((entry.op, entry.view))
             last = entry.view
-    return replace(outline, runs=tuple(runs[-OUTLINE_RUNS:]), head=prev_op + len(entries))
+    return replace(outline, runs=tuple(runs[-MAX_OUTLINE_RUNS:]), head=prev_op + len(entries))
 
 
-def meeting_point(log: ReplicaLog, other: Outline) -> int | None:
+def common_prefix_end(log: ReplicaLog, other: Outline) -> int | None:
     """The highest op up to which `log` and the outlined log are equal; None if there is none."""
     last_of = dict(log.last_ops())
     last = other.head

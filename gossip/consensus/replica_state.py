@@ -97,7 +97,7 @@ class ReplicaTiming:
         return min(QUIESCENT_FACTOR, max(1.0, MAX_QUIESCENT_SILENCE_S / self.suspicion))
 
 
-HIGHEST_VIEW = 2**63 - 1
+MAX_VIEW = 2**63 - 1
 QUIESCENT_FACTOR = 5.0
 MAX_QUIESCENT_SILENCE_S = 1.0
 """The factor is reduced if detecting a lost machine would otherwise take longer than this."""
@@ -145,19 +145,19 @@ class Host(Protocol):
     """When this node was last quiescent. The silence of backups counts from then on."""
 
     @property
-    def beats_from(self) -> float:
+    def heartbeat_from(self) -> float:
         """The time from which published entries also serve as the next heartbeat."""
 
     def wake(self) -> None:
         """Leave quiescence and return to the normal heartbeat interval."""
 
-    def use(self) -> None:
+    def note_submit(self) -> None:
         """Record that a worker has submitted entries. Frequent submissions wake the node."""
 
     def tick_soon(self) -> None:
         """Schedule the next tick at most `tick_ms` from now."""
 
-    def support(self, group: GroupId) -> None:
+    def mark_lease_changed(self, group: GroupId) -> None:
         """Recompute the group's lease at the end of the turn."""
 
     def mark_idle(self, group: GroupId) -> None:
@@ -232,7 +232,7 @@ class ReplicaState:
             self.log.append(entry)
         self.placement: ReplicaNodes = durable.placement
         self.peers = {name: PeerReplica(name, now) for name in self.placement if name != self.me}
-        self.strangers: dict[str, PeerReplica] = {}  # senders outside the configuration
+        self.non_members: dict[str, PeerReplica] = {}  # senders outside the configuration
         self.status = self._status_of(durable)
 
         self.commit = self.log.base
@@ -266,13 +266,13 @@ class ReplicaState:
         self.alerted = ""
         self.grant: Grant = NO_GRANT
 
-        self.supported_at = float("-inf")  # send time of the latest beat answered in this view
+        self.lease_start = float("-inf")  # send time of the latest beat answered in this view
         self.lease_promise = LeasePromise()
         # Rule 12: promises are not durable, so assume that one was given just before the restart.
         if self.peers:
-            self.lease_promise.forgotten(self.log_view if self.log_view == self.view else -1, now)
-        self.joined_free_at = float("-inf")  # when the promises reported in JoinViews expire
-        self.joined_bound_view = HIGHEST_VIEW  # the lowest view in which those were given
+            self.lease_promise.assume_after_restart(self.log_view if self.log_view == self.view else -1, now)
+        self.joined_promises_until = float("-inf")  # when the promises reported in JoinViews expire
+        self.joined_promise_view = MAX_VIEW  # the lowest view in which those were given
 
     @staticmethod
     def _status_of(durable: DurableGroup) -> Status:
@@ -317,15 +317,15 @@ class ReplicaState:
     def adopt_placement(self, placement: ReplicaNodes) -> None:
         """Switch to the placement of another configuration, or to one learned from a peer."""
         self.placement = placement
-        self.peers = {name: self.known(name) for name in placement if name != self.me}
-        self.strangers = {}
+        self.peers = {name: self.peer_state(name) for name in placement if name != self.me}
+        self.non_members = {}
 
-    def known(self, node: str) -> PeerReplica:
+    def peer_state(self, node: str) -> PeerReplica:
         """The state kept for a node, whether or not it is in the configuration."""
-        found = self.peers.get(node) or self.strangers.get(node)
-        if found is None:
-            found = self.strangers[node] = PeerReplica(node, self.now)
-        return found
+        peer = self.peers.get(node) or self.non_members.get(node)
+        if peer is None:
+            peer = self.non_members[node] = PeerReplica(node, self.now)
+        return peer
 
     @property
     def is_learner(self) -> bool:
@@ -355,9 +355,9 @@ class ReplicaState:
         self.lease_promise.promise(view, at)
 
     @property
-    def free_at(self) -> float:
+    def old_leases_until(self) -> float:
         """When the leases of all earlier primaries have expired, so that this one's worker may reply."""
-        return max(self.lease_promise.until, self.joined_free_at)
+        return max(self.lease_promise.until, self.joined_promises_until)
 
     @property
     def may_execute_early(self) -> bool:
@@ -365,21 +365,21 @@ class ReplicaState:
 
         That is safe if its state contains nothing that the worker with the old lease has not executed itself.
         """
-        own = self.lease_promise.only_view(self.now) if self.has_active_promise else HIGHEST_VIEW
-        return self.log.head_view <= min(own, self.joined_bound_view)
+        own = self.lease_promise.only_view(self.now) if self.has_active_promise else MAX_VIEW
+        return self.log.head_view <= min(own, self.joined_promise_view)
 
-    def support(self, at: float) -> None:
+    def extend_lease(self, at: float) -> None:
         """Extend the lease, because a backup has answered a beat that was sent at time `at`."""
-        if at > self.supported_at:
-            self.supported_at = at
-            self.host.support(self.group)
+        if at > self.lease_start:
+            self.lease_start = at
+            self.host.mark_lease_changed(self.group)
 
     @property
     def lease(self) -> Lease:
         """The lease under which the worker may serve reads."""
-        if not self.grant or not self.host.timing.read_leases or self.now < self.free_at:
+        if not self.grant or not self.host.timing.read_leases or self.now < self.old_leases_until:
             return NO_LEASE
-        return Lease(self.grant, self.supported_at + LEASE_S if self.peers else inf)
+        return Lease(self.grant, self.lease_start + LEASE_S if self.peers else inf)
 
     # --- sending and writing ---
 
@@ -405,7 +405,7 @@ class ReplicaState:
         self.writing.append((number, self.log.head, self.appended_bytes))
 
     @property
-    def takes_no_entries(self) -> bool:
+    def rejects_entries(self) -> bool:
         """Whether the disk is full, or so slow that too many entries wait for it."""
         behind = self.appended_bytes - self.written_bytes > self.host.timing.unwritten_bytes
         return self.disk_full or behind
@@ -445,7 +445,7 @@ class ReplicaState:
 
     def may_answer(self, node: str) -> bool:
         """Rate-limit replies to a peer that is behind. Returns whether one may be sent now."""
-        peer = self.known(node)
+        peer = self.peer_state(node)
         if self.now - peer.higher_at < self.host.timing.retry:
             return False
         peer.higher_at = self.now
@@ -453,7 +453,7 @@ class ReplicaState:
 
     def ask_view(self, node: str) -> None:
         """Send GetView to a peer that is in a higher view, at most once per `retry_ms`."""
-        peer = self.known(node)
+        peer = self.peer_state(node)
         if self.now - peer.asked_at >= self.host.timing.retry:
             peer.asked_at = self.now
             self.send(node, GetView(self.group, self.era, self.view, self.log.outline(self.commit)))

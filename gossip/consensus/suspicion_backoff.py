@@ -12,7 +12,7 @@ from math import inf
 
 from connserver.util.backoff import Backoff
 
-REST_S = 5.0
+STABLE_VIEW_S = 5.0
 """A view that lasted this long was not short, and resets the count."""
 FACTOR = Backoff(1, 8)
 """The multiplier of the usual suspicion timeout."""
@@ -31,10 +31,10 @@ class SuspicionBackoff:
 
     def view_ends(self, now: float) -> None:
         """The replica leaves that view."""
-        self._short = self._short + 1 if now - self._began < REST_S else 0
+        self._short = self._short + 1 if now - self._began < STABLE_VIEW_S else 0
 
     def factor(self, now: float) -> float:
         """How many times the usual suspicion timeout a silence may last."""
-        if now - self._began >= REST_S:
+        if now - self._began >= STABLE_VIEW_S:
             return 1
         return FACTOR.delay(max(self._short, 1))

@@ -12,7 +12,7 @@ from connserver.util.backoff import Backoff
 from gossip.consensus.protocol import (
     NEVER_INSTALLED,
     NO_BARRIER,
-    TAKING_PART,
+    PARTICIPATING,
     ExitView,
     GetView,
     JoinView,
@@ -22,7 +22,7 @@ from gossip.consensus.protocol import (
 )
 from gossip.consensus.records import DurableGroup, Promise
 from gossip.consensus.repair import Repair
-from gossip.consensus.replica_state import HIGHEST_VIEW, Host
+from gossip.consensus.replica_state import MAX_VIEW, Host
 from gossip.consensus.suspicion_backoff import SuspicionBackoff
 
 VOTES_PER_SUSPICION = 3
@@ -74,7 +74,7 @@ class ViewChange(Repair):
     def peer_down(self, node: str, now: float) -> None:
         """Handle a node whose process appears dead: if it is the primary, vote without waiting."""
         self.now = now
-        if node == self.primary_of(self.view) and self.status in TAKING_PART:
+        if node == self.primary_of(self.view) and self.status in PARTICIPATING:
             self._suspect_primary()
 
     def _suspect_primary(self) -> None:
@@ -119,14 +119,14 @@ class ViewChange(Repair):
         period = self.host.timing.suspicion / VOTES_PER_SUSPICION
         if self.now - self.voted_at >= period:
             self._vote()
-            self._ask_third()
+            self._ask_other_backup()
         self.count_votes()
 
     def _vote(self) -> None:
         self.voted_at = self.now
         self.host.publish(ExitView(self.group, self.era, self.view))
 
-    def _ask_third(self) -> None:
+    def _ask_other_backup(self) -> None:
         """Ask the other backup for what is missing, in case only the link to the primary is down.
 
         A NORMAL replica asks for entries. One in a view change asks whether the view has started without it.
@@ -156,11 +156,11 @@ class ViewChange(Repair):
     def live_votes(self) -> list[int]:
         """The views of all unexpired votes (rule 7), including this replica's own."""
         votes = [peer.vote_view for peer in self.peers.values() if self.now <= peer.vote_until]
-        if self.now - self.voted_at <= self.host.timing.suspicion and self._vote_stands():
+        if self.now - self.voted_at <= self.host.timing.suspicion and self._is_own_vote_live():
             votes.append(self.view)
         return votes
 
-    def _vote_stands(self) -> bool:
+    def _is_own_vote_live(self) -> bool:
         return self.suspicious() or any(
             peer.vote_view > self.view and self.now <= peer.vote_until for peer in self.peers.values()
         )
@@ -186,14 +186,14 @@ class ViewChange(Repair):
             self.backoff.view_ends(self.now)
         stuck = self.status is Status.VIEW_CHANGE and self.forming_seen
         stuck_views = self.stuck_views + 1 if stuck else 0
-        self.forget_view()
+        self.reset_view_state()
         self.stuck_views = stuck_views
         self.view = view
         self.status = Status.VIEW_CHANGE
         self.view_write = self.write(Promise(self.group, view))
         self.mark()
 
-    def forget_view(self) -> None:
+    def reset_view_state(self) -> None:
         """Reset all state that belongs to the current view."""
         self.stuck_views = 0
         self.forming_seen = False
@@ -204,8 +204,8 @@ class ViewChange(Repair):
         self.resigned = self.silent = False
         self.barrier_seen = NO_BARRIER
         self.primary_is_quiescent = self.ack_due = False
-        self.supported_at = self.joined_free_at = float("-inf")
-        self.joined_bound_view = HIGHEST_VIEW
+        self.lease_start = self.joined_promises_until = float("-inf")
+        self.joined_promise_view = MAX_VIEW
         self.primary_seen_at = self.now
         self.voted_at = float("-inf")
         # Rule 1: only acknowledgements given in the new view count towards a commit.
@@ -227,12 +227,12 @@ class ViewChange(Repair):
             self.form_view()
         elif self.transfer is None and not self.install_write:
             outline = self.log.outline(self.commit)
-            bound_ms = ceil(max(0.0, self.lease_promise.until - self.now) * 1000)
+            promise_ms = ceil(max(0.0, self.lease_promise.until - self.now) * 1000)
             self.send(
                 primary,
                 JoinView(
                     self.group, self.era, self.view, self.log_view, outline,
-                    bound_ms, self.lease_promise.only_view(self.now),
+                    promise_ms, self.lease_promise.only_view(self.now),
                 ),
             )  # fmt: skip
 
@@ -251,9 +251,9 @@ class ViewChange(Repair):
             return
         self.joins[sender] = message
         # Rule 12: the new primary waits for the lease promises of every replica that joins.
-        if message.bound_ms:
-            self.joined_free_at = max(self.joined_free_at, self.now + message.bound_ms / 1000)
-            self.joined_bound_view = min(self.joined_bound_view, message.bound_view)
+        if message.promise_ms:
+            self.joined_promises_until = max(self.joined_promises_until, self.now + message.promise_ms / 1000)
+            self.joined_promise_view = min(self.joined_promise_view, message.promise_view)
         self.form_view()
 
     def form_view(self) -> None:
@@ -283,7 +283,9 @@ class ViewChange(Repair):
         """(node, log_view, head) of the replica with the best log among those that joined."""
         best = (self.log_view, self.log.head, self.me)
         for name, join in self.joins.items():
-            best = max(best, (join.log_view, join.outline.head, name), key=lambda c: self.rank(c[0], c[1]))
+            best = max(
+                best, (join.log_view, join.outline.head, name), key=lambda log: self.rank(log[0], log[1])
+            )
         return best[2], best[0], best[1]
 
     @staticmethod
@@ -370,7 +372,7 @@ class ViewChange(Repair):
         timing = self.host.timing
         transfer = self.transfer
         if transfer is not None:
-            if self.may_repeat(self.peers[transfer.source].asked_at, 2 * timing.retry):
+            if self.may_retry(self.peers[transfer.source].asked_at, 2 * timing.retry):
                 self._retry(transfer.log_view == self.view)
         elif not self.view_write:
             if self.now - self.joined_at >= 2 * timing.retry:

@@ -19,9 +19,9 @@ from gossip.consensus import protocol as p
 BUNDLE = 3
 """The tag of a bundle. Bundles of the first releases had others."""
 NODE_NAME_CHARS = 64
-REMEMBERED = 16
+MAX_CACHED = 16
 """Cached message tuples: two of heartbeats and two of acknowledgements per peer, plus a few spare."""
-REMEMBERED_BYTES = 65_536
+MAX_CACHED_BYTES = 65_536
 """The size of a thousand groups' heartbeats. Anything longer contains entries and never repeats."""
 
 Messages = tuple[p.ReplicaMessage, ...]
@@ -116,8 +116,8 @@ class Decoder:
         messages = self._recent.get(data)
         if messages is None:
             messages = decode_messages(data)
-            if len(data) <= REMEMBERED_BYTES:
-                if len(self._recent) >= REMEMBERED:
+            if len(data) <= MAX_CACHED_BYTES:
+                if len(self._recent) >= MAX_CACHED:
                     del self._recent[next(iter(self._recent))]
                 self._recent[data] = messages
         return messages

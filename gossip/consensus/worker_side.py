@@ -122,7 +122,7 @@ class WorkerSide(ReplicaState):
     def forget_worker(self) -> None:
         """Drop the worker's grant, its position and its pending barriers."""
         self.grant = NO_GRANT
-        self.host.support(self.group)
+        self.host.mark_lease_changed(self.group)
         self.worker_op = None
         self.barriers.clear()
         if self.handoff:
@@ -134,7 +134,7 @@ class WorkerSide(ReplicaState):
         self.barriers.clear()
         if self.grant:
             self.grant = NO_GRANT
-            self.host.support(self.group)
+            self.host.mark_lease_changed(self.group)
             self.worker_op = None
             self.send_to_worker(self.role)
 
@@ -173,7 +173,7 @@ class WorkerSide(ReplicaState):
             # Rule 10: a draining worker's entries are accepted even with a full disk. The handoff cannot
             # finish without them, and the backups commit them.
             return ""
-        if self.takes_no_entries or self.host.payload_bytes > self.host.timing.log_bytes:
+        if self.rejects_entries or self.host.payload_bytes > self.host.timing.log_bytes:
             return OVERLOADED
         return ""
 
@@ -201,7 +201,7 @@ class WorkerSide(ReplicaState):
     def pass_barriers(self, number: int) -> None:
         """Release the barriers up to `number`, which a backup has acknowledged in this view (rule 6)."""
         self.barrier_passed = max(self.barrier_passed, number)
-        if self.now < self.free_at:
+        if self.now < self.old_leases_until:
             return  # rule 12: an earlier primary may still hold a lease
         while self.barriers and self.barriers[0][0] <= number:
             self.send_to_worker(BarrierPassed(self.grant, self.barriers.popleft()[1]))
@@ -214,7 +214,7 @@ class WorkerSide(ReplicaState):
             return
         if self.grant:
             # Rule 12: report no commit while an earlier primary may still hold a lease.
-            if self.commit > self.worker_op and self.now >= self.free_at:
+            if self.commit > self.worker_op and self.now >= self.old_leases_until:
                 self.worker_op = self.commit
                 self.send_to_worker(Committed(self.grant, self.commit))
             return
@@ -231,7 +231,7 @@ class WorkerSide(ReplicaState):
             self.send_to_worker(Deliver(self.group, self.era, entries[0].op, payloads))
         if self.may_grant():
             self.grant = self.host.next_grant(config_number(self.view), self.placement.index(self.me))
-            self.host.support(self.group)
+            self.host.mark_lease_changed(self.group)
             self.handoffs_in_a_row = 0
             self.send_to_worker(self.role)
             self.host.count("grants")
@@ -244,7 +244,7 @@ class WorkerSide(ReplicaState):
         """
         return (
             self.leads
-            and (self.now >= self.free_at or self.may_execute_early)
+            and (self.now >= self.old_leases_until or self.may_execute_early)
             and self.handoff is None
             and (not self.disk_full or not self.peers or self.now >= self.handoff_due)
             and self.commit == self.log.head
@@ -261,8 +261,8 @@ class WorkerSide(ReplicaState):
         after `suspicion_ms`: a former primary that was replaced without noticing also has less than the
         archive.
         """
-        settled = self.leads and not self.silent and self.commit == self.log.head
-        if self.worker_op is None or not settled or self.worker_state_op <= self.commit:
+        is_authoritative = self.leads and not self.silent and self.commit == self.log.head
+        if self.worker_op is None or not is_authoritative or self.worker_state_op <= self.commit:
             return ""
         if self.now - self.attached_at <= self.host.timing.suspicion:
             return ""
@@ -316,19 +316,19 @@ class WorkerSide(ReplicaState):
         """The backup that can take over without a pause, if the group is to be handed over now."""
         if not self.leads or self.commit != self.log.head:
             return None
-        wanted: str | None = None
+        target: str | None = None
         if self.handoff:
             if not self.handoff.drained:
                 return None
-            wanted = self.handoff.target
+            target = self.handoff.target
         elif self.disk_full:
             if self.grant:
                 return None
         elif self.worker_op is not None or self.now < self.handoff_due:
             return None
         for peer in self.peers.values():
-            fits = peer.ready and peer.match == self.log.head
-            if fits and wanted in (None, peer.name):
+            is_eligible = peer.ready and peer.match == self.log.head
+            if is_eligible and target in (None, peer.name):
                 return peer
         return None
 
@@ -338,7 +338,7 @@ class WorkerSide(ReplicaState):
         if is_due and any(peer.ready for peer in self.peers.values()):
             self.resign(None, self.now)
 
-    def call_off_handoff(self) -> None:
+    def cancel_expired_handoff(self) -> None:
         """Cancel a handoff whose target was not ready in time."""
         if self.handoff and self.now > self.handoff.until:
             target = self.handoff.target or "any other replica"

@@ -161,7 +161,7 @@ class Membership:
                 self._learn_from(sender, sighting, now, outcomes)
         return outcomes
 
-    def hears(self, sender: str, now: float) -> None:
+    def on_partial_message(self, sender: str, now: float) -> None:
         """Handle a chunk of a long message, behind which its sender's heartbeats are queued."""
         peer = self.peers[sender]
         peer.progress_at = peer.received_at = now

@@ -11,18 +11,18 @@ from gossip.consensus.records import DurableNode
 
 NO_ROOM = (errno.ENOSPC, errno.EDQUOT)
 """The error numbers of a full disk."""
-PROBLEM_CHARS = 600
+MAX_DAMAGE_CHARS = 600
 """The length limit of a description of damage in an alert."""
 
 
 def describe_damage(damage: list[str], node: DurableNode, aside: Path) -> str:
     """Describe the damage, its consequence and the remedy, for an alert. No final period."""
-    found = "; ".join(damage)
-    if len(found) > PROBLEM_CHARS:
-        found = found[:PROBLEM_CHARS] + " ..."
+    details = "; ".join(damage)
+    if len(details) > MAX_DAMAGE_CHARS:
+        details = details[:MAX_DAMAGE_CHARS] + " ..."
     which = "every group of this node recovers" if not node.generation else "these groups recover"
     return (
-        f"{found}. The damaged log is not used: {which} from the other replicas. It is kept in {aside}: "
+        f"{details}. The damaged log is not used: {which} from the other replicas. It is kept in {aside}: "
         "check the disk and the kernel log, and delete that directory once the groups are healthy"
     )
 

@@ -61,9 +61,9 @@ SEGMENT_HEADER_BYTES = _SEGMENT.size
 RECORD_HEADER_BYTES = _HEADER.size
 NODE_WIDE = 0xFFFFFFFF
 """The group number in records of the node itself."""
-NAMED_GROUPS = 20
+MAX_NAMED_GROUPS = 20
 """At most this many groups are listed in an alert."""
-RECORD_BODY_BYTES = 64 << 20
+MAX_RECORD_BODY_BYTES = 64 << 20
 """A longer body is damage, even after a valid header."""
 
 _KINDS: dict[int, type] = {
@@ -121,7 +121,7 @@ def encode_record(record: Record, sequence: int) -> bytes:
 
 
 @dataclass(slots=True)
-class Reading:
+class SegmentContents:
     """The result of reading one segment, which can be appended to after its first `good_bytes`.
 
     `damaged_groups` have a record that cannot be read. `broken_at` is the offset of a damaged header, after
@@ -135,43 +135,43 @@ class Reading:
     damaged_groups: set[int] = field(default_factory=set)
 
 
-def read_segment(data: bytes, number: int, first_sequence: int | None, last: bool) -> Reading:
+def read_segment(data: bytes, number: int, first_sequence: int | None, last: bool) -> SegmentContents:
     """Read one segment. `first_sequence` is None for the oldest, which may begin with any number."""
-    reading = Reading(next_sequence=first_sequence or 1)
+    contents = SegmentContents(next_sequence=first_sequence or 1)
     if len(data) < SEGMENT_HEADER_BYTES and last:
-        return reading
+        return contents
     if data[:SEGMENT_HEADER_BYTES] not in [segment_header(number, each) for each in READABLE]:
-        reading.broken_at = 0
-        return reading
-    at = reading.good_bytes = SEGMENT_HEADER_BYTES
+        contents.broken_at = 0
+        return contents
+    at = contents.good_bytes = SEGMENT_HEADER_BYTES
     expected = first_sequence
     while at < len(data):
         if len(data) - at < RECORD_HEADER_BYTES:
-            return _cut(reading, at, last)
+            return _truncated(contents, at, last)
         head = data[at : at + RECORD_HEADER_BYTES]
         length, body_crc, group, sequence, kind, head_crc = _HEADER.unpack(head)
         out_of_order = expected is not None and sequence != expected
-        if crc32(head[:-4]) != head_crc or out_of_order or length > RECORD_BODY_BYTES:
-            reading.broken_at = at
-            return reading
+        if crc32(head[:-4]) != head_crc or out_of_order or length > MAX_RECORD_BODY_BYTES:
+            contents.broken_at = at
+            return contents
         body = data[at + RECORD_HEADER_BYTES : at + RECORD_HEADER_BYTES + length]
         if len(body) < length:
-            return _cut(reading, at, last)
+            return _truncated(contents, at, last)
         record = _decode(kind, group, body) if crc32(body) == body_crc else None
         if record is None:
-            reading.damaged_groups.add(group)
+            contents.damaged_groups.add(group)
         else:
-            reading.records.append(record)
+            contents.records.append(record)
         at += RECORD_HEADER_BYTES + length
-        reading.good_bytes = at
-        expected = reading.next_sequence = sequence + 1
-    return reading
+        contents.good_bytes = at
+        expected = contents.next_sequence = sequence + 1
+    return contents
 
 
-def _cut(reading: Reading, at: int, last: bool) -> Reading:
+def _truncated(contents: SegmentContents, at: int, last: bool) -> SegmentContents:
     if not last:
-        reading.broken_at = at
-    return reading
+        contents.broken_at = at
+    return contents
 
 
 def _decode(kind: int, group: int, body: bytes) -> Record | None:
@@ -200,7 +200,7 @@ class Restored:
     next_sequence: int
     last_good_bytes: int
     last_format: int
-    last_continues: bool
+    last_has_checkpoint: bool
     highest: dict[int, dict[GroupId, int]]
     damage: tuple[str, ...]
 
@@ -212,60 +212,60 @@ def restore(segments: Iterable[tuple[int, bytes]]) -> Restored:
     damaged or a segment is missing. At most two segments are in memory at a time.
     """
     remaining = iter(segments)
-    following = next(remaining, None)
+    upcoming = next(remaining, None)
     number = 0
     state = Replay()
     damage: list[str] = []
     lost_groups: set[int] = set()
     highest: dict[int, dict[GroupId, int]] = {}
     sequence: int | None = None
-    everything = False
-    continues = True
+    all_lost = False
+    has_checkpoint = True
     good = written_by = 0
-    while following is not None:
-        before, (number, data) = number, following
-        following = next(remaining, None)
-        last = following is None
+    while upcoming is not None:
+        before, (number, data) = number, upcoming
+        upcoming = next(remaining, None)
+        last = upcoming is None
         if highest and number != before + 1:
             damage.append(f"segment {before + 1} is missing")
-            everything = True
-        reading = read_segment(data, number, sequence, last)
+            all_lost = True
+        contents = read_segment(data, number, sequence, last)
         if last:
-            written_by = data[7] if reading.good_bytes else 0
-            continues = _begins_with(reading.records, opening(state.node))
-        for record in reading.records:
+            written_by = data[7] if contents.good_bytes else 0
+            has_checkpoint = _begins_with(contents.records, checkpoint(state.node))
+        for record in contents.records:
             state.apply(record)
-        highest[number] = highest_ops(reading.records)
-        good, sequence = reading.good_bytes, reading.next_sequence
-        if reading.damaged_groups:
-            damage.append(f"segment {number}: damaged records of {_affected(reading.damaged_groups)}")
-            lost_groups |= reading.damaged_groups
-        if reading.broken_at >= 0:
-            damage.append(f"segment {number}: damaged header at byte {reading.broken_at}")
-            everything = True
-            number = max([number, *(each for each, _ in chain([following or (0, b"")], remaining))])
+        highest[number] = highest_ops(contents.records)
+        good, sequence = contents.good_bytes, contents.next_sequence
+        if contents.damaged_groups:
+            damage.append(f"segment {number}: damaged records of {_affected(contents.damaged_groups)}")
+            lost_groups |= contents.damaged_groups
+        if contents.broken_at >= 0:
+            damage.append(f"segment {number}: damaged header at byte {contents.broken_at}")
+            all_lost = True
+            number = max([number, *(each for each, _ in chain([upcoming or (0, b"")], remaining))])
             break
     node = state.finish()
-    if everything or NODE_WIDE in lost_groups:
+    if all_lost or NODE_WIDE in lost_groups:
         lose_all(node)
     for group in sorted(lost_groups - {NODE_WIDE}):
         # setdefault, because a group whose every record is damaged must not look new
         durable = node.groups.setdefault(GroupId(group), DurableGroup(UNKNOWN_PLACEMENT))
         durable.void(durable.era, Phase.LOST, durable.placement)
-    return Restored(node, number + 1, sequence or 1, good, written_by, continues, highest, tuple(damage))
+    return Restored(node, number + 1, sequence or 1, good, written_by, has_checkpoint, highest, tuple(damage))
 
 
-def _begins_with(records: list[Record], opening: list[Record]) -> bool:
+def _begins_with(records: list[Record], checkpoint: list[Record]) -> bool:
     """Whether a segment's checkpoint is complete. It always has the same record types in the same order."""
-    return [type(record) for record in records[: len(opening)]] == [type(record) for record in opening]
+    return [type(record) for record in records[: len(checkpoint)]] == [type(record) for record in checkpoint]
 
 
 def _affected(groups: set[int]) -> str:
     if NODE_WIDE in groups:
         return "the node itself"
     named = [str(group) for group in sorted(groups)]
-    more = f" and {len(named) - NAMED_GROUPS} more" if len(named) > NAMED_GROUPS else ""
-    return f"groups {', '.join(named[:NAMED_GROUPS])}{more}"
+    more = f" and {len(named) - MAX_NAMED_GROUPS} more" if len(named) > MAX_NAMED_GROUPS else ""
+    return f"groups {', '.join(named[:MAX_NAMED_GROUPS])}{more}"
 
 
 def lose_all(node: DurableNode) -> None:
@@ -285,7 +285,7 @@ def highest_ops(records: Iterable[Record]) -> dict[GroupId, int]:
     return highest
 
 
-def survivors(node: DurableNode) -> list[Record]:
+def surviving_records(node: DurableNode) -> list[Record]:
     """The whole state including entries, as the start of a new log that replaces a damaged one."""
     records = _node_state(node)
     for group, state in node.groups.items():
@@ -303,7 +303,7 @@ def _node_state(node: DurableNode) -> list[Record]:
     return records + [PeerGeneration(name, number) for name, number in node.peer_generations.items()]
 
 
-def opening(node: DurableNode) -> list[Record]:
+def checkpoint(node: DurableNode) -> list[Record]:
     """The records that a segment starts with: the node's whole state except for the entries."""
     return _node_state(node) + [_group_state(group, state) for group, state in node.groups.items()]
 

@@ -34,7 +34,7 @@ from gossip.wal.encoding import (
     other_format,
     restore,
     segment_header,
-    survivors,
+    surviving_records,
 )
 from gossip.wal.tracker import COPY_BYTES, Tracker
 
@@ -123,10 +123,10 @@ class WalFiles:
         problems: tuple[str, ...] = ()
         if damage:
             aside = self._set_aside(paths)
-            self._begin_again(node, restored.next_segment, restored.next_sequence)
+            self._start_new_log(node, restored.next_segment, restored.next_sequence)
             problems = (describe_damage(damage, node, aside),)
         else:
-            self._go_on(paths, restored, rewrite=not clean)
+            self._resume(paths, restored, rewrite=not clean)
         self._make_reserve()
         self.append((boot,), sync=clean)
         if clean:  # after the boot record, or a crash in between would look like a power failure
@@ -145,15 +145,15 @@ class WalFiles:
                     "while its peers run, move the folder away: the node then recovers from them"
                 )
 
-    def _refuse_others(self, found: Boot | None, ours: Boot) -> None:
-        if found is not None and (found.cluster, found.node) != (ours.cluster, ours.node):
+    def _refuse_others(self, stored: Boot | None, ours: Boot) -> None:
+        if stored is not None and (stored.cluster, stored.node) != (ours.cluster, ours.node):
             raise ClusterError(
-                f"{self.folder} holds the log of node {found.node} of cluster {found.cluster}, and this is "
+                f"{self.folder} holds the log of node {stored.node} of cluster {stored.cluster}, and this is "
                 f"node {ours.node} of cluster {ours.cluster}: start it with its own --state-dir. Or, while "
                 "its peers run, move the folder away: the node then recovers from them"
             )
 
-    def _go_on(self, paths: list[tuple[int, Path]], restored: Restored, *, rewrite: bool) -> None:
+    def _resume(self, paths: list[tuple[int, Path]], restored: Restored, *, rewrite: bool) -> None:
         """Append to the last segment, or start a new one.
 
         A new segment is also needed if the last one's checkpoint was cut off. The missing part exists only in
@@ -162,8 +162,8 @@ class WalFiles:
         self._tracker = Tracker(restored.node, restored.highest)
         self._sequence = restored.next_sequence
         if paths and restored.last_good_bytes >= SEGMENT_HEADER_BYTES:
-            self._continue(paths[-1][0], paths[-1][1], restored.last_good_bytes, rewrite=rewrite)
-            if not restored.last_continues:
+            self._reopen_segment(paths[-1][0], paths[-1][1], restored.last_good_bytes, rewrite=rewrite)
+            if not restored.last_has_checkpoint:
                 self._roll(self._segment + 1)
             return
         if paths:
@@ -241,7 +241,7 @@ class WalFiles:
         return not self._waiting
 
     def _write(self, data: bytes) -> None:
-        if self._waiting or not (self._fits(data) or (self._free_reserve() and self._fits(data))):
+        if self._waiting or not (self._try_write(data) or (self._free_reserve() and self._try_write(data))):
             self._waiting += data
 
     def _refuse_full_disk(self) -> None:
@@ -249,7 +249,7 @@ class WalFiles:
         if not self.is_written:
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
-    def _fits(self, data: bytes | bytearray) -> bool:
+    def _try_write(self, data: bytes | bytearray) -> bool:
         """Write `data`. Returns False, having written nothing, if the disk has no space for it."""
         try:
             self._write_all(data)
@@ -277,10 +277,10 @@ class WalFiles:
             count = os.pwrite(self._descriptor, view, at)
             view, at = view[count:], at + count
 
-    def look_for_room(self) -> None:
+    def retry_full_disk(self) -> None:
         """Retry the records that are waiting for space, and restore the reserve if there is enough room."""
         if self._waiting:
-            if not self._fits(self._waiting):
+            if not self._try_write(self._waiting):
                 return
             self._waiting = bytearray()
             system.fdatasync(self._descriptor)
@@ -330,7 +330,7 @@ class WalFiles:
         paths = self.folder.glob("????????????.wal")
         return sorted((int(path.stem), path) for path in paths if path.stem.isdecimal())
 
-    def _continue(self, number: int, path: Path, good_bytes: int, *, rewrite: bool) -> None:
+    def _reopen_segment(self, number: int, path: Path, good_bytes: int, *, rewrite: bool) -> None:
         """Open a segment for appending.
 
         `rewrite` is for when the previous process may have ended with an fsync error. That can leave bytes
@@ -386,12 +386,12 @@ class WalFiles:
         self._sync_folder()
         return aside
 
-    def _begin_again(self, node: DurableNode, segment: int, sequence: int) -> None:
+    def _start_new_log(self, node: DurableNode, segment: int, sequence: int) -> None:
         """Write what survived into a new log. If the process crashes meanwhile, UNFINISHED is still there."""
         self._tracker = Tracker(DurableNode(), {})
         self._sequence = sequence
         self._roll(segment)
-        self._write_records(survivors(node))
+        self._write_records(surviving_records(node))
         self._refuse_full_disk()
         system.fdatasync(self._descriptor)
         (self.folder / UNFINISHED).unlink()

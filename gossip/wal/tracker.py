@@ -19,7 +19,7 @@ from gossip.consensus.records import (
     Record,
     Replay,
 )
-from gossip.wal.encoding import ENTRY_RECORDS, opening
+from gossip.wal.encoding import ENTRY_RECORDS, checkpoint
 
 SPARE_SEGMENTS = 4
 """Compaction starts when the log has this many segments more than twice what its entries need."""
@@ -47,7 +47,7 @@ class Tracker:
         self._segment = segment
         self._highest[segment] = {}
         self._choose_copying(segment_bytes, room)
-        return opening(self._replay.node)
+        return checkpoint(self._replay.node)
 
     def _choose_copying(self, segment_bytes: int, room: int) -> None:
         """Decide whether the entries in the oldest segment are copied, so that it can be deleted.
@@ -112,12 +112,12 @@ class Tracker:
 
     def removable(self) -> list[int]:
         """Segments that can be deleted, oldest first; never the current one."""
-        found = []
+        segments = []
         for segment in sorted(self._highest):
             if segment == self._segment or not self._empty(segment):
                 break
-            found.append(segment)
-        return found
+            segments.append(segment)
+        return segments
 
     def forget(self, segment: int) -> None:
         """Forget a segment that was deleted."""

@@ -29,14 +29,14 @@ from gossip.wal.files import WalFiles
 
 SLOW_WRITE_S = 0.005
 """A write that blocks for longer than this, a quarter of the heartbeat interval, is slow."""
-LOOP_RECORDS = 512
+MAX_INLINE_RECORDS = 512
 """Writes with more records, such as the whole log of a replica that was offline, go to the thread."""
-REST_S = 10.0
+IDLE_SYNC_S = 10.0
 """After this time without a write the log is marked complete. The next write then takes some milliseconds
 longer, so this must be rare."""
 REST = Write((), 0, False)
 """The request that makes the thread mark the log complete."""
-QUICK_AGAIN_S = 1.0
+SLOW_DISK_COOLDOWN_S = 1.0
 """The loop does not write for this long after a slow write. So a disk that is always slow blocks it at most
 once per second."""
 FULL_CHECK_S = 1.0
@@ -74,10 +74,10 @@ class WalThread:
         self._waited = waited
         self._queue: SimpleQueue[Write | None] = SimpleQueue()
         self._submitted = self._finished = 0
-        self._quick_from = float("-inf")
+        self._inline_from = float("-inf")
         self._last_sequence, self._quiet_since = 0, clock()
         self._clean = False
-        self._looked_at = float("-inf")
+        self._space_checked_at = float("-inf")
         self._reported_full = False  # the last value of files.full that was reported
         self._waiting_upto = 0  # the last write for which the disk has no space; 0: none
         self._thread = Thread(target=self._run, name="wal", daemon=True)
@@ -91,27 +91,27 @@ class WalThread:
         if (
             files.power
             or write.sync
-            or len(write.records) > LOOP_RECORDS
+            or len(write.records) > MAX_INLINE_RECORDS
             or self._submitted != self._finished
             or files.full
             or files.at_rest
             or files.is_at_segment_end
-            or self._clock() < self._quick_from
+            or self._clock() < self._inline_from
         ):
             self.submit(write)
             return False
-        return self._write_here(write)
+        return self._write_inline(write)
 
-    def _write_here(self, write: Write) -> bool:
+    def _write_inline(self, write: Write) -> bool:
         began, waited = self._clock(), self._waited()
         try:
-            is_untidy = self._files.append_only(write.records)
+            needs_cleanup = self._files.append_only(write.records)
         except OSError as error:
             self._fatal(error)
             raise
         self._note_duration(began, waited)
         is_written = self._files.is_written  # first, as the thread may change it
-        if is_untidy or self._files.full:
+        if needs_cleanup or self._files.full:
             self.submit(Write((), write.upto, False))  # the thread deletes segments and checks free space
         return is_written
 
@@ -120,7 +120,7 @@ class WalThread:
         self._submitted += 1
         self._queue.put(write)
 
-    def rest_if_quiet(self) -> None:
+    def rest_if_idle(self) -> None:
         """Mark the log complete after IDLE_SYNC_S without a write. Call this regularly.
 
         An idle cluster then needs no `recover` after all its nodes lose power.
@@ -128,7 +128,7 @@ class WalThread:
         files, now = self._files, self._clock()
         if files.next_sequence != self._last_sequence or self._submitted != self._finished:
             self._last_sequence, self._quiet_since = files.next_sequence, now
-        elif now - self._quiet_since >= REST_S and not files.at_rest and not files.power:
+        elif now - self._quiet_since >= IDLE_SYNC_S and not files.at_rest and not files.power:
             self.submit(REST)
 
     def close(self, clean: bool = True) -> None:
@@ -140,7 +140,7 @@ class WalThread:
     def _note_duration(self, began: float, waited: int) -> None:
         now = self._clock()
         if now - began > SLOW_WRITE_S and self._waited() > waited:
-            self._quick_from = now + QUICK_AGAIN_S
+            self._inline_from = now + SLOW_DISK_COOLDOWN_S
 
     # --- the thread ---
 
@@ -157,12 +157,12 @@ class WalThread:
         """Perform all queued writes as one. Returns False once the log is being closed."""
         was_full = self._reported_full
         try:
-            gathered = [self._queue.get(timeout=FULL_CHECK_S if was_full else None)]
+            queued = [self._queue.get(timeout=FULL_CHECK_S if was_full else None)]
         except Empty:
-            gathered = []
+            queued = []
         while not self._queue.empty():
-            gathered.append(self._queue.get())
-        writes = [write for write in gathered if write is not None]
+            queued.append(self._queue.get())
+        writes = [write for write in queued if write is not None]
         if writes == [REST]:
             self._files.rest()
         elif writes:
@@ -174,13 +174,13 @@ class WalThread:
                 self._note_duration(began, waited)
             self._waiting_upto = max(write.upto for write in writes)
             self._notify_written()
-        if was_full and self._clock() - self._looked_at >= FULL_CHECK_S:
-            self._looked_at = self._clock()
-            self._files.look_for_room()
+        if was_full and self._clock() - self._space_checked_at >= FULL_CHECK_S:
+            self._space_checked_at = self._clock()
+            self._files.retry_full_disk()
             self._notify_written()
         self._report_full()
         self._finished += len(writes)  # last, because now the loop may write
-        return len(writes) == len(gathered)
+        return len(writes) == len(queued)
 
     def _notify_written(self) -> None:
         if self._waiting_upto and self._files.is_written:

@@ -17,17 +17,17 @@ def unreported_crashes(node_dir: Path, groups: int) -> list[WorkerCrash]:
     for path in node_dir.glob("w-*.running"):
         crash = read_crash(path, _group_of(path))
         if crash is not None:
-            path.replace(_kept_path(node_dir, crash))
+            path.replace(_renamed_path(node_dir, crash))
     crashes = [read_crash(path, _group_of(path)) for path in sorted(node_dir.glob("w-*.died"))]
     return [crash for crash in crashes if crash is not None and crash.group < groups]
 
 
 def forget(node_dir: Path, crash: WorkerCrash) -> None:
     """Delete the note of a crash that has been reported."""
-    _kept_path(node_dir, crash).unlink(missing_ok=True)
+    _renamed_path(node_dir, crash).unlink(missing_ok=True)
 
 
-def _kept_path(node_dir: Path, crash: WorkerCrash) -> Path:
+def _renamed_path(node_dir: Path, crash: WorkerCrash) -> Path:
     return node_dir / f"w-{crash.group}.{crash.worker:016x}.died"
 
 

@@ -13,7 +13,7 @@ from collections.abc import Callable, Collection
 
 from connserver import system
 
-POLL_S = 0.25
+POLL_INTERVAL_S = 0.25
 
 
 class ExitWatch:
@@ -69,7 +69,7 @@ class ExitWatch:
             if not _exists(pid):
                 self._exited(pid)
         if self._polled:
-            self._poll_soon(POLL_S)
+            self._poll_soon(POLL_INTERVAL_S)
 
     def _exited(self, pid: int) -> None:
         self._unwatch(pid)

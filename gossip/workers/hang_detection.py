@@ -8,10 +8,10 @@ from __future__ import annotations
 
 from msgspec import Struct
 
-HANG_S = 2.0
+HANG_TIMEOUT_S = 2.0
 """The timeout for a worker with a grant. An idle loop runs twice a second, and callbacks have a time
 limit."""
-CHECK_S = 0.25
+CHECK_INTERVAL_S = 0.25
 LATE_S = 1.0
 """A check that comes this long after the previous one proves nothing about the workers."""
 
@@ -23,9 +23,9 @@ class _Watched(Struct):
 
 
 class HangDetection:
-    """Call `check` every CHECK_S."""
+    """Call `check` every CHECK_INTERVAL_S."""
 
-    def __init__(self, now: float, hang_s: float = HANG_S) -> None:
+    def __init__(self, now: float, hang_s: float = HANG_TIMEOUT_S) -> None:
         self._hang_s = hang_s
         self._watched: dict[int, _Watched] = {}
         self._checked_at = now

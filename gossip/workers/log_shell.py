@@ -29,7 +29,7 @@ from connserver.runtime.free_space import DISK_FULL, free_memory
 from connserver.runtime.process import abort_with_traceback
 from connserver.runtime.timers import JoinedTimers
 from connserver.system import boot_clock_ns, boot_id, is_suspended
-from gossip.consensus.protocol import ConfigId, GivenUp, Publish, ReplicaNodes, SendTo, Write
+from gossip.consensus.protocol import ConfigId, LogDiscarded, Publish, ReplicaNodes, SendTo, Write
 from gossip.consensus.records import Boot
 from gossip.consensus.replica import ReplicaStatus
 from gossip.consensus.replica_state import ReplicaTiming
@@ -39,7 +39,7 @@ from gossip.wal.files import WalFiles
 from gossip.wal.writer import STATUS_FAILED, WalThread
 from gossip.workers.entry_batches import BATCH_S, EntryBatches
 from gossip.workers.exit_watch import ExitWatch
-from gossip.workers.hang_detection import CHECK_S, HangDetection
+from gossip.workers.hang_detection import CHECK_INTERVAL_S, HangDetection
 from gossip.workers.replication import (
     GroupsChanged,
     Replication,
@@ -146,7 +146,7 @@ class LogShell:
         self._flush_due = self._full = self._has_ended = False
         self._timers = timers
         timers.set(self._tick, now, now)
-        timers.set(self._check_workers, now + CHECK_S, now + CHECK_S)
+        timers.set(self._check_workers, now + CHECK_INTERVAL_S, now + CHECK_INTERVAL_S)
 
     def close(self, *, clean: bool, linked: bool = True) -> None:
         """Close the log. `clean`: write what is left and mark the log as complete.
@@ -217,9 +217,9 @@ class LogShell:
             self.machine.receive_peer(bundle, self._loop.time())
             self._flush_soon()
 
-    def hears(self, peer: str) -> None:
+    def on_partial_message(self, peer: str) -> None:
         """See `Replication.on_partial_message`."""
-        if self.machine.hears(peer, self._loop.time()):
+        if self.machine.on_partial_message(peer, self._loop.time()):
             self._flush_soon()
 
     def peer_down(self, peer: str) -> None:
@@ -227,9 +227,9 @@ class LogShell:
         self.machine.peer_down(peer, self._loop.time())
         self._flush_soon()
 
-    def keep_time_of(self, peer: str, heartbeat_ms: int, suspicion_ms: int) -> None:
+    def adopt_peer_timing(self, peer: str, heartbeat_ms: int, suspicion_ms: int) -> None:
         """See `Replication.adopt_peer_timing`."""
-        self.machine.keep_time_of(peer, heartbeat_ms, suspicion_ms)
+        self.machine.adopt_peer_timing(peer, heartbeat_ms, suspicion_ms)
 
     def resign(self, group: int, target: str | None) -> str:
         """Begin a handoff. Returns why that is impossible, or ""."""
@@ -242,8 +242,8 @@ class LogShell:
         disk = shutil.disk_usage(self._folder)
         free, memory, _ = free_memory()
         return {
-            "log_bytes": self.machine.set.payload_bytes,
-            "log_limit_bytes": self.machine.set.timing.log_bytes,
+            "log_bytes": self.machine.host.payload_bytes,
+            "log_limit_bytes": self.machine.host.timing.log_bytes,
             "disk_free_bytes": disk.free,
             "disk_bytes": disk.total,
             "memory_free_bytes": free,
@@ -280,8 +280,8 @@ class LogShell:
 
     def _check_workers(self) -> None:
         now, attached = self._loop.time(), self.workers.attached
-        self._timers.set(self._check_workers, now + CHECK_S, now + CHECK_S + CHECK_SLACK_S)
-        self._wal.rest_if_quiet()
+        self._timers.set(self._check_workers, now + CHECK_INTERVAL_S, now + CHECK_INTERVAL_S + CHECK_SLACK_S)
+        self._wal.rest_if_idle()
         progress = {group: self._note(group).progress for group in attached}
         granted = {group: (worker.pid, progress[group]) for group, worker in attached.items() if worker.grant}
         for group, pid in self._hangs.check(granted, now):
@@ -341,7 +341,7 @@ class LogShell:
         self.machine.disk_full(full, self._loop.time())
         self._flush_soon()
 
-    def _given_up(self, old: GivenUp) -> None:
+    def _on_log_discarded(self, old: LogDiscarded) -> None:
         log.warning("log.given_up", group=old.group, era=old.era, head=old.head, by=old.by)
         self.problems.append(
             f"the log of group {old.group} in era {old.era}, up to op {old.head}, was replaced by the log of "
@@ -362,7 +362,7 @@ class LogShell:
         if self._has_ended:
             return  # the disk has failed or the log is closed, and nothing may be sent that is not on disk
         now = self._loop.time()
-        write = self.machine.set.take_write()
+        write = self.machine.host.take_write()
         if write is not None and self._wal.write(write):
             self.machine.written(write.upto, now)
         self._perform(now)
@@ -374,9 +374,9 @@ class LogShell:
     def _perform(self, now: float) -> None:
         effects = self.machine.drain(now, boot_clock_ns() / 1e9)
         # Rule 12: a lease must end in shared memory before any message of a later view leaves the node.
-        for group, lease in self.machine.set.take_leases().items():
+        for group, lease in self.machine.host.take_leases().items():
             self._note(group).set_lease(lease.grant, lease.until)
-        generation = self.machine.set.generation
+        generation = self.machine.host.generation
         for effect in effects:
             match effect:
                 case SendToProcess(identity, message):
@@ -393,7 +393,7 @@ class LogShell:
                     self._exits.watch(pids)
                 case GroupsChanged():
                     self._owner.groups_changed(effect)
-                case GivenUp():
-                    self._given_up(effect)
+                case LogDiscarded():
+                    self._on_log_discarded(effect)
                 case _:
                     assert_never(effect)

@@ -53,11 +53,11 @@ WORKER_MESSAGES = (Attach, WorkerReport, Submit, GetBarrier, Drained, Archived)
 """The message types that `Replication.receive` accepts."""
 SETTLED = (protocol.Status.NORMAL, protocol.Status.VIEW_CHANGE)
 """A replica in one of these states has a log that a worker's state can be compared with."""
-POSITIONS_S = 0.1
+POSITIONS_INTERVAL_S = 0.1
 """The minimum interval between updates of the positions of replicas that have changed."""
-ALL_POSITIONS_S = 1.0
+ALL_POSITIONS_INTERVAL_S = 1.0
 """The interval between updates of all positions, which catch what changes with time alone."""
-ATTACH_AGAIN_S = 0.01
+ATTACH_RETRY_S = 0.01
 """The retry interval for a worker that its replica could not attach yet."""
 SLACK_S = 0.25
 """How long messages to workers, and updates of positions, may wait for a heartbeat of the logs."""
@@ -96,7 +96,7 @@ LogEffect = (
     protocol.Write
     | protocol.Publish
     | protocol.SendTo
-    | protocol.GivenUp
+    | protocol.LogDiscarded
     | SendToProcess
     | WatchProcesses
     | GroupsChanged
@@ -121,9 +121,9 @@ class Replication:
         take_source: Callable[[int], Source | None],
         now: float,
     ) -> None:
-        self.set = ReplicaHost(node, restored, timing, random, now, boot)
+        self.host = ReplicaHost(node, restored, timing, random, now, boot)
         self.workers = WorkerProcesses(node)
-        self._begun = groups
+        self._initial_groups = groups
         self._boot = boot
         self._take_source = take_source
         self._placed: frozenset[int] = frozenset()
@@ -135,7 +135,7 @@ class Replication:
         self._crashes: list[WorkerCrash] = []
         self._random = random
         self._touched: set[GroupId] = set()
-        self._look_due = self._look_at_all_due = now
+        self._positions_due = self._all_positions_due = now
         self._roles = StaggeredSends(ROLE_MS / 1000, now)
         self._stalls = HangDetection(now, REPORTER_SILENT_MS / 1000)
         self._rows: dict[GroupId, GroupPosition] = {}
@@ -156,20 +156,20 @@ class Replication:
         cluster, by default the current one. `since` identifies each group's configuration, by default its
         first.
         """
-        self.set.cluster_id, self.set.level = cluster_id, level
+        self.host.cluster_id, self.host.level = cluster_id, level
         self._placed = frozenset(groups)
         self._wanted = groups if wanted is None else wanted
         for group, nodes in groups.items():
-            self.set.add_group(GroupId(group), nodes, now, (since or {}).get(group, FIRST_CONFIG))
-        self._move(now)
+            self.host.add_group(GroupId(group), nodes, now, (since or {}).get(group, FIRST_CONFIG))
+        self._set_targets(now)
 
-    def _move(self, now: float) -> None:
+    def _set_targets(self, now: float) -> None:
         """Give each replica its target configuration. The primaries carry out the reconfigurations."""
-        for group, replica in list(self.set.replicas.items()):
+        for group, replica in list(self.host.replicas.items()):
             if self._is_unused(replica) and replica.era == FIRST_ERA:
-                self.set.begin_era(group, now, op_before(group), (SPLIT_ERA - 1, replica.view))
+                self.host.begin_era(group, now, op_before(group), (SPLIT_ERA - 1, replica.view))
             if group in self._wanted:
-                self.set.set_target_config(group, self._wanted[group], now)
+                self.host.set_target_config(group, self._wanted[group], now)
 
     # --- worker processes -----------------------------------------------------------------------------
 
@@ -185,18 +185,18 @@ class Replication:
         if isinstance(message, WorkerReport):
             self._changed(worker.report(message))
             return
-        if group not in self.set.replicas:
+        if group not in self.host.replicas:
             raise ValueError("the group has no replica here")
         match message:
             case Submit():
                 payloads = tuple(message.payloads)
-                self.set.submit(group, protocol.Grant(message.grant), message.first_op, payloads, now)
+                self.host.submit(group, protocol.Grant(message.grant), message.first_op, payloads, now)
             case GetBarrier():
-                self.set.request_barrier(group, protocol.Grant(message.grant), message.token, now)
+                self.host.request_barrier(group, protocol.Grant(message.grant), message.token, now)
             case Drained():
-                self.set.drained(group, protocol.Grant(message.grant), now)
+                self.host.drained(group, protocol.Grant(message.grant), now)
             case Archived():
-                self.set.archived(group, message.op, now)
+                self.host.archived(group, message.op, now)
 
     def _receive_attach(self, identity: bytes, message: Attach, now: float) -> None:
         worker, is_repeated = self.workers.update(identity, message)
@@ -216,7 +216,7 @@ class Replication:
         message, group = worker.attach, GroupId(worker.group)
         if message.applied == NO_STATE or message.attempt <= worker.attempt:
             return False
-        replica = self.set.replicas.get(group)
+        replica = self.host.replicas.get(group)
         is_serving = replica is not None and group in self._placed  # a disk may hold more than is placed here
         if replica is not None and is_serving and self._is_unused(replica):
             self._continue_archive(replica, message, now)
@@ -229,7 +229,7 @@ class Replication:
         else:
             # a new worker does not need entries that the archive and all gateways have
             after = message.after or min(message.applied, replica.archived_op)
-            self.set.attach(group, after, now, max(message.applied, after))
+            self.host.attach(group, after, now, max(message.applied, after))
         return True
 
     def _continue_archive(self, replica: Replica, message: Attach, now: float) -> None:
@@ -239,15 +239,15 @@ class Replication:
         """
         if message.applied > replica.log.head:
             above = max(message.era, replica.era) - 1, replica.view
-            self.set.begin_era(replica.group, now, message.applied, above)
+            self.host.begin_era(replica.group, now, message.applied, above)
 
     def _is_unused(self, replica: Replica) -> bool:
         """Whether this node leads a group that is created by a split and still has an empty log."""
-        is_new = replica.group >= self._begun and replica.leads
+        is_new = replica.group >= self._initial_groups and replica.leads
         return is_new and replica.log.head in (0, op_before(replica.group))
 
     def _send_role(self, worker: WorkerProcess) -> None:
-        replica = self.set.replicas.get(GroupId(worker.group))
+        replica = self.host.replicas.get(GroupId(worker.group))
         if replica is None or worker is self.workers.waiting.get(worker.group):
             self._send(worker, Role(worker.group, 0, BACKUP, 0, 0, False, 0, 0, self._boot))
         else:
@@ -262,9 +262,9 @@ class Replication:
             group = GroupId(worker.group)
             self._exited.append(worker)
             source = self._take_source(group)
-            if group in self.set.replicas:
+            if group in self.host.replicas:
                 payloads = () if source is None else (encode(Entry([], [], [], [list(source)])),)
-                if not self.set.detach(group, now, payloads) and source is not None:
+                if not self.host.detach(group, now, payloads) and source is not None:
                     self._crashes.append(WorkerCrash(worker.group, source, self._random.getrandbits(63)))
             successor = self.workers.attached.get(group)
             if successor is not None and not self._attach(successor, now):
@@ -283,15 +283,15 @@ class Replication:
         overloaded: a worker that resumes sees in its next Role that it is detached, and attaches again.
         `progress` has each worker's progress counter, by group. Returns (group, pid) of the detached workers.
         """
-        signs = {}
+        progress_by_group = {}
         for group, worker in self.workers.attached.items():
-            replica = self.set.replicas.get(GroupId(group))
+            replica = self.host.replicas.get(GroupId(group))
             is_backup = replica is not None and replica.worker_op is not None and not replica.grant
             if is_backup and worker.reports:
-                signs[group] = worker.pid, progress[group] + worker.reports
-        stalled = self._stalls.check(signs, now)
+                progress_by_group[group] = worker.pid, progress[group] + worker.reports
+        stalled = self._stalls.check(progress_by_group, now)
         for group, _ in stalled:
-            self.set.detach(GroupId(group), now)
+            self.host.detach(GroupId(group), now)
         return stalled
 
     # --- other nodes, the disk and the clock ----------------------------------------------------------
@@ -299,37 +299,37 @@ class Replication:
     def receive_peer(self, bundle: Bundle, now: float) -> None:
         """Process a bundle from another node's replicas."""
         sender, generation, messages, beat, own, answered = bundle
-        self.set.receive(sender, generation, messages, now, beat, own, answered)
+        self.host.receive(sender, generation, messages, now, beat, own, answered)
 
-    def hears(self, node: str, now: float) -> bool:
+    def on_partial_message(self, node: str, now: float) -> bool:
         """Handle a chunk of a long message from another node. Returns whether `drain` must be called."""
-        return self.set.hears(node, now)
+        return self.host.on_partial_message(node, now)
 
     def peer_down(self, node: str, now: float) -> None:
         """Report that another node's gossip process refuses connections."""
-        self.set.peer_down(node, now)
+        self.host.peer_down(node, now)
 
     def written(self, upto: int, now: float) -> None:
         """Report that all writes up to number `upto` are durable."""
-        self.set.written(upto, now)
+        self.host.written(upto, now)
 
     def disk_full(self, full: bool, now: float) -> None:
         """Report that the disk has room only for view changes, or that it has room again."""
-        self.set.set_disk_full(full, now)
+        self.host.set_disk_full(full, now)
 
     def due(self, now: float) -> tuple[float, float]:
         """The earliest useful time and the deadline for the next `tick`. Events change both."""
         since = until = self._roles.next_at(self.workers.attached)
         if self._touched:
-            since = until = min(since, self._look_due)
-        until = min(until + SLACK_S, self.set.due)
+            since = until = min(since, self._positions_due)
+        until = min(until + SLACK_S, self.host.due)
         if self._attach_later:
-            until = min(until, now + ATTACH_AGAIN_S)
-        return min(since, self.set.beats_from, until), until
+            until = min(until, now + ATTACH_RETRY_S)
+        return min(since, self.host.heartbeat_from, until), until
 
     def tick(self, now: float) -> None:
         """Call this within the interval that `due` returns."""
-        self.set.tick(now)
+        self.host.tick(now)
         # at once, or a primary without a worker hands its group over before its own can attach
         groups, self._attach_later = self._attach_later, set()
         for group in sorted(groups & self.workers.attached.keys()):
@@ -341,46 +341,50 @@ class Replication:
 
     # --- the operator ---------------------------------------------------------------------------------
 
-    def keep_time_of(self, peer: str, heartbeat_ms: int, suspicion_ms: int) -> None:
+    def adopt_peer_timing(self, peer: str, heartbeat_ms: int, suspicion_ms: int) -> None:
         """Take a peer's `[replication]` timing settings into account."""
-        self.set.keep_time_of(peer, heartbeat_ms, suspicion_ms)
+        self.host.adopt_peer_timing(peer, heartbeat_ms, suspicion_ms)
 
     def resign(self, group: int, target: str | None, now: float) -> str:
         """Start a handoff to `target`, or to any ready replica. Returns an error message, or ""."""
-        if group not in self.set.replicas:
-            return f"group {group} has no replica on {self.set.node}"
-        return self.set.resign(GroupId(group), target, now)
+        if group not in self.host.replicas:
+            return f"group {group} has no replica on {self.host.node}"
+        return self.host.resign(GroupId(group), target, now)
 
     def learn_config(self, group: int, since: ConfigId, nodes: ReplicaNodes, now: float) -> None:
         """Apply an operator's statement that a group has been on `nodes` since configuration `since`."""
-        if group in self.set.replicas:
-            self.set.add_group(GroupId(group), nodes, now, since)
+        if group in self.host.replicas:
+            self.host.add_group(GroupId(group), nodes, now, since)
 
     def begin_era(self, group: int, base: int | None, above: tuple[int, int], now: float) -> str:
         """Start a new era (see `ReplicaHost.begin_era`). Returns an error message, or ""."""
-        if group not in self.set.replicas:
-            return f"group {group} has no replica on {self.set.node}"
-        return self.set.begin_era(GroupId(group), now, base, above)
+        if group not in self.host.replicas:
+            return f"group {group} has no replica on {self.host.node}"
+        return self.host.begin_era(GroupId(group), now, base, above)
 
     def status(self, group: int) -> ReplicaStatus | None:
         """The state of this node's replica of a group; None if it has none."""
-        return self.set.status(GroupId(group)) if group in self.set.replicas else None
+        return self.host.status(GroupId(group)) if group in self.host.replicas else None
 
     # --- effects --------------------------------------------------------------------------------------
 
     def drain(self, now: float, boot_time: float | None = None) -> list[LogEffect]:
         """The effects of this turn, to be performed in this order (see ReplicaHost.flush)."""
-        look = False
-        for effect in self.set.flush(now, boot_time):
+        has_role_change = False
+        for effect in self.host.flush(now, boot_time):
             if isinstance(effect, protocol.SendToWorker):
-                look |= isinstance(effect.message, Role)
+                has_role_change |= isinstance(effect.message, Role)
                 self._forward(effect.group, effect.message)
             elif not isinstance(effect, protocol.ReplicaAlert):  # that is shown as `ReplicaStatus.problem`
                 self._effects.append(effect)
-        self._touched |= self.set.take_touched()
-        if look or (self._touched and now >= self._look_due) or now >= self._look_at_all_due:
-            self._look_due = now + POSITIONS_S
-            self._look(now)
+        self._touched |= self.host.take_touched()
+        if (
+            has_role_change
+            or (self._touched and now >= self._positions_due)
+            or now >= self._all_positions_due
+        ):
+            self._positions_due = now + POSITIONS_INTERVAL_S
+            self._update_positions(now)
         if self._urgency:
             exited, crashes = tuple(self._exited), tuple(self._crashes)
             self._effects.append(GroupsChanged(self._urgency, self._positions, exited, crashes))
@@ -392,7 +396,7 @@ class Replication:
         worker = self.workers.attached.get(group)
         if worker is None:
             return
-        replica = self.set.replicas.get(group)
+        replica = self.host.replicas.get(group)
         grant = replica.grant if replica else protocol.NO_GRANT
         if isinstance(message, Role) and worker.grant != grant:
             self.workers.set_grant(worker, grant)
@@ -406,15 +410,17 @@ class Replication:
         self._effects.append(WatchProcesses(self.workers.pids))
         self._changed(urgency)
 
-    def _look(self, now: float) -> None:
+    def _update_positions(self, now: float) -> None:
         groups, self._touched = self._touched, set()
-        if now >= self._look_at_all_due or len(self._rows) < len(self.set.replicas):
-            self._look_at_all_due = now + ALL_POSITIONS_S
-            groups = set(self.set.replicas)
-            self._move(now)
-        if groups or len(self._rows) > len(self.set.replicas):
-            kept = {group: row for group, row in self._rows.items() if group in self.set.replicas}
-            self._rows = kept | {group: self._position(group) for group in groups & self.set.replicas.keys()}
+        if now >= self._all_positions_due or len(self._rows) < len(self.host.replicas):
+            self._all_positions_due = now + ALL_POSITIONS_INTERVAL_S
+            groups = set(self.host.replicas)
+            self._set_targets(now)
+        if groups or len(self._rows) > len(self.host.replicas):
+            remaining = {group: row for group, row in self._rows.items() if group in self.host.replicas}
+            self._rows = remaining | {
+                group: self._position(group) for group in groups & self.host.replicas.keys()
+            }
         rows = [self._rows[group] for group in sorted(self._rows)]
         if rows != self._positions:
             is_same_state = list(map(_state, rows)) == list(map(_state, self._positions))
@@ -422,7 +428,7 @@ class Replication:
             self._changed(Urgency.NUMBERS if is_same_state else Urgency.STATE)
 
     def _position(self, group: GroupId) -> GroupPosition:
-        row = self.set.status(group)
+        row = self.host.status(group)
         # during a view change, show the view of the log: the next view may never begin
         view, status = row.view, row.status
         if status is protocol.Status.VIEW_CHANGE:
@@ -431,7 +437,7 @@ class Replication:
                 status = protocol.Status.RECOVERING
         return GroupPosition(
             group, row.era, view, status.value, row.head, row.commit,
-            row.base, row.archived_op, row.worker_ready, row.problem or self._later_archive(row),
+            row.base, row.archived_op, row.worker_ready, row.problem or self._archive_era_problem(row),
             self._nodes(row, view), row.waits,
         )  # fmt: skip
 
@@ -441,7 +447,7 @@ class Replication:
         is_earlier = view // protocol.VIEWS_PER_CONFIG != row.view // protocol.VIEWS_PER_CONFIG
         return last.nodes if last is not None and is_earlier else list(row.placement)
 
-    def _later_archive(self, row: ReplicaStatus) -> str:
+    def _archive_era_problem(self, row: ReplicaStatus) -> str:
         """An error message if the worker found the archive in a later era than the log, or ""."""
         worker = self.workers.attached.get(row.group)
         if worker is None or worker.attach.era <= row.era or row.status is not protocol.Status.NORMAL:
@@ -452,7 +458,7 @@ class Replication:
         )
 
     def check_invariants(self) -> None:
-        self.set.check_invariants()
+        self.host.check_invariants()
         self.workers.check_invariants()
 
 

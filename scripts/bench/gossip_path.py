@@ -75,7 +75,7 @@ class Bench:
         return took / 1000
 
     def _turn(self, host: Host) -> None:
-        write = host.log.set.take_write()
+        write = host.log.host.take_write()
         if write is not None:
             for record in write.records:
                 self._sequence += 1
@@ -89,10 +89,10 @@ class Bench:
                     if isinstance(each, Committed):
                         self.committed = each.op
             elif isinstance(effect, Publish):
-                data = self._code("write bundle", host.encoder.encode, effect, log.set.generation)
+                data = self._code("write bundle", host.encoder.encode, effect, log.host.generation)
                 self._sent += [(other, data) for other in self._hosts if other is not host]
             elif isinstance(effect, SendTo):
-                data = self._code("write bundle", host.encoder.encode, effect, log.set.generation)
+                data = self._code("write bundle", host.encoder.encode, effect, log.host.generation)
                 self._sent.append((self._mesh.hosts[effect.node], data))
 
 

@@ -169,7 +169,7 @@ def a_reconfig_entry_waits_for_earlier_leases() -> None:
         stage.sets[name].peer_down("n1", stage.now)
         stage._perform(name)
     stage.deliver()
-    free_at = stage.replica("n2").free_at
+    old_leases_until = stage.replica("n2").old_leases_until
     for _ in range(MAX_STEPS):
         stage.run(10)
         replica = stage.replica("n2")
@@ -177,9 +177,9 @@ def a_reconfig_entry_waits_for_earlier_leases() -> None:
             drained(stage, "n2")
         if replica.reconfig_entry is not None or replica.view >= VIEWS_PER_CONFIG:
             break
-        free_at = replica.free_at
+        old_leases_until = replica.old_leases_until
     assert replica.reconfig_entry is not None or replica.view >= VIEWS_PER_CONFIG, "never closed"
-    assert stage.now >= free_at, f"closed {free_at - stage.now:.3f} s too early"
+    assert stage.now >= old_leases_until, f"closed {old_leases_until - stage.now:.3f} s too early"
 
 
 def a_reconfig_entry_counts_on_no_node_that_is_gone() -> None:

@@ -16,7 +16,7 @@ from tests.simulation.world import World
 
 @mutation("answers_break_promises", "the worker of a new primary answers before the last one's lease is over")
 def _() -> list[Patch]:
-    return [(ReplicaState, "free_at", property(lambda self: float("-inf")))]
+    return [(ReplicaState, "old_leases_until", property(lambda self: float("-inf")))]
 
 
 @mutation("always_early", "a worker executes early though its log has what was executed early before")
@@ -26,7 +26,7 @@ def _() -> list[Patch]:
 
 @mutation("only_own_promises", "a new primary waits for the end of its own promise only")
 def _() -> list[Patch]:
-    return [(ReplicaState, "free_at", property(lambda self: self.lease_promise.until))]
+    return [(ReplicaState, "old_leases_until", property(lambda self: self.lease_promise.until))]
 
 
 @mutation("handoff_ends_all_promises", "a primary that leaves its view ends promises to earlier ones, too")

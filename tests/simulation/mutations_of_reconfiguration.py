@@ -82,7 +82,7 @@ def _() -> list[Patch]:
     "closed_during_a_lease", "the reconfiguration entry does not wait for the lease of an earlier worker"
 )
 def _() -> list[Patch]:
-    original, free_at = Reconfiguration._append_reconfig_entry, ReplicaState.free_at
+    original, old_leases_until = Reconfiguration._append_reconfig_entry, ReplicaState.old_leases_until
 
     def close(self: Any) -> None:
         self.ignores_leases = True
@@ -90,16 +90,21 @@ def _() -> list[Patch]:
         self.ignores_leases = False
 
     def free(self: Any) -> float:
-        return float("-inf") if getattr(self, "ignores_leases", False) else free_at.fget(self)  # type: ignore[attr-defined]
+        return float("-inf") if getattr(self, "ignores_leases", False) else old_leases_until.fget(self)  # type: ignore[attr-defined]
 
-    return [(Reconfiguration, "_append_reconfig_entry", close), (ReplicaState, "free_at", property(free))]
+    return [
+        (Reconfiguration, "_append_reconfig_entry", close),
+        (ReplicaState, "old_leases_until", property(free)),
+    ]
 
 
 @mutation(
     "gone_nodes_count", "a configuration is closed for nodes that had the log before the worker drained"
 )
 def _() -> list[Patch]:
-    return [(Reconfiguration, "_heard", lambda self, name: self.peers.get(name) or self.learners.get(name))]
+    return [
+        (Reconfiguration, "_progress_of", lambda self, name: self.peers.get(name) or self.learners.get(name))
+    ]
 
 
 @mutation("learner_commits", "an entry is committed that a learner has acknowledged")
@@ -125,7 +130,7 @@ def _() -> list[Patch]:
 
     def handle(self: Any, sender: str, message: Any, now: float, answered_at: float = float("-inf")) -> bool:
         if sender not in self.peers and type(message) is PrepareOk and message.view == self.view:
-            self.support(answered_at)
+            self.extend_lease(answered_at)
         return original(self, sender, message, now, answered_at)
 
     return [(Replica, "handle", handle)]
@@ -133,13 +138,13 @@ def _() -> list[Patch]:
 
 @mutation("released_votes", "nodes outside of the configuration vote, and their votes count")
 def _() -> list[Patch]:
-    original = Learner.on_stranger
+    original = Learner.on_foreign_message
 
-    def on_stranger(self: Any, sender: str, message: Any) -> None:
+    def on_foreign_message(self: Any, sender: str, message: Any) -> None:
         is_vote = isinstance(message, ExitView | JoinView) and message.era == self.era
         takes_part = self.status in (Status.NORMAL, Status.VIEW_CHANGE) and not self.is_released
         if is_vote and takes_part and message.view >= self.view:
-            self.peers.setdefault(sender, self.known(sender))
+            self.peers.setdefault(sender, self.peer_state(sender))
             self._handle_in_group(sender, message)
         else:
             original(self, sender, message)
@@ -153,7 +158,7 @@ def _() -> list[Patch]:
 
     follow = Learner.tick_learner
     return [
-        (Learner, "on_stranger", on_stranger),
+        (Learner, "on_foreign_message", on_foreign_message),
         (Learner, "tick_learner", tick),
         (Learner, "_join", join),
     ]

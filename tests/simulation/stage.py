@@ -21,8 +21,8 @@ from gossip.consensus.protocol import (
     NO_GRANT,
     ConfigId,
     Entry,
-    GivenUp,
     Grant,
+    LogDiscarded,
     Publish,
     ReplicaAlert,
     ReplicaMessage,
@@ -44,7 +44,7 @@ from gossip.wal.encoding import (
     lose_all,
     restore,
     segment_header,
-    survivors,
+    surviving_records,
 )
 from tests.simulation.machines import read_by, receive
 
@@ -102,7 +102,7 @@ class Stage:
             lose_all(restored.node)
         if restored.damage or disorderly or restored.last_good_bytes == 0:
             self.sequences[name] = 1
-            records = survivors(restored.node)
+            records = surviving_records(restored.node)
             self.disks[name] = segment_header(1) + b"".join(self._encode(name, r) for r in records)
         else:
             self.disks[name] = data[: restored.last_good_bytes]
@@ -391,8 +391,8 @@ def brief(message: ReplicaMessage) -> str:
         fields["entries"] = (
             "".join(f"{e.op}:{readable(e.payload)} " for e in fields["entries"]).strip() or "-"
         )
-    if not fields.get("bound_ms"):
-        for name in ("bound_ms", "bound_view"):
+    if not fields.get("promise_ms"):
+        for name in ("promise_ms", "promise_view"):
             fields.pop(name, None)
     if "status" in fields:
         fields["status"] = fields["status"].value
@@ -417,6 +417,6 @@ def brief_effect(effect: Any) -> str:
             return f"Rebase {op}"
         case ReplicaAlert(_, text):
             return f"ReplicaAlert {text}"
-        case GivenUp(_, era, head, by):
-            return f"GivenUp era={era} head={head} by={by}"
+        case LogDiscarded(_, era, head, by):
+            return f"LogDiscarded era={era} head={head} by={by}"
     return type(effect).__name__

@@ -35,7 +35,7 @@ from gossip.consensus.replica import Replica
 from gossip.consensus.replica_host import ReplicaHost
 from gossip.consensus.replica_state import ReplicaTiming
 from gossip.consensus.wire import Bundle, Decoder, Encoder
-from gossip.wal.encoding import lose_all, restore, segment_header, survivors
+from gossip.wal.encoding import lose_all, restore, segment_header, surviving_records
 from tests.simulation.archive import Archive
 from tests.simulation.checkers import Checkers
 from tests.simulation.machines import Faults, Node, describe, read_by, receive
@@ -221,7 +221,7 @@ class World:
             lose_all(state)
         if restored.damage or disk.disorderly or not disk.data or not restored.last_good_bytes:
             disk.sequence = 1
-            disk.data = segment_header(1) + disk.encode(tuple(survivors(state)))
+            disk.data = segment_header(1) + disk.encode(tuple(surviving_records(state)))
         else:
             disk.data = disk.data[: restored.last_good_bytes]
             disk.sequence = restored.next_sequence

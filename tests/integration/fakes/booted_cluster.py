@@ -17,7 +17,7 @@ def main(options: ProcessOptions) -> int:
     from gossip.wal import writer
     from gossip.workers import log_shell
 
-    writer.REST_S = 0.5
+    writer.IDLE_SYNC_S = 0.5
     log_shell.boot_id = Path(os.environ["BOOT_ID"]).read_text  # type: ignore[assignment]
     return daemon.main(options)
 

@@ -144,7 +144,7 @@ class WholeWorld(World):
             lambda group: node.seats[group].source,
             now,
         )
-        node.set = node.replication.set
+        node.set = node.replication.host
         placements = {int(group): placement for group, placement in self.placements.items()}
         node.replication.place(CLUSTER_ID, placements, KNOWN, now)
         node.statuses = {}

@@ -336,7 +336,7 @@ class Mesh:
 
     def payloads(self, name: str, group: int) -> list[bytes]:
         """The committed payloads in a node's log."""
-        replica = next(row for key, row in self.hosts[name].log.set.replicas.items() if key == group)
+        replica = next(row for key, row in self.hosts[name].log.host.replicas.items() if key == group)
         return [replica.log.entry(op).payload for op in range(replica.log.base + 1, replica.commit + 1)]
 
     def suspects(self, name: str, group: int) -> list[list[int]]:
@@ -423,12 +423,12 @@ class Mesh:
     def _settle(self, host: Host) -> None:
         """The end of a turn: perform the effects of the logs, and what follows from them."""
         logs = host.log
-        write = logs.set.take_write()
+        write = logs.host.take_write()
         if write is not None:
             host.disk.records.extend(write.records)
             logs.written(write.upto, self.now)
         while effects := logs.drain(self.now):
-            incarnation = logs.set.generation
+            incarnation = logs.host.generation
             for effect in effects:
                 match effect:
                     case protocol.Write(records, upto):

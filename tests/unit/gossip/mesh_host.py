@@ -119,9 +119,9 @@ class HostLogs:
         """The supervisor has reported its processes."""
         self.host.log.supervised(processes, self.now())
 
-    def keep_time_of(self, peer: str, heartbeat_ms: int, suspicion_ms: int) -> None:
+    def adopt_peer_timing(self, peer: str, heartbeat_ms: int, suspicion_ms: int) -> None:
         """A peer has these settings."""
-        self.host.log.keep_time_of(peer, heartbeat_ms, suspicion_ms)
+        self.host.log.adopt_peer_timing(peer, heartbeat_ms, suspicion_ms)
 
     def status(self, group: int) -> ReplicaStatus | None:
         """The state of a replica."""

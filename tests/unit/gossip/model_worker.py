@@ -44,7 +44,7 @@ class ModelWorker:
 
     def hello(self) -> Attach:
         """Its first message."""
-        return self._last_attach if self.loaded else self._question()
+        return self._last_attach if self.loaded else self._log_request()
 
     def load(self) -> Attach:
         """It has loaded its state."""
@@ -64,7 +64,7 @@ class ModelWorker:
         if self.ended or now - self._received_at < SILENCE_S:
             return []
         self._received_at = now
-        return [self._question()]
+        return [self._log_request()]
 
     @property
     def head(self) -> int:
@@ -130,5 +130,5 @@ class ModelWorker:
     def _attach(self) -> Attach:
         return Attach(self.group, self.pid, self.endpoint, self.attempt, self.era, self.applied, self.applied)
 
-    def _question(self) -> Attach:
+    def _log_request(self) -> Attach:
         return Attach(self.group, self.pid, self.endpoint, 0, 0, NO_STATE, 0)

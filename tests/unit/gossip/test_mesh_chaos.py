@@ -97,8 +97,8 @@ class Chaos:
         host = self.mesh.hosts[name]
         if host.logs is None or host.paused:
             return False
-        replicas = host.logs.set.replicas
-        states = [host.logs.set.status(GroupId(group)).status.value for group in replicas]
+        replicas = host.logs.host.replicas
+        states = [host.logs.host.status(GroupId(group)).status.value for group in replicas]
         return states == ["normal"] * self.mesh.groups
 
     def crash_worker(self, name: str, identity: bytes) -> None:
@@ -190,7 +190,7 @@ class Chaos:
 
 def replicas_of(mesh: Mesh) -> list[Replica]:
     """Of all nodes."""
-    return [replica for host in mesh.hosts.values() for replica in host.log.set.replicas.values()]
+    return [replica for host in mesh.hosts.values() for replica in host.log.host.replicas.values()]
 
 
 @pytest.fixture(scope="module", params=range(5))

@@ -108,14 +108,14 @@ class Cluster(Mesh):
             assert len(self.written[group]) > 10
             for name in names:
                 if self.hosts[name].node is not None:
-                    log = self.hosts[name].log.set.replicas[GroupId(group)].log
+                    log = self.hosts[name].log.host.replicas[GroupId(group)].log
                     have = Counter(log.entry(op).payload for op in range(log.base + 1, log.head + 1))
                     assert all(have[payload] == 1 for payload in self.written[group])
         for name, host in self.hosts.items():
             if host.node is not None:
                 held = {group for group, names in enumerate(found) if name in names}
                 assert {row.group for row in host.workers.values() if not row.ended} == held
-                assert {*map(int, host.log.set.replicas)} == held
+                assert {*map(int, host.log.host.replicas)} == held
         return [set(names) for names in found]
 
 
@@ -179,7 +179,7 @@ def deaf(monkeypatch: pytest.MonkeyPatch) -> Iterator[pytest.MonkeyPatch]:
     receive = Replication.receive_peer
 
     def receive_peer(self: Replication, bundle: Bundle, now: float) -> None:
-        if self.set.node != "n4":
+        if self.host.node != "n4":
             receive(self, bundle, now)
 
     with monkeypatch.context() as patched:
@@ -217,7 +217,7 @@ def test_a_group_is_prepared_for_its_division_when_no_other_moves(deaf: pytest.M
     assert "cannot be the next ones" in cluster.error("n1", "groups.prepare", firsts=[0, 5])
     assert cluster.result("n1", "groups.prepare", firsts=firsts) == {}
     cluster.go_on(2.0)
-    assert [len(host.log.set.replicas) for host in cluster.hosts.values()] == [3, 3, 3]
+    assert [len(host.log.host.replicas) for host in cluster.hosts.values()] == [3, 3, 3]
     cluster.change("n1", "n2", "n3", "n4", leaving="n3")
     assert TRY_AGAIN in cluster.error("n1", "groups.prepare", firsts=firsts)
     deaf.undo()

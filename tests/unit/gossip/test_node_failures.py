@@ -130,9 +130,9 @@ def test_no_view_ends_while_heartbeats_become_rare(mesh: Mesh) -> None:
         views = [entry.view for entry in mesh.hosts["n1"].machine.admin_answers.routes.entries]
         mesh.run(20.0)
         assert views == [entry.view for entry in mesh.hosts["n1"].machine.admin_answers.routes.entries]
-        now = {host.log.set.timing.heartbeat_ms for host in mesh.hosts.values()}
+        now = {host.log.host.timing.heartbeat_ms for host in mesh.hosts.values()}
         assert now == {beats[0] if name != "n3" else 1_000}
-        assert {host.log.set.timing.suspicion_ms for host in mesh.hosts.values()} == {3_000}
+        assert {host.log.host.timing.suspicion_ms for host in mesh.hosts.values()} == {3_000}
 
 
 def test_a_corrected_file_is_accepted_after_a_restart() -> None:
@@ -179,11 +179,11 @@ def test_direct_messages_of_a_refused_node_have_no_effect() -> None:
     mesh.run(1.0)
     mesh.attach("n1", 0, 100)
     host = mesh.hosts["n1"]
-    before = host.log.set.status(GroupId(0))
+    before = host.log.host.status(GroupId(0))
     bundle = Encoder("n3").encode(SendTo("n1", (ExitView(GroupId(0), before.era, 8),)), 9)
     for _ in range(3):
         mesh._give(host, "log", "n3", bundle)
-    assert host.log.set.status(GroupId(0)).view == before.view
+    assert host.log.host.status(GroupId(0)).view == before.view
     forged = replace(empty_record("n2", 9), refusal="forged")
     for message in (Records([forged]), Forward(1, 0, "object.get", {}), ForwardReply(1, None, "")):
         assert not [
@@ -229,7 +229,7 @@ def test_a_node_with_the_log_of_another_cluster_cannot_end_an_era_here(mesh: Mes
     mesh.run(3.0)
     assert mesh.route_states("n1") == ["ready"] * 4
     assert mesh.payloads("n1", 0) == [b"kept"]
-    assert {mesh.hosts["n1"].log.set.status(GroupId(group)).era for group in range(4)} == {1}
+    assert {mesh.hosts["n1"].log.host.status(GroupId(group)).era for group in range(4)} == {1}
 
 
 def test_a_node_with_a_lost_folder_gets_the_placement_and_a_higher_incarnation() -> None:

@@ -30,7 +30,7 @@ def write(mesh: Mesh, payload: bytes) -> None:
 
 def levels(mesh: Mesh) -> list[tuple[int, int]]:
     """What each node has stored, and what its replicas may write."""
-    return [(host.disk.level, host.log.set.level) for host in mesh.hosts.values() if host.logs]
+    return [(host.disk.level, host.log.host.level) for host in mesh.hosts.values() if host.logs]
 
 
 @pytest.fixture

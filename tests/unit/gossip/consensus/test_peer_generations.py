@@ -1,7 +1,7 @@
 """Which generation of a peer is current, held back or outdated."""
 
 from connserver.protocol.ids import GroupId
-from gossip.consensus.peer_generations import HELD_BUNDLES, PeerGenerations
+from gossip.consensus.peer_generations import MAX_HELD_BUNDLES, PeerGenerations
 from gossip.consensus.protocol import Higher, ReplicaMessage
 
 
@@ -37,6 +37,6 @@ def test_messages_of_a_new_generation_are_held_until_a_newer_one_arrives() -> No
 def test_the_number_of_held_bundles_is_limited() -> None:
     peers = PeerGenerations({})
     peers.written_by("n2", 1, 1)
-    for view in range(HELD_BUNDLES + 5):
+    for view in range(MAX_HELD_BUNDLES + 5):
         peers.hold("n2", 1, bundle(view))
-    assert len(peers.release("n2")) == HELD_BUNDLES
+    assert len(peers.release("n2")) == MAX_HELD_BUNDLES

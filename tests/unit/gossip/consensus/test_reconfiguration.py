@@ -11,7 +11,7 @@ from gossip.consensus.protocol import (
     decode_reconfig_entry,
     encode_reconfig_entry,
 )
-from gossip.consensus.reconfiguration import PATIENCE_S
+from gossip.consensus.reconfiguration import SLOW_RECONFIG_S
 from tests.simulation.directed_reconfiguration import attach_all, draining, moved, serving
 from tests.simulation.stage import GROUP, Stage
 
@@ -42,7 +42,7 @@ def test_a_change_that_takes_long_says_what_it_waits_for() -> None:
     stage.want("n1", "n2", "n4")
     stage.run(1_000)
     assert stage.waits("n1") == ""
-    stage.run(int(PATIENCE_S * 1000))
+    stage.run(int(SLOW_RECONFIG_S * 1000))
     assert stage.waits("n1") == "the log of group 0 is being copied to n4"
     stage.submit("n1", "b")
     stage.run(60)
@@ -59,7 +59,7 @@ def test_a_change_waits_for_a_worker() -> None:
         stage.sets[name].detach(GROUP, stage.now)
         stage._perform(name)
     stage.want("n3", "n4", "n5")
-    stage.run(int(PATIENCE_S * 1000) + 100)
+    stage.run(int(SLOW_RECONFIG_S * 1000) + 100)
     assert stage.replica("n1").handoff is None
     assert stage.waits("n1") == "group 0 moves as soon as one of n3, n4, n5 has a worker"
     attach_all(stage)

@@ -19,7 +19,7 @@ from connserver.cluster.messages import (
 )
 from connserver.protocol.ids import GroupId
 from connserver.protocol.records import replace
-from gossip.consensus.peer_generations import HELD_BUNDLES
+from gossip.consensus.peer_generations import MAX_HELD_BUNDLES
 from gossip.consensus.protocol import NO_GRANT, ReplicaAlert, Status
 from gossip.consensus.records import KEEP_LOG, Formed
 from gossip.consensus.replica_host import GENERATION_STRIDE
@@ -562,9 +562,9 @@ def test_held_bundles_are_limited() -> None:
     """A slow disk does not let a peer's messages pile up."""
     stage = formed()
     stage.hold_disk("n1")
-    for _ in range(HELD_BUNDLES + 50):
+    for _ in range(MAX_HELD_BUNDLES + 50):
         stage.sets["n1"].receive("n2", 1 << 40, (), stage.now)
-    assert len(stage.sets["n1"]._peers._held["n2"]) == HELD_BUNDLES
+    assert len(stage.sets["n1"]._peers._held["n2"]) == MAX_HELD_BUNDLES
 
 
 def test_messages_of_other_groups_are_skipped() -> None:

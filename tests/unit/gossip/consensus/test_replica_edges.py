@@ -9,8 +9,8 @@ from connserver.protocol.records import replace
 from gossip.consensus.protocol import (
     Entries,
     Entry,
-    GivenUp,
     JoinView,
+    LogDiscarded,
     PrepareOk,
     RecoverResponse,
     Status,
@@ -200,7 +200,7 @@ def test_the_loser_of_two_simultaneous_recoveries_reports_its_dropped_log() -> N
     replica.opened_by("n2")
     stage.sets["n1"].mark(GROUP)
     stage.run(10)
-    assert stage.effects_of("n1", GivenUp) == [GivenUp(GROUP, 2, 1, 2)]
+    assert stage.effects_of("n1", LogDiscarded) == [LogDiscarded(GROUP, 2, 1, 2)]
 
 
 def test_an_outdated_generation_is_answered_once_per_bundle() -> None:

@@ -54,7 +54,7 @@ def test_the_heartbeats_of_a_primary_can_wait_behind_a_long_message() -> None:
         stage.replica(backup).fetch("n1")
     for _ in range(100):
         for backup in ("n2", "n3"):
-            stage.sets[backup].hears("n1", stage.now)
+            stage.sets[backup].on_partial_message("n1", stage.now)
         stage.run(STEP_MS)
     assert (stage.primary, stage.replica("n1").view) == ("n1", 0)
     assert max(silences(stage, "n1")) < 0.1

@@ -6,7 +6,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from gossip.consensus.protocol import Entry, entry_crc
-from gossip.consensus.replica_log import OUTLINE_RUNS, ReplicaLog, extended, meeting_point
+from gossip.consensus.replica_log import MAX_OUTLINE_RUNS, ReplicaLog, common_prefix_end, extended
 
 
 def entry(op: int, view: int) -> Entry:
@@ -66,16 +66,16 @@ def test_an_extended_outline_is_that_of_the_longer_log() -> None:
 def test_logs_that_share_nothing_do_not_meet() -> None:
     """Then the whole log is sent, from the base."""
     mine = log_of([3, 3], base=10, base_view=2)
-    assert meeting_point(mine, log_of([1, 1]).outline(0)) is None
-    assert meeting_point(mine, log_of([]).outline(0)) is None
+    assert common_prefix_end(mine, log_of([1, 1]).outline(0)) is None
+    assert common_prefix_end(mine, log_of([]).outline(0)) is None
 
 
 def test_the_commit_anchors_an_outline_with_many_views() -> None:
     """With more views than an outline contains, both logs still have the commit in common."""
     shared = list(range(10))
     mine = log_of([*shared, 500])
-    other = log_of(shared + [1_000 + n for n in range(OUTLINE_RUNS + 5)])
-    assert meeting_point(mine, other.outline(7)) == 7
+    other = log_of(shared + [1_000 + n for n in range(MAX_OUTLINE_RUNS + 5)])
+    assert common_prefix_end(mine, other.outline(7)) == 7
 
 
 HISTORY = st.lists(st.integers(1, 3), min_size=0, max_size=12)
@@ -84,9 +84,9 @@ HISTORY = st.lists(st.integers(1, 3), min_size=0, max_size=12)
 def test_a_log_that_went_on_in_a_view_meets_the_one_that_left_it() -> None:
     """The other left view 1 after op 2 and wrote op 3 in view 2; here view 1 goes on to op 5."""
     mine, other = log_of([1, 1, 1, 1, 1]), log_of([1, 1, 2, 3])
-    assert meeting_point(mine, other.outline(0)) == 2
-    assert meeting_point(other, mine.outline(0)) == 2
-    assert meeting_point(log_of([1, 1, 2]), other.outline(0)) == 3
+    assert common_prefix_end(mine, other.outline(0)) == 2
+    assert common_prefix_end(other, mine.outline(0)) == 2
+    assert common_prefix_end(log_of([1, 1, 2]), other.outline(0)) == 3
 
 
 @given(HISTORY, HISTORY, HISTORY, st.integers(0, 3), st.integers(0, 12), st.integers(0, 12))
@@ -109,7 +109,7 @@ def test_the_meeting_point_is_the_last_common_entry(
     other = log_of(shared + [v * 2 + top + 2 for v in views(theirs, 0, 10)])
     log.truncate(min(my_base, log.head))
     other.truncate(min(their_base, len(shared)))
-    found = meeting_point(log, other.outline(other.base))
+    found = common_prefix_end(log, other.outline(other.base))
     wanted = [
         op
         for op in range(max(log.base, other.base), min(log.head, other.head) + 1)

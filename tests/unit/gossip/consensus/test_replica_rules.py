@@ -463,11 +463,11 @@ def test_unwritten_entries_up_to_the_limit_are_accepted() -> None:
     stage.run(50)
     stage.hold_disk("n1")
     stage.submit("n1", "abcd")
-    assert not stage.replica("n1").takes_no_entries
+    assert not stage.replica("n1").rejects_entries
     stage.submit("n1", "e")
-    assert stage.replica("n1").takes_no_entries
+    assert stage.replica("n1").rejects_entries
     stage.write("n1")
-    assert not stage.replica("n1").takes_no_entries
+    assert not stage.replica("n1").rejects_entries
 
 
 # --- looking in ---

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from gossip.consensus.suspicion_backoff import FACTOR, REST_S, SuspicionBackoff
+from gossip.consensus.suspicion_backoff import FACTOR, STABLE_VIEW_S, SuspicionBackoff
 
 
 def test_a_second_crash_right_after_the_first_is_noticed_as_soon() -> None:
@@ -30,8 +30,8 @@ def test_a_long_view_resets_the_timeout() -> None:
         backoff.view_begins(second)
         backoff.view_ends(second + 0.5)
     backoff.view_begins(8.0)
-    assert backoff.factor(8.0 + REST_S - 0.1) > 1
-    assert backoff.factor(8.0 + REST_S) == 1
-    backoff.view_ends(8.0 + REST_S)
-    backoff.view_begins(8.0 + REST_S)
-    assert backoff.factor(8.0 + REST_S) == 1
+    assert backoff.factor(8.0 + STABLE_VIEW_S - 0.1) > 1
+    assert backoff.factor(8.0 + STABLE_VIEW_S) == 1
+    backoff.view_ends(8.0 + STABLE_VIEW_S)
+    backoff.view_begins(8.0 + STABLE_VIEW_S)
+    assert backoff.factor(8.0 + STABLE_VIEW_S) == 1

@@ -252,7 +252,7 @@ def test_a_newer_heartbeat_of_a_suspected_node_does_not_end_the_silence(story: S
 
 def test_a_node_whose_heartbeats_wait_behind_a_long_message_is_alive(story: Story) -> None:
     for _ in range(30):
-        story.machine.hears("n2", story.now)
+        story.machine.on_partial_message("n2", story.now)
         assert story.wait(TIMING.heartbeat_s, "n3") == []
     assert story.machine.receives_from(story.now) == ["n2", "n3"]
     story.wait(TIMING.dead_s, "n3")

@@ -14,7 +14,7 @@ from connserver.errors import ClusterError
 from connserver.protocol.ids import GroupId
 from gossip.consensus.protocol import Entry, Write, entry_crc
 from gossip.consensus.records import Append, Boot, Formed, NodeGeneration, Opened, Phase, Record
-from gossip.wal.diagnostics import PROBLEM_CHARS, describe_damage
+from gossip.wal.diagnostics import MAX_DAMAGE_CHARS, describe_damage
 from gossip.wal.encoding import FORMAT, encode_record, restore, segment_header
 from gossip.wal.files import MARKER, RESERVE, UNFINISHED, WalFiles
 from gossip.wal.files import Opened as OpenedLog
@@ -102,7 +102,7 @@ def test_a_segment_that_cannot_be_read_is_damaged(tmp_path: Path) -> None:
     log.files.close(clean=False)
 
 
-@pytest.mark.parametrize("step", ["_roll", "_begin_again"])
+@pytest.mark.parametrize("step", ["_roll", "_start_new_log"])
 def test_a_crash_while_a_damaged_log_is_replaced_leaves_nothing_trusted(tmp_path: Path, step: str) -> None:
     """Otherwise the groups would look new, or as they were before."""
     path = written(tmp_path)
@@ -154,7 +154,7 @@ def test_a_full_disk_is_checked_while_view_changes_are_written(tmp_path: Path) -
         log = opened(tmp_path)
     told: list[bool] = []
     written_up_to: list[int] = []
-    with patch.object(log.files, "look_for_room", wraps=log.files._make_reserve) as look:
+    with patch.object(log.files, "retry_full_disk", wraps=log.files._make_reserve) as look:
         thread = WalThread(log.files, written_up_to.append, told.append)
         thread.submit(Write(START, 1, False))
         thread.close(clean=False)
@@ -227,5 +227,5 @@ def test_a_folder_that_cannot_be_written_gives_advice(tmp_path: Path, number: in
 def test_a_long_description_of_damage_is_shortened(tmp_path: Path) -> None:
     node = restore([]).node
     text = describe_damage([f"segment {number} is missing" for number in range(1_000)], node, tmp_path)
-    assert len(text) < 2 * PROBLEM_CHARS and text.startswith("segment 0 is missing; ")
+    assert len(text) < 2 * MAX_DAMAGE_CHARS and text.startswith("segment 0 is missing; ")
     assert STATUS_FAILED == 74

@@ -33,7 +33,7 @@ from gossip.wal.encoding import (
     read_segment,
     restore,
     segment_header,
-    survivors,
+    surviving_records,
 )
 from gossip.wal.tracker import Tracker
 
@@ -285,7 +285,7 @@ def test_survivors_contain_everything_undamaged() -> None:
     data = segment(FULL)
     at = data.index(b"payload 2") if b"payload 2" in data else 0
     node = restore([(1, data[:at] + b"X" + data[at + 1 :])]).node
-    again = restore([(1, segment(survivors(node)))]).node
+    again = restore([(1, segment(surviving_records(node)))]).node
     assert again.groups[G].phase is Phase.LOST
     assert again.groups[H].dense_entries() == [entry(1)]
     assert (again.generation, again.peer_generations) == (7, {"n2": 4})
@@ -295,4 +295,4 @@ def test_a_damaged_node_stays_damaged() -> None:
     """Groups whose every record is lost must not look new at the next start either."""
     node = restore([(1, b"garbage" * 10)]).node
     assert node.damaged
-    assert restore([(1, segment(survivors(node)))]).node.damaged
+    assert restore([(1, segment(surviving_records(node)))]).node.damaged

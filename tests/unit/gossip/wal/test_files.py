@@ -139,7 +139,7 @@ def test_a_full_disk_uses_the_reserve(tmp_path: Path) -> None:
         files.append((append(1),), sync=False)
     assert files.full
     assert not (tmp_path / "reserve").exists()
-    files.look_for_room()
+    files.retry_full_disk()
     assert not files.full
     assert (tmp_path / "reserve").stat().st_size == wal_files.RESERVE_BYTES
     files.close(clean=False)

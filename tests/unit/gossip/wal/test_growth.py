@@ -211,7 +211,7 @@ def test_a_disk_that_fills_up_refuses_entries_and_does_not_end_the_process(
     oldest = segments(tmp_path)[0]
 
     disk.size = 0
-    files.look_for_room()
+    files.retry_full_disk()
     assert not files.full
     while oldest.exists():
         write()  # now there is space to copy the entries of the other group

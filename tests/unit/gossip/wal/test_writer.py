@@ -19,7 +19,7 @@ from gossip.consensus.protocol import Write
 from gossip.consensus.records import Base
 from gossip.wal import files as wal_files
 from gossip.wal.files import MARKER, WalFiles
-from gossip.wal.writer import QUICK_AGAIN_S, REST_S, SLOW_WRITE_S, WalThread, times_waited
+from gossip.wal.writer import IDLE_SYNC_S, SLOW_DISK_COOLDOWN_S, SLOW_WRITE_S, WalThread, times_waited
 from tests.support.wal import START, G, append, reopened
 
 
@@ -175,14 +175,14 @@ def test_a_log_at_rest_survives_a_power_failure_until_the_next_write(tmp_path: P
     clock, synced = Clock(), list[int]()
     thread, reports = started(reopened(folder).files, clock)
     assert thread.write(entry(1))
-    thread.rest_if_quiet()
-    clock.now += 0.9 * REST_S
-    thread.rest_if_quiet()
+    thread.rest_if_idle()
+    clock.now += 0.9 * IDLE_SYNC_S
+    thread.rest_if_idle()
     until_idle(thread)
     assert not trusted_after_power_failure(folder)
-    clock.now += 0.2 * REST_S
+    clock.now += 0.2 * IDLE_SYNC_S
     with patch.object(os, "fdatasync", synced.append):
-        thread.rest_if_quiet()
+        thread.rest_if_idle()
         until_idle(thread)
     assert synced and trusted_after_power_failure(folder)
 
@@ -225,11 +225,11 @@ def test_after_a_slow_write_the_thread_writes_until_the_disk_is_fast(
                 hand_over(thread, reports, entry(1))
         else:
             assert thread.write(entry(1))
-        clock.now += 0.9 * QUICK_AGAIN_S
+        clock.now += 0.9 * SLOW_DISK_COOLDOWN_S
         hand_over(thread, reports, entry(2))  # slow again, so the time begins anew
-    clock.now += 0.9 * QUICK_AGAIN_S
+    clock.now += 0.9 * SLOW_DISK_COOLDOWN_S
     hand_over(thread, reports, entry(3))
-    clock.now += 0.2 * QUICK_AGAIN_S
+    clock.now += 0.2 * SLOW_DISK_COOLDOWN_S
     assert thread.write(entry(4))
     thread.close(clean=False)
     assert kept(tmp_path) == [1, 2, 3, 4]
@@ -306,7 +306,7 @@ def test_the_thread_reports_a_disk_that_the_loop_has_filled(tmp_path: Path) -> N
 
     thread = WalThread(files, reports, full)
     assert thread.write(Write(START, 1, False))
-    with patch.object(os, "pwrite", full_once()), patch.object(files, "look_for_room", lambda: None):
+    with patch.object(os, "pwrite", full_once()), patch.object(files, "retry_full_disk", lambda: None):
         assert thread.write(entry(1)), "the reserve has room for it"
         assert is_told.wait(10) and told == [True]
         assert not thread.write(entry(2))
@@ -343,7 +343,7 @@ def test_a_disk_that_fills_up_between_two_turns_of_the_thread_is_reported(tmp_pa
         assert go_on.wait(10)
         return shipped(thread)
 
-    with patch.object(WalThread, "_turn", turn), patch.object(files, "look_for_room", lambda: None):
+    with patch.object(WalThread, "_turn", turn), patch.object(files, "retry_full_disk", lambda: None):
         thread = WalThread(files, lambda upto: None, full)
         assert between.wait(10)
         assert thread.write(Write(START, 0, False))
@@ -394,7 +394,10 @@ def test_without_space_records_wait_and_count_as_written_afterwards(tmp_path: Pa
     thread = WalThread(files, reports, full)
     assert thread.write(Write(START, 1, False))
     no_space = OSError(errno.ENOSPC, "no space left on device")
-    with patch.object(os, "pwrite", side_effect=no_space), patch.object(files, "look_for_room", lambda: None):
+    with (
+        patch.object(os, "pwrite", side_effect=no_space),
+        patch.object(files, "retry_full_disk", lambda: None),
+    ):
         assert not thread.write(entry(2))
         assert not thread.write(entry(3, sync=True))
         assert is_told.wait(10) and told == [True]
@@ -406,7 +409,7 @@ def test_without_space_records_wait_and_count_as_written_afterwards(tmp_path: Pa
     with patch.object(os, "pwrite", side_effect=no_space):
         files.append((append(1), append(2)), sync=False)
     assert files.full and not files.is_written
-    files.look_for_room()
+    files.retry_full_disk()
     assert files.is_written and not files.full
     files.close(clean=False)
     assert kept(tmp_path) == [1, 2]

@@ -153,7 +153,7 @@ def test_at_the_first_start_the_placed_primaries_serve() -> None:
 def test_a_worker_with_a_state_of_an_older_era_must_load_a_newer_one(mesh: Mesh) -> None:
     mesh.crash_worker("n3", 30001)
     worker = ModelWorker(1, 500, "ipc://x", mesh.now)
-    mesh.hosts["n3"].log.set.replicas[GroupId(1)].era = 2  # as after `recover`
+    mesh.hosts["n3"].log.host.replicas[GroupId(1)].era = 2  # as after `recover`
     mesh.start_worker("n3", worker)
     (rebase,) = received(mesh, "n3", worker, Rebase)
     assert (rebase.group, rebase.era) == (1, 2)
@@ -179,7 +179,7 @@ def test_a_worker_with_a_state_below_the_base_must_load_a_newer_one() -> None:
     mesh.crash_worker("n3", 30001)
     stale = mesh.start_worker("n3", ModelWorker(1, 500, "ipc://x", mesh.now))
     (rebase,) = received(mesh, "n3", stale, Rebase)
-    assert rebase.op == mesh.hosts["n3"].log.set.replicas[GroupId(1)].log.base >= 12
+    assert rebase.op == mesh.hosts["n3"].log.host.replicas[GroupId(1)].log.base >= 12
     assert stale.ended
     mesh.crash_worker("n3", 500)
     fresh = ModelWorker(1, 501, "ipc://y", mesh.now)
@@ -219,7 +219,7 @@ def test_a_worker_with_a_snapshot_above_all_logs_gets_no_grant(mesh: Mesh) -> No
     mesh.run(1.0)
     role = mesh.role("n2", b"worker:1:500")
     assert (role.attached, role.grant) == (True, 0)
-    assert "the archive is ahead of the log" in mesh.hosts["n2"].log.set.status(GroupId(1)).problem
+    assert "the archive is ahead of the log" in mesh.hosts["n2"].log.host.status(GroupId(1)).problem
 
 
 def test_only_messages_of_the_attached_process_are_accepted(mesh: Mesh) -> None:
@@ -299,7 +299,7 @@ def test_on_a_busy_machine_updates_leave_time_for_other_work(
 
 def test_a_view_that_has_not_begun_changes_no_route(mesh: Mesh) -> None:
     mesh.cuts = {(name, other) for name in mesh.names for other in mesh.names}
-    mesh.hosts["n3"].log.set.replicas[GroupId(1)].leave_for(4)
+    mesh.hosts["n3"].log.host.replicas[GroupId(1)].leave_for(4)
     mesh.run(0.15)
     row = mesh.hosts["n3"].machine.own_record.record.positions[1]
     assert (row.status, row.view) == ("view_change", 0)

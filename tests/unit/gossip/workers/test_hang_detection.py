@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from gossip.workers.hang_detection import CHECK_S, HANG_S, LATE_S, HangDetection
+from gossip.workers.hang_detection import CHECK_INTERVAL_S, HANG_TIMEOUT_S, LATE_S, HangDetection
 
 
 class Story:
@@ -15,7 +15,7 @@ class Story:
         self.machine = HangDetection(self.now)
         self.progress = {1: (500, 7)}
 
-    def check(self, after: float = CHECK_S) -> list[tuple[int, int]]:
+    def check(self, after: float = CHECK_INTERVAL_S) -> list[tuple[int, int]]:
         self.now += after
         return self.machine.check(self.progress, self.now)
 
@@ -37,7 +37,7 @@ def story() -> Story:
 
 
 def test_a_worker_hangs_after_two_seconds_without_progress(story: Story) -> None:
-    assert story.first_found(10.0) == HANG_S
+    assert story.first_found(10.0) == HANG_TIMEOUT_S
 
 
 def test_progress_restarts_the_wait(story: Story) -> None:
@@ -45,46 +45,46 @@ def test_progress_restarts_the_wait(story: Story) -> None:
         story.progress[1] = (500, number)
         assert story.check() == []
     story.progress[1] = (500, 39)
-    assert story.first_found(10.0) == HANG_S
+    assert story.first_found(10.0) == HANG_TIMEOUT_S
 
 
 def test_a_lower_counter_is_progress_too(story: Story) -> None:
-    assert story.first_found(HANG_S - CHECK_S) is None
+    assert story.first_found(HANG_TIMEOUT_S - CHECK_INTERVAL_S) is None
     story.progress[1] = (500, 3)
     assert story.check() == []
-    assert story.first_found(10.0) == HANG_S
+    assert story.first_found(10.0) == HANG_TIMEOUT_S
 
 
 def test_another_process_with_the_same_counter_restarts_the_wait(story: Story) -> None:
-    assert story.first_found(HANG_S - CHECK_S) is None
+    assert story.first_found(HANG_TIMEOUT_S - CHECK_INTERVAL_S) is None
     story.progress[1] = (501, 7)
     assert story.check() == []
-    assert story.first_found(10.0) == HANG_S
+    assert story.first_found(10.0) == HANG_TIMEOUT_S
 
 
 def test_a_late_check_reports_nothing(story: Story) -> None:
     assert story.check(60.0) == []
-    assert story.first_found(10.0) == HANG_S
+    assert story.first_found(10.0) == HANG_TIMEOUT_S
 
 
 def test_a_slightly_late_check_counts(story: Story) -> None:
     assert story.check(LATE_S) == []
-    assert story.first_found(10.0) == HANG_S - LATE_S
+    assert story.first_found(10.0) == HANG_TIMEOUT_S - LATE_S
 
 
 def test_a_hanging_worker_is_reported_again_after_the_same_time(story: Story) -> None:
-    assert story.first_found(10.0) == HANG_S
+    assert story.first_found(10.0) == HANG_TIMEOUT_S
     assert story.check() == []
-    assert story.first_found(10.0) == HANG_S - CHECK_S
+    assert story.first_found(10.0) == HANG_TIMEOUT_S - CHECK_INTERVAL_S
 
 
 def test_a_worker_that_was_not_watched_restarts_the_wait(story: Story) -> None:
-    assert story.first_found(HANG_S - CHECK_S) is None
+    assert story.first_found(HANG_TIMEOUT_S - CHECK_INTERVAL_S) is None
     story.progress.clear()
     assert story.check() == []
     story.progress[1] = (500, 7)
     assert story.check() == []
-    assert story.first_found(10.0) == HANG_S
+    assert story.first_found(10.0) == HANG_TIMEOUT_S
 
 
 def test_a_worker_with_progress_is_not_reported(story: Story) -> None:

@@ -300,9 +300,11 @@ def test_positions_are_updated_for_changed_groups_and_for_all_once_a_second(
 
     monkeypatch.setattr(log, "_position", count)
     mesh.run(2.0)
-    assert sorted(looked) == sorted([*log.set.replicas] * 2)
+    assert sorted(looked) == sorted([*log.host.replicas] * 2)
     looked.clear()
     mesh.submit("n2", 1, b"a")
     mesh.run(0.3)
-    assert 1 in looked and len(looked) - looked.count(1) <= len(log.set.replicas)
-    assert [row.commit for row in log._positions] == [replica.commit for replica in log.set.replicas.values()]
+    assert 1 in looked and len(looked) - looked.count(1) <= len(log.host.replicas)
+    assert [row.commit for row in log._positions] == [
+        replica.commit for replica in log.host.replicas.values()
+    ]

@@ -7,7 +7,7 @@ import pytest
 from connserver.cluster.messages import WorkerReport
 from connserver.limits import REPORTER_SILENT_MS
 from connserver.protocol.ids import GroupId
-from gossip.workers.hang_detection import CHECK_S
+from gossip.workers.hang_detection import CHECK_INTERVAL_S
 from tests.unit.gossip.mesh import serving
 
 SILENT_S = REPORTER_SILENT_MS / 1000
@@ -29,15 +29,15 @@ class Story:
     def check(self, seconds: float) -> list[tuple[int, int]]:
         """All that are detached in this time."""
         found = []
-        for _ in range(round(seconds / CHECK_S)):
-            self.mesh.run(CHECK_S)
+        for _ in range(round(seconds / CHECK_INTERVAL_S)):
+            self.mesh.run(CHECK_INTERVAL_S)
             progress = dict.fromkeys(self.logs.workers.attached, self.note)
             found += self.logs.detach_stalled(progress, self.mesh.now)
         return found
 
     @property
     def is_ready(self) -> bool:
-        return self.logs.set.status(GroupId(1)).worker_ready
+        return self.logs.host.status(GroupId(1)).worker_ready
 
 
 @pytest.fixture
@@ -50,7 +50,7 @@ def story() -> Story:
 
 def test_no_group_is_handed_over_to_a_worker_that_hangs(story: Story) -> None:
     assert story.check(SILENT_S) == [] and story.is_ready
-    assert story.check(CHECK_S) == [(1, story.worker.pid)] and not story.is_ready
+    assert story.check(CHECK_INTERVAL_S) == [(1, story.worker.pid)] and not story.is_ready
     assert story.check(2 * SILENT_S) == [], "it is detached already"
     mesh = story.mesh
     mesh.crash_worker("n2", mesh.worker("n2", 1).pid)
@@ -59,7 +59,7 @@ def test_no_group_is_handed_over_to_a_worker_that_hangs(story: Story) -> None:
 
 
 def test_a_worker_that_continues_attaches_again(story: Story) -> None:
-    story.check(SILENT_S + CHECK_S)
+    story.check(SILENT_S + CHECK_INTERVAL_S)
     mesh = story.mesh
     mesh.submit("n2", 1, b"a", b"b")
     mesh.run(0.1)
