@@ -353,7 +353,7 @@ class Learner(Recovery):
             if at < len(self.peers):
                 self._ask_log(list(self.peers)[at])
             else:
-                self.host.publish(self._log_request)  # the members may all have left the group
+                self.outgoing.publish(self._log_request)  # the members may all have left the group
         return True
 
     # --- release ---
@@ -404,7 +404,7 @@ class Learner(Recovery):
         self.rounds += 1
         is_stuck = self.status is Status.RECOVERING and self.rounds % BROADCAST_EVERY == 0
         if self.host.level >= Level.RECONFIGURATION and (is_stuck or not self.peers):
-            self.host.publish(Recover(self.group, self.era, self.view, self.nonce))
+            self.outgoing.publish(Recover(self.group, self.era, self.view, self.nonce))
 
     def _answers_own_recover(self, message: RecoverResponse) -> bool:
         """Whether this replica has no log and the reply belongs to its current Recover round."""

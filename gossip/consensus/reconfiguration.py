@@ -219,7 +219,7 @@ class Reconfiguration(Learner):
             self._resume_serving()
             targets = ", ".join(self.target_nodes or ())
             text = f"the change to {targets} was put off: they were not in step in time"
-            self.host.effect(ReplicaAlert(self.group, text))
+            self.outgoing.effect(ReplicaAlert(self.group, text))
         else:
             super().cancel_expired_handoff()
 

@@ -308,7 +308,7 @@ class Recovery(ViewChange):
         """Handle a message that only a replica of an open group can have sent."""
         if self.coordinator == self.me:
             # the same era was also begun on another node, which found a majority for its own log
-            self.host.effect(LogDiscarded(self.group, self.era, self.log.head, self.era))
+            self.outgoing.effect(LogDiscarded(self.group, self.era, self.log.head, self.era))
             self.lose_log(self.era, self.placement)
         elif not self.form_write:
             self.write(Opened(self.group), sync=True)
@@ -406,7 +406,7 @@ class Recovery(ViewChange):
         """Discard the log, because `recover` has started a new era on another node."""
         self.host.count("eras_ended")
         if self.log.head:
-            self.host.effect(LogDiscarded(self.group, self.era, self.log.head, era))
+            self.outgoing.effect(LogDiscarded(self.group, self.era, self.log.head, era))
         self._discard_log(era, Status.BLANK)
         self.write(Blank(self.group, era, self.placement), sync=True)
         self.mark()

@@ -83,9 +83,9 @@ class Repair(WorkerSide):
         prev = self.log.base if meeting is None else meeting
         prev_view = self.log.view_at(prev)
         assert prev_view is not None
-        room = self.host.reply_budget(node)
+        room = self.outgoing.reply_budget(node)
         entries = self.log.after(prev, self.log.head, room) if room > 0 else ()
-        self.host.spend_reply_budget(node, sum(len(entry.payload) for entry in entries))
+        self.outgoing.spend_reply_budget(node, sum(len(entry.payload) for entry in entries))
         return Entries(
             self.group, self.era, self.view, self.log_view,
             prev, prev_view, entries, meeting is None, self.log.head, self.commit,

@@ -442,7 +442,7 @@ class Replica(Reconfiguration):
             prev = self.sent_op
             entries = self.log.after(prev, self.log.head, self.host.timing.chunk_bytes)
             self.sent_op = prev + len(entries)
-            self.host.publish(self._prepare(prev, entries))
+            self.outgoing.publish(self._prepare(prev, entries))
             if self.sent_op == self.log.head:
                 return
 
@@ -455,7 +455,7 @@ class Replica(Reconfiguration):
         if prev + len(entries) < self.log.head:
             return False
         self._ahead_op = self.log.head
-        self.host.send(self._next_primary, self._prepare(prev, entries))
+        self.outgoing.send(self._next_primary, self._prepare(prev, entries))
         self.host.count("sent_ahead")
         return True
 

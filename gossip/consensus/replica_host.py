@@ -15,7 +15,7 @@ from random import Random
 from connserver.cluster.feature_levels import Level
 from connserver.protocol.ids import GroupId
 from gossip.consensus.idle_bundles import IdleBundle, IdleBundles
-from gossip.consensus.leases import NO_LEASE, Lease, NodeLeases
+from gossip.consensus.leases import NO_LEASE, Beats, Lease, NodeLeases
 from gossip.consensus.outgoing import Outgoing
 from gossip.consensus.peer_generations import PeerGenerations
 from gossip.consensus.protocol import (
@@ -29,6 +29,7 @@ from gossip.consensus.protocol import (
     ReplicaEffect,
     ReplicaMessage,
     ReplicaNodes,
+    Write,
     new_grant,
 )
 from gossip.consensus.records import (
@@ -43,7 +44,6 @@ from gossip.consensus.records import (
 from gossip.consensus.released import Released
 from gossip.consensus.replica import Replica, ReplicaStatus
 from gossip.consensus.replica_state import ReplicaTiming
-from gossip.consensus.requests import Requests
 
 GENERATION_STRIDE = 4_096
 """After losing its disk, a node continues at the next multiple of this. That skips any restarts that its
@@ -61,7 +61,7 @@ def _is_exempt(message: ReplicaMessage) -> bool:
     return type(message) is Recover or (type(message) is RecoverResponse and message.nonce == UNASKED)
 
 
-class ReplicaHost(Outgoing, Requests):
+class ReplicaHost:
     """The replicas of one node. Every public method is an event, and takes the current time."""
 
     def __init__(
@@ -73,8 +73,10 @@ class ReplicaHost(Outgoing, Requests):
         now: float,
         boot: int = 0,
     ) -> None:
-        Outgoing.__init__(self, timing.chunk_bytes)
-        Requests.__init__(self, now)
+        self.replicas: dict[GroupId, Replica] = {}
+        self._now = now
+        self._beats = Beats()
+        self.outgoing = Outgoing(timing.chunk_bytes, self._beats)
         self.node = node
         self.boot = boot
         self.cluster_id = ""
@@ -109,7 +111,7 @@ class ReplicaHost(Outgoing, Requests):
         self._known = restored.generation > 0
         self._raising = 0
         self._raised = 0
-        self._starting = self.write(NodeGeneration(self.generation)) if self.generation else 0
+        self._starting = self.outgoing.write(NodeGeneration(self.generation)) if self.generation else 0
         self._released = Released()
         for group, durable in restored.groups.items():
             if Released.holds_nothing(node, durable):
@@ -136,7 +138,7 @@ class ReplicaHost(Outgoing, Requests):
         is_known = since > FIRST_CONFIG or self._restored.damaged or group in self._restored.groups
         if not durable.era and is_known:
             durable.phase = Phase.LOST  # rules 9 and 10: its records are missing
-            self.write(Lost(group, durable.era, placement), sync=True)
+            self.outgoing.write(Lost(group, durable.era, placement), sync=True)
         self.replicas[group] = Replica(group, self, durable, now)
         self.tick_soon()
 
@@ -166,6 +168,78 @@ class ReplicaHost(Outgoing, Requests):
         if replica is not None:
             self._now = now
             replica.set_target(nodes, now)
+
+    # --- from workers and the operator ---
+
+    def attach(self, group: GroupId, after: int, now: float, state: int | None = None) -> None:
+        """Attach a worker, which then receives the entries after op `after`.
+
+        Its state includes op `state` (by default `after`, and never less) and nothing uncommitted. The caller
+        must check that the state belongs to the replica's era. Rebase, or Role BACKUP sent to a worker that
+        was PRIMARY, detaches the worker again.
+        """
+        self._now = now
+        self.replicas[group].attach(after, after if state is None else state, now)
+
+    def detach(self, group: GroupId, now: float, final_payloads: tuple[bytes, ...] = ()) -> bool:
+        """Report that the worker has exited. Returns whether its replica is still the primary, in which case
+        `final_payloads` are appended."""
+        self._now = now
+        return self.replicas[group].detach(now, final_payloads)
+
+    def submit(
+        self, group: GroupId, grant: Grant, first_op: int, payloads: tuple[bytes, ...], now: float
+    ) -> None:
+        """Append the worker's entries, starting at `first_op`. The reply is Committed or Refused."""
+        self._now = now
+        self.replicas[group].submit(grant, first_op, payloads, now)
+
+    def request_barrier(self, group: GroupId, grant: Grant, token: int, now: float) -> None:
+        """Request a quorum check. The reply is BarrierPassed, Refused, or the loss of the grant."""
+        self._now = now
+        self.replicas[group].request_barrier(grant, token, now)
+
+    def archived(self, group: GroupId, op: int, now: float) -> None:
+        """Report that the archive and all gateways have the contents of the entries up to `op` (rule 11)."""
+        self._now = now
+        self.replicas[group].archived(op, now)
+
+    def resign(self, group: GroupId, target: str | None, now: float) -> str:
+        """Start a handoff. Returns an error message, or "" on success."""
+        self._now = now
+        return self.replicas[group].resign(target, now)
+
+    def drained(self, group: GroupId, grant: Grant, now: float) -> None:
+        """Report that a DRAINING worker has nothing left to submit."""
+        self._now = now
+        self.replicas[group].drained(grant, now)
+
+    def begin_era(
+        self,
+        group: GroupId,
+        now: float,
+        base: int | None = None,
+        above: tuple[int, int] = (0, 0),
+    ) -> str:
+        """Start a new era of a group on this node, for `recover`. Returns an error message, or "" on success.
+
+        Without `base`, the era starts with this replica's log, including its uncommitted entries. With
+        `base`, an op that the archive has, it starts with an empty log after that op. The other replicas
+        discard their logs and join, so choose the replica with the greatest (era, log_view, head).
+
+        `above` is the greatest era and view known to any other replica or the archive. The new ones are
+        greater, so that no two histories share a number and the archive accepts the new primary. The group
+        stays on the nodes of its latest configuration, or moves to the target nodes if this node is only
+        among those.
+        """
+        self._now = now
+        return self.replicas[group].begin_era(now, base, above)
+
+    def set_disk_full(self, full: bool, now: float) -> None:
+        """Report that the disk has room only for view changes, or that it has room again."""
+        self._now = now
+        for replica in self.replicas.values():
+            replica.set_disk_full(full, now)
 
     # --- services for replicas (documented in replica_state.Host) ---
 
@@ -239,7 +313,7 @@ class ReplicaHost(Outgoing, Requests):
         if not self._raising:
             highest = max(recorded, self.generation)
             self._raised = (highest // GENERATION_STRIDE + 1) * GENERATION_STRIDE
-            self._raising = self.write(NodeGeneration(self._raised), sync=True)
+            self._raising = self.outgoing.write(NodeGeneration(self._raised), sync=True)
             self.count("generations_raised")
         return False
 
@@ -308,7 +382,7 @@ class ReplicaHost(Outgoing, Requests):
         for sender in senders:
             idle = self._pending_acks.pop(sender)
             if self._idle.is_valid(sender, idle):
-                self._sent.setdefault(sender, []).extend(idle.acks)
+                self.outgoing.send_all(sender, idle.acks)
                 self._acknowledged.append(idle)
 
     def _receive(
@@ -334,7 +408,7 @@ class ReplicaHost(Outgoing, Requests):
         else:
             # Rule 8: hold the messages of a new generation until it is durable.
             if peers.is_new(sender, generation):
-                peers.written_by(sender, generation, self.write(PeerGeneration(sender, generation)))
+                peers.written_by(sender, generation, self.outgoing.write(PeerGeneration(sender, generation)))
             peers.hold(sender, generation, messages)
             return
         self._dispatch(sender, messages, self._beats.sent_at(answered))
@@ -370,7 +444,7 @@ class ReplicaHost(Outgoing, Requests):
         answer = self._released.answer(sender, message, self._now, self.timing.suspicion)
         if answer is not None:
             self.count("answered_for_released")
-            self.send(sender, answer)
+            self.outgoing.send(sender, answer)
 
     def _note_alive(self, sender: str, message: ReplicaMessage, at: float, acked_at: float) -> None:
         replica = self.replicas.get(message.group)
@@ -410,8 +484,8 @@ class ReplicaHost(Outgoing, Requests):
                 replica.last_round_at = float("-inf")
         for sender in self._peers.written(upto):
             self._release(sender)
-        while self._write_groups and self._write_groups[0][0] <= upto:
-            for group in sorted(self._write_groups.popleft()[1] & self.replicas.keys()):
+        while (groups := self.outgoing.take_written_groups(upto)) is not None:
+            for group in sorted(groups & self.replicas.keys()):
                 self.replicas[group].written(upto, now)
 
     def _release(self, sender: str) -> None:
@@ -453,7 +527,7 @@ class ReplicaHost(Outgoing, Requests):
             replica.tick(now)
         if beats:
             self._last_beat, self._next_beat = now, now + period
-            self._published.extend(self._idle.heartbeats)
+            self.outgoing.publish_all(self._idle.heartbeats)
             if not self._idle.heartbeats:
                 self._idle.begin_heartbeat()
                 for replica in self.replicas.values():
@@ -483,6 +557,14 @@ class ReplicaHost(Outgoing, Requests):
             due = min(due, max(self._next_beat, now + self._tick_s))
         return due
 
+    def take_write(self) -> Write | None:
+        """Return this turn's Write, if any.
+
+        A shell with a fast disk performs it and calls `written` before `flush`, so that the messages that
+        depend on it leave in the same turn.
+        """
+        return self.outgoing.take_write()
+
     def flush(self, now: float, boot_time: float | None = None) -> list[ReplicaEffect]:
         """Return this turn's effects, to be performed in order after the result of `take_leases` is applied.
 
@@ -498,13 +580,14 @@ class ReplicaHost(Outgoing, Requests):
                 self.replicas[group].flush(now)
         else:
             raise AssertionError(f"groups {list(self._marked)} mark themselves for ever")
-        has_written = self._has_written or bool(self._records)
-        if has_written and self._published and len(self.replicas) == 1:
+        outgoing = self.outgoing
+        has_written = outgoing.has_written
+        if has_written and outgoing.published and len(self.replicas) == 1:
             self._replace_heartbeat(now)
-        eventful = has_written or bool(self._effects)
-        if self._pending_acks and self._published:
+        eventful = has_written or bool(outgoing.effects)
+        if self._pending_acks and outgoing.published:
             self._acknowledge(list(self._pending_acks))
-        self._idle.end_turn(eventful, self._published, self._sent, now)
+        self._idle.end_turn(eventful, outgoing.published, outgoing.sent, now)
         for idle in self._acknowledged:
             idle.acked_at = now
         self._acknowledged.clear()
@@ -514,7 +597,7 @@ class ReplicaHost(Outgoing, Requests):
             self._changed_leases.clear()
         if has_written:
             self.due = min(self.due, now + self._period)  # to update payload_bytes
-        return self.take_effects(self.generation, now if boot_time is None else boot_time)
+        return outgoing.take_effects(self.generation, now if boot_time is None else boot_time)
 
     def take_leases(self) -> dict[GroupId, Lease]:
         """Return the changed leases. Workers must see them before this turn's messages are sent (rule 12)."""

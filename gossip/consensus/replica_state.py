@@ -14,6 +14,7 @@ from typing import Protocol
 
 from connserver.protocol.ids import GroupId
 from gossip.consensus.leases import LEASE_S, NO_LEASE, Lease, LeasePromise
+from gossip.consensus.outgoing import Outgoing
 from gossip.consensus.protocol import (
     NO_BARRIER,
     NO_GRANT,
@@ -24,7 +25,6 @@ from gossip.consensus.protocol import (
     PrepareOk,
     ReconfigEntry,
     ReplicaAlert,
-    ReplicaEffect,
     ReplicaMessage,
     ReplicaNodes,
     Status,
@@ -117,32 +117,15 @@ class Host(Protocol):
     timing: ReplicaTiming
     payload_bytes: int
     """The total payload of the node's logs, as of the last tick."""
-
-    def write(self, record: Record, sync: bool = False) -> int:
-        """Add a record to this turn's write. Returns the number that `written` will report for it."""
-
-    def send(self, node: str, message: ReplicaMessage) -> None:
-        """Add a message to this turn's bundle for a node."""
-
-    def publish(self, message: ReplicaMessage) -> None:
-        """Add a message to this turn's bundle for all nodes."""
-
-    def reply_budget(self, node: str) -> int:
-        """Bytes of payload that this turn's Entries for a node may still contain, for all groups together."""
-
-    def spend_reply_budget(self, node: str, size: int) -> None:
-        """Reduce that budget."""
-
-    def effect(self, effect: ReplicaEffect) -> None:
-        """Add an effect for the shell; the order is kept."""
-
-    def mark(self, group: GroupId) -> None:
-        """Flush a changed group at the end of the turn."""
-
     quiescent: bool
     """Whether this node sends heartbeats at the longer interval, because its logs are nearly idle."""
     quiescent_until: float
     """When this node was last quiescent. The silence of backups counts from then on."""
+    outgoing: Outgoing
+    """Collects what the replicas write and send in this turn."""
+
+    def mark(self, group: GroupId) -> None:
+        """Flush a changed group at the end of the turn."""
 
     @property
     def heartbeat_from(self) -> float:
@@ -220,6 +203,7 @@ class ReplicaState:
     def __init__(self, group: GroupId, host: Host, durable: DurableGroup, now: float) -> None:
         self.group = group
         self.host = host
+        self.outgoing = host.outgoing
         self.me = host.node
         self.now = now
         self.era = durable.era
@@ -384,10 +368,10 @@ class ReplicaState:
     # --- sending and writing ---
 
     def send(self, node: str, message: ReplicaMessage) -> None:
-        self.host.send(node, message)
+        self.outgoing.send(node, message)
 
     def write(self, record: Record, sync: bool = False) -> int:
-        return self.host.write(record, sync)
+        return self.outgoing.write(record, sync)
 
     def append(self, record: Append) -> None:
         """Add an entry to the log in memory and to the write, in the same order."""
@@ -428,7 +412,7 @@ class ReplicaState:
         """Report a problem to the operator, once per cause."""
         if text != self.alerted:
             self.alerted = text
-            self.host.effect(ReplicaAlert(self.group, text))
+            self.outgoing.effect(ReplicaAlert(self.group, text))
 
     def set_commit(self, op: int) -> None:
         """Advance the commit index, which never decreases."""

@@ -124,7 +124,7 @@ class ViewChange(Repair):
 
     def _vote(self) -> None:
         self.voted_at = self.now
-        self.host.publish(ExitView(self.group, self.era, self.view))
+        self.outgoing.publish(ExitView(self.group, self.era, self.view))
 
     def _ask_other_backup(self) -> None:
         """Ask the other backup for what is missing, in case only the link to the primary is down.
@@ -380,7 +380,7 @@ class ViewChange(Repair):
         elif self.disk_full and self.voted_at == float("-inf"):
             # Rule 10: the promise, and so JoinView, must wait for disk space. A vote needs no write.
             self.voted_at = self.now
-            self.host.publish(ExitView(self.group, self.era, self.view - 1))
+            self.outgoing.publish(ExitView(self.group, self.era, self.view - 1))
 
     def _retry(self, any_source: bool) -> None:
         transfer = self.transfer

@@ -72,7 +72,7 @@ class WorkerSide(ReplicaState):
 
     def send_to_worker(self, message: Any) -> None:
         """Add a message for the worker to this turn's effects."""
-        self.host.effect(SendToWorker(self.group, message))
+        self.outgoing.effect(SendToWorker(self.group, message))
 
     @property
     def role(self) -> Role:
@@ -345,7 +345,7 @@ class WorkerSide(ReplicaState):
             self.handoff = None
             if self.disk_full:
                 self.back_off()
-            self.host.effect(
+            self.outgoing.effect(
                 ReplicaAlert(self.group, f"handoff to {target} was cancelled: it was not ready in time")
             )
             if self.grant:

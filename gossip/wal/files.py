@@ -101,7 +101,7 @@ class WalFiles:
             raise ClusterError(f"{folder} cannot be used: {failure(error)}. {advice(error)}") from None
 
     def _open(self, boot: Boot) -> Opened:
-        paths = self._segments()
+        paths = _segments(self.folder)
         self._refuse_formats(paths)
         restored = restore((number, _bytes_of(path)) for number, path in paths)
         node, damage = restored.node, list(restored.damage)
@@ -326,10 +326,6 @@ class WalFiles:
 
     # --- segments ---
 
-    def _segments(self) -> list[tuple[int, Path]]:
-        paths = self.folder.glob("????????????.wal")
-        return sorted((int(path.stem), path) for path in paths if path.stem.isdecimal())
-
     def _reopen_segment(self, number: int, path: Path, good_bytes: int, *, rewrite: bool) -> None:
         """Open a segment for appending.
 
@@ -414,6 +410,17 @@ class WalFiles:
 
     def _sync_folder(self) -> None:
         system.fsync(self._folder_descriptor)
+
+
+def stored_heads(folder: Path) -> dict[int, tuple[int, int, int]]:
+    """Read a stopped node's log without changing it: (era, log_view, head) of each group that has entries."""
+    node = restore((number, path.read_bytes()) for number, path in _segments(folder)).node
+    return {int(group): (log.era, log.log_view, log.head) for group, log in node.groups.items() if log.head}
+
+
+def _segments(folder: Path) -> list[tuple[int, Path]]:
+    paths = folder.glob("????????????.wal")
+    return sorted((int(path.stem), path) for path in paths if path.stem.isdecimal())
 
 
 def _name(segment: int) -> str:

@@ -246,7 +246,7 @@ def refuse_incomplete(config: ClusterConfig, locations: Locations, dsn: str) -> 
     """ClusterError if the logs of this host have changes that PostgreSQL lacks."""
     from connserver.storage.eras import archived_group
     from connserver.storage.ownership import ArchiveAccess
-    from gossip.wal.heads import stored_heads
+    from gossip.wal.files import stored_heads
 
     newest: dict[int, tuple[int, int, int]] = {}
     for node in config.host_nodes:

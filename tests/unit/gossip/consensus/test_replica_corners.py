@@ -89,7 +89,7 @@ def test_nothing_is_acknowledged_during_an_install() -> None:
     assert replica.durable_head == -1
     replica.ack_due = True
     replica.flush(stage.now)
-    assert not stage.sets["n3"]._sent
+    assert not stage.sets["n3"].outgoing.sent
     stage.write("n3")
     stage.run(60)
     assert stage.replica("n1").peers["n3"].match == 20

@@ -211,4 +211,4 @@ def test_an_outdated_generation_is_answered_once_per_bundle() -> None:
     stage.now += 1.0
     ack = PrepareOk(GROUP, 1, 0, 0, (0, 0), True)
     logs.receive("n2", stage.sets["n2"].generation - 1, (ack, replace(ack, group=other)), stage.now)
-    assert sum(type(message) is RecoverResponse for message in logs._sent["n2"]) == 1
+    assert sum(type(message) is RecoverResponse for message in logs.outgoing.sent["n2"]) == 1

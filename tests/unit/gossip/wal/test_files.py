@@ -12,6 +12,7 @@ import pytest
 from connserver.errors import ClusterError
 from gossip.consensus.records import Base, Phase
 from gossip.wal import files as wal_files
+from gossip.wal.files import stored_heads
 from tests.support.wal import START, G, append, reopened
 
 
@@ -157,3 +158,13 @@ def test_fdatasync_by_mode(tmp_path: Path, power: bool, sync: bool, wanted: int)
         files.append(START, sync)
     assert fdatasync.call_count == wanted
     files.close(clean=False)
+
+
+def test_stored_heads_reads_a_stopped_log_without_changing_it(tmp_path: Path) -> None:
+    assert stored_heads(tmp_path) == {}
+    files = reopened(tmp_path).files
+    files.append((*START, append(1), append(2)), sync=False)
+    files.close(clean=True)
+    before = {path.name: path.read_bytes() for path in tmp_path.glob("*.wal")}
+    assert stored_heads(tmp_path)[G][2] == 2
+    assert {path.name: path.read_bytes() for path in tmp_path.glob("*.wal")} == before
