@@ -34,7 +34,7 @@ RETRY_S = Backoff(0.5, 5.0)
 CHECK_S = 30.0
 """A raised row is checked again after this time, because PostgreSQL may have been restored from a backup.
 Unchanged groups are skipped, so that PostgreSQL can stay idle."""
-FRESH_S = 2.0
+CACHE_S = 2.0
 """How long the state read from the archive is cached."""
 
 log = telemetry.get_logger(__name__)
@@ -42,7 +42,7 @@ limited_log = telemetry.RateLimited(log)
 
 
 class EraUpdates:
-    """Decides which groups to raise in the archive. Pure; times in monotonic seconds."""
+    """Decides which groups to raise in the archive. No I/O; times are in monotonic seconds."""
 
     def __init__(self) -> None:
         self._raised: dict[int, int] = {}
@@ -58,7 +58,7 @@ class EraUpdates:
 
         Replicas that are not "normal" are skipped, because their era may never begin.
         """
-        found = []
+        due = []
         for row in rows:
             first = SPLIT_ERA if 0 < op_before(row.group) <= row.base else FIRST_ERA
             is_raised = row.era <= self._raised.get(row.group, first)
@@ -71,8 +71,8 @@ class EraUpdates:
                 self._busy[row.group], self._commits[row.group] = row.era, row.commit
                 self._retry_at.pop(row.group, None)
                 self._check_at.pop(row.group, None)
-                found.append((row.group, row.era))
-        return found
+                due.append((row.group, row.era))
+        return due
 
     def raised(self, group: int, now: float) -> bool:
         """Record that the archive is in the requested era or a later one. Returns whether that is news."""
@@ -151,8 +151,8 @@ class ArchiveEras:
         {state: "asked"} while it is being read. `living`: why it cannot be taken over, or "".
         """
         now = self._loop.time()
-        known = self._states.setdefault(group, _ArchiveState(now - 2 * FRESH_S))
-        if not known.is_reading and now - known.at > FRESH_S:
+        known = self._states.setdefault(group, _ArchiveState(now - 2 * CACHE_S))
+        if not known.is_reading and now - known.at > CACHE_S:
             known.is_reading = True
             known.found, known.error = None, ""
             self._run(lambda: archived_group(self._access(), group), self._read_done, group, 0)

@@ -18,7 +18,7 @@ from connserver.config.in_force import stored_settings
 from connserver.config.shared import read_at_start, shared_text, with_shared
 from connserver.protocol.ids import PARTITIONS
 from gossip.membership.membership import MembershipTiming
-from gossip.membership.settings_book import StartedWith
+from gossip.membership.settings_book import StartupSettings
 from gossip.peers.admission import NodeIdentity
 from gossip.peers.handshake import process_id
 from gossip.placement.node_folder import DamagedFile, NodeFolder
@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 log = telemetry.get_logger(__name__)
 
 
-class Beginning(Struct, frozen=True, kw_only=True):
+class StartupState(Struct, frozen=True, kw_only=True):
     """The initial state of a gossip process.
 
     `boot` is the random instance id by which workers recognise this process. `wall_ms()` returns the Unix
@@ -49,10 +49,12 @@ class Beginning(Struct, frozen=True, kw_only=True):
     timing: MembershipTiming = field(default_factory=MembershipTiming)
     crashes: Sequence[WorkerCrash] = ()
     level: int = Level.FIRST
-    settings: StartedWith = field(default_factory=StartedWith)
+    settings: StartupSettings = field(default_factory=StartupSettings)
 
 
-def begin(config: ClusterConfig, node: str, folder: NodeFolder, timing: MembershipTiming) -> Beginning:
+def read_startup_state(
+    config: ClusterConfig, node: str, folder: NodeFolder, timing: MembershipTiming
+) -> StartupState:
     """Read the initial state and store the next incarnation. Raises ClusterError if the folder is
     unusable."""
     damaged = False
@@ -62,7 +64,7 @@ def begin(config: ClusterConfig, node: str, folder: NodeFolder, timing: Membersh
         placement, damaged = None, True
         log.error("placement.damaged", folder=str(folder.path), reason=str(error))
     boot = secrets.randbits(63)
-    return Beginning(
+    return StartupState(
         identity=identity_of(config, node, boot),
         incarnation=folder.next_incarnation(),
         boot=boot,
@@ -73,7 +75,7 @@ def begin(config: ClusterConfig, node: str, folder: NodeFolder, timing: Membersh
         clock=time.monotonic,
         timing=timing,
         crashes=crash_notes.unreported_crashes(folder.path, PARTITIONS),
-        settings=StartedWith(
+        settings=StartupSettings(
             stored=stored_settings(folder.path),
             running=shared_text(config),
             uses=lambda text: read_at_start(with_shared(config, text)) == read_at_start(config),

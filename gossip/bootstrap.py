@@ -24,7 +24,7 @@ from connserver.cluster.messages import GroupPosition, Introduction
 from connserver.protocol.ids import Groups
 from gossip.alerts.registry import Alert
 from gossip.peers.admission import NodeIdentity
-from gossip.placement.placement import Placement, compute, from_rows, misfit, new_cluster_id, verdict
+from gossip.placement.placement import Placement, compare_digests, compute, from_rows, misfit, new_cluster_id
 
 
 class Decision(Struct, frozen=True):
@@ -115,7 +115,7 @@ class NodePlacement:
         self._use(stored)
         self._bootstrap = Bootstrap(identity, damaged=damaged, random=random)
         self._waiting = "this node has just started"
-        self._last_refusal: tuple[Placement, dict[str, str], str] | None = None
+        self._cached_refusal: tuple[Placement, dict[str, str], str] | None = None
 
     @property
     def digest(self) -> str:
@@ -139,11 +139,11 @@ class NodePlacement:
     def receive(self, message: Introduction) -> None:
         """Record the placement in an accepted peer's Introduction. Raises ValueError if it is invalid."""
         if self.placement is None and message.placement:
-            found = message.cluster_id, message.placement, message.since, message.digest, message.even
+            fields = message.cluster_id, message.placement, message.since, message.digest, message.even
             divided = message.divided
-            self._bootstrap.receive(from_rows(self._identity.cluster, *found, divided))
+            self._bootstrap.receive(from_rows(self._identity.cluster, *fields, divided))
 
-    def follow(self, reports: Iterable[GroupPosition], groups: Groups, *, even: bool) -> bool:
+    def update(self, reports: Iterable[GroupPosition], groups: Groups, *, even: bool) -> bool:
         """Update the placement from replicas' reports and the current groups. Returns whether it changed.
 
         `even` means that another node or the operator wants the groups to be spread evenly.
@@ -151,14 +151,14 @@ class NodePlacement:
         before = self.placement
         if before is None:
             return False
-        followed = before.followed(reports)
+        updated = before.with_reports(reports)
         if not self._misfit:
-            followed = followed.with_groups(groups)
+            updated = updated.with_groups(groups)
         if even and not before.even:
-            followed = replace(followed, even=True)
-        if followed is not before:
-            self._use(followed)
-        return followed is not before
+            updated = replace(updated, even=True)
+        if updated is not before:
+            self._use(updated)
+        return updated is not before
 
     def is_of_this_cluster(self, digest: str) -> bool:
         """Whether a peer with this placement digest, or none (""), is a node of this cluster."""
@@ -179,13 +179,13 @@ class NodePlacement:
             return self._waiting
         if self._misfit:
             return self._misfit
-        last = self._last_refusal  # cached, because this runs for every message of the logs
+        last = self._cached_refusal  # cached, because this runs for every message of the logs
         if last is not None and last[0] is self.placement and last[1] == others:
             return last[2]
-        compared = verdict(self.placement.digest, others)
+        compared = compare_digests(self.placement.digest, others)
         differing = f"its placement differs from that of {_names(compared.differing)}"
         refusal = "" if compared.serves else differing
-        self._last_refusal = self.placement, dict(others), refusal
+        self._cached_refusal = self.placement, dict(others), refusal
         return refusal
 
     def alerts(self, others: Mapping[str, str]) -> list[Alert]:
@@ -197,7 +197,7 @@ class NodePlacement:
             ]
         if self._misfit:
             return [Alert("placement-differs", "placement", f"Node {node} is not serving: {self._misfit}.")]
-        compared = verdict(self.placement.digest, others)
+        compared = compare_digests(self.placement.digest, others)
         if not compared.differing:
             return []
         consequence = "" if compared.serves else f" Until then, {node} is not serving."

@@ -35,7 +35,7 @@ from connserver.transport.pipes import PipeServer
 from connserver.transport.sockets import Sent
 from gossip import metrics, startup_failure
 from gossip.archive_eras import ArchiveEras
-from gossip.beginning import begin, identity_of
+from gossip.beginning import identity_of, read_startup_state
 from gossip.effects import (
     ForgetCrash,
     LogNote,
@@ -66,7 +66,7 @@ from gossip.workers.replication import WORKER_MESSAGES, GroupsChanged
 EARLY_TICK, LATE_TICK = 0.7, 1.7
 """The window for a tick, in intervals, so that it can share a wakeup with a log heartbeat. With the default
 settings one always falls within the window; otherwise each node would wake the others once more."""
-ONLY_NODE = MembershipTiming(heartbeat_s=0.6)
+SINGLE_NODE_TIMING = MembershipTiming(heartbeat_s=0.6)
 """The only node of a cluster sends no heartbeats, and ticks only to update its alerts."""
 LINGER_S = 0.05
 """Time for ZeroMQ to send the last heartbeat before its sockets are closed."""
@@ -143,7 +143,7 @@ class Daemon:
         self._loop = loop
         self._options = options
         self._folder = folder
-        timing = timing or (ONLY_NODE if len(options.config.nodes) == 1 else MembershipTiming())
+        timing = timing or (SINGLE_NODE_TIMING if len(options.config.nodes) == 1 else MembershipTiming())
         self._interval_s = timing.heartbeat_s
         self._failed = False
         self._routes: Routes | None = None
@@ -152,7 +152,7 @@ class Daemon:
         loop.set_exception_handler(self._on_exception)
         locations, node = options.locations, options.node
         self._secret_file = str(options.config.cluster_secret_file or "")
-        beginning = begin(options.config, node, folder, timing)
+        startup = read_startup_state(options.config, node, folder, timing)
         self._eras = ArchiveEras(loop, lambda: self._archive(options))
         cluster, replication = options.config.cluster, options.config.replication
         self._logs = LogShell(
@@ -160,22 +160,22 @@ class Daemon:
             cluster.name,
             node,
             cluster.partition_groups,
-            beginning.boot,
-            beginning.level,
+            startup.boot,
+            startup.level,
             folder.path,
             replication,
             self,
             self._timers,
         )
-        self._node = GossipNode(beginning, self._logs, self._eras, loop.time())
+        self._node = GossipNode(startup, self._logs, self._eras, loop.time())
         self._node.disk_problems = self._logs.problems
         local = sockets.router(context)
         self._local = Port(loop, local, self._from_local)
         self._workers: PipeServer | None = None
         self._links: PeerLinks | PeerPipes | None = None
         try:
-            if beginning.placement is None and not beginning.placement_damaged:
-                _refuse_unknown(folder.path, self._logs)
+            if startup.placement is None and not startup.placement_damaged:
+                _refuse_logs_without_placement(folder.path, self._logs)
             events = PeerEvents(
                 self._published,
                 self._direct,
@@ -184,14 +184,14 @@ class Daemon:
                 self._from_joined_gateway,
                 self._admits,
                 self._arriving,
-                self._from_stranger,
+                self._from_unknown_node,
             )
             self._links = connect_peers(
                 loop,
                 context,
                 locations,
-                beginning.identity.announcement,
-                beginning.identity.peers,
+                startup.identity.announcement,
+                startup.identity.peers,
                 [GOSSIP_TOPIC, LOG_TOPIC],
                 events,
             )
@@ -205,7 +205,7 @@ class Daemon:
             loop, options, self._metrics, lambda: metrics.problem(self._node.admin_answers.cluster)
         )
         self._timers.set(self._tick, loop.time(), loop.time())
-        log.info("gossip.ready", incarnation=beginning.incarnation, endpoint=endpoint)
+        log.info("gossip.ready", incarnation=startup.incarnation, endpoint=endpoint)
         self._lifeline.ready(endpoint)
 
     def _archive(self, options: ProcessOptions) -> ArchiveAccess:
@@ -291,7 +291,7 @@ class Daemon:
         elif isinstance(message, FROM_GATEWAYS):
             self._perform(self._node.receive_local(identity, message, self._loop.time()))
 
-    def _from_stranger(self, payload: bytes) -> bytes:
+    def _from_unknown_node(self, payload: bytes) -> bytes:
         """Send the active settings to an unknown node, so that a removed node learns of its removal."""
         is_asked = isinstance(_read(payload, "stranger"), GetSettings)
         return encode(self._node.settings.answer("").message) if is_asked else b""
@@ -432,7 +432,7 @@ class Daemon:
             self.ended.set_result(status)
 
 
-def _refuse_unknown(folder: Path, logs: LogShell) -> None:
+def _refuse_logs_without_placement(folder: Path, logs: LogShell) -> None:
     """Raise ClusterError if logs exist without a placement, since they may be another cluster's."""
     if logs.machine.host.replicas:
         raise ClusterError(

@@ -167,7 +167,7 @@ class LocalProcesses:
     def tick(self, now: float, late_s: float) -> None:
         """Time has passed; this process was blocked for `late_s`."""
         if late_s > 0:
-            self.reports.add_delay(late_s)
+            self.reports.discount_pause(late_s)
         if self.reports.tick(now):
             self._changed(Urgency.STATE)
         self._perform(self._requests.tick(now))

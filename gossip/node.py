@@ -1,9 +1,10 @@
 """The state machine of a gossip process: joins membership, node records, routes, alerts and administration.
 
-After each event, everything that follows from it is updated together (`_settle`): first the placement and
-alerts, then this node's record, then the routes. `update_schedule` says when, and `node_parts` keeps what the
-node knows. The replicated logs and the workers belong to `gossip.workers.replication`. This module reads
-its `workers`, is notified by `groups_changed`, and says with Place which groups the node may serve.
+After each event, everything that follows from it is updated together (`_update_derived_state`): first the
+placement and alerts, then this node's record, then the routes. `update_schedule` says when, and `node_parts`
+keeps what the node knows. The replicated logs and the workers belong to `gossip.workers.replication`. This
+module reads its `workers`, is notified by `groups_changed`, and says with Place which groups the node may
+serve.
 
 Invariant: a node without a usable placement serves nothing. Messages that make no sense are logged and have
 no other effect.
@@ -35,7 +36,7 @@ from connserver.protocol.records import replace
 from gossip.admin.answers import AdminAnswers
 from gossip.admin.replica_commands import Archive, replica_commands
 from gossip.admin.upgrade import refuse_older, refuse_unfinished
-from gossip.beginning import Beginning
+from gossip.beginning import StartupState
 from gossip.bootstrap import NodePlacement
 from gossip.effects import (
     LogNote,
@@ -49,12 +50,12 @@ from gossip.effects import (
 from gossip.local_processes import LocalProcesses, Logs
 from gossip.membership.membership import (
     Membership,
-    MustRaise,
     NodeChanged,
     NodeState,
     Outcome,
+    RaiseIncarnation,
 )
-from gossip.membership.node_records import OwnRecord, RecordBook
+from gossip.membership.node_records import OwnRecord, PeerRecords
 from gossip.node_parts import NodeParts, place_of
 from gossip.peers.admission import Peering
 from gossip.peers.search import PeerSearch
@@ -71,22 +72,22 @@ class GossipNode:
 
     def __init__(
         self,
-        beginning: Beginning,
+        startup: StartupState,
         logs: Logs,
         archive: Archive,
         now: float,
     ) -> None:
-        identity = self.identity = beginning.identity
-        timing = beginning.timing
+        identity = self.identity = startup.identity
+        timing = startup.timing
         self.membership = Membership(
-            identity.node, identity.peers, beginning.incarnation, timing, now, identity.process
+            identity.node, identity.peers, startup.incarnation, timing, now, identity.process
         )
-        self.peering = Peering(identity, refusal_s=timing.dead_s, level=beginning.level)
+        self.peering = Peering(identity, refusal_s=timing.dead_s, level=startup.level)
         self.node_placement = NodePlacement(
-            identity, beginning.placement, damaged=beginning.placement_damaged, random=beginning.boot
+            identity, startup.placement, damaged=startup.placement_damaged, random=startup.boot
         )
-        self.record_book = RecordBook(identity.peers)
-        self.own_record = OwnRecord(identity.node, beginning.incarnation, now)
+        self.record_book = PeerRecords(identity.peers)
+        self.own_record = OwnRecord(identity.node, startup.incarnation, now)
         self._publisher = Publisher(
             identity, self.membership, self.node_placement, self.own_record, self.record_book
         )
@@ -98,8 +99,8 @@ class GossipNode:
             own_record=self.own_record,
             records=self.record_book,
         )
-        self.settings = SettingsChange(identity.node, beginning.settings, logs)
-        self.admin_answers = AdminAnswers(self._parts.cluster_state(()), wall_ms=beginning.wall_ms, now=now)
+        self.settings = SettingsChange(identity.node, startup.settings, logs)
+        self.admin_answers = AdminAnswers(self._parts.cluster_state(()), wall_ms=startup.wall_ms, now=now)
         self.local_processes = LocalProcesses(
             identity,
             logs,
@@ -113,24 +114,24 @@ class GossipNode:
                 "groups.prepare": (frozenset({"firsts"}), self._prepare_group),
             },
             replica_commands(identity.node, lambda: self.admin_answers.cluster, logs, archive),
-            beginning.crashes,
+            startup.crashes,
         )
         self._logs = logs
-        self._wall_ms = beginning.wall_ms
+        self._wall_ms = startup.wall_ms
         self._workers = logs.workers
         self.positions: list[GroupPosition] = []
         self._placed: Place | None = None
-        self._search = PeerSearch(identity.peers, beginning.settings.running, now)
+        self._search = PeerSearch(identity.peers, startup.settings.running, now)
         self.disk_problems: Sequence[str] = ()
         """A sentence for each problem of the write-ahead log."""
         self._effects: list[NodeEffect] = []
-        self._updates = UpdateSchedule(beginning.clock)
+        self._updates = UpdateSchedule(startup.clock)
 
     # --- events ---------------------------------------------------------------------------------
 
     def tick(self, now: float) -> list[NodeEffect]:
         """Call this every `timing.heartbeat_s`."""
-        self._process(self.membership.tick(now), now)
+        self._apply_membership(self.membership.tick(now), now)
         is_changed = self.peering.tick(now)
         if self._parts.check_for_duplicate(now) or is_changed:
             self._updates.changed(Urgency.AT_ONCE)
@@ -139,13 +140,13 @@ class GossipNode:
         self.local_processes.tick(now, self.membership.late_s)
         self._decide_placement(now)
         self._reconnect(now)
-        self._follow_links(now)
-        self._follow_settings(now)
-        self._settle(now)
+        self._update_links(now)
+        self._update_settings(now)
+        self._update_derived_state(now)
         self._effects += self._publisher.all_routes(self.admin_answers.routes, now)
         if self._publisher.heartbeat_at < now:
             self._send_heartbeat(now)
-        return self._done(now)
+        return self._finish_event(now)
 
     def admits(self, peer: str, announced: bytes, now: float, *, published: bool) -> bool:
         """Whether to read a message of a peer: see Peering. Call this before the methods that receive it."""
@@ -175,7 +176,7 @@ class GossipNode:
             self._warn(
                 "peer.refused", node=peer, reason=f"{type(message).__name__} is not published to peers"
             )
-            return self._done(now)
+            return self._finish_event(now)
         before = self.peering.standing(peer)
         is_accepted = self.peering.check(peer, message, now)
         if before != self.peering.standing(peer):
@@ -189,7 +190,7 @@ class GossipNode:
             for sighting in message.sightings:
                 if sighting.node == self.identity.node:
                     self.membership.duplicates.reported(sighting, now, accepted=False)
-        return self._done(now)
+        return self._finish_event(now)
 
     def receive_direct(self, peer: str, message: Any, now: float) -> list[NodeEffect]:
         """Handle a message that another gossip process sent to this one alone."""
@@ -207,8 +208,8 @@ class GossipNode:
                 self._warn("peer.refused", node=peer, reason="none of its heartbeats has been accepted yet")
             case Records():
                 self._receive_records(peer, message)
-                if self.settings.is_hurried:
-                    self._follow_settings(now)
+                if self.settings.is_urgent:
+                    self._update_settings(now)
             case Settings():
                 self._receive_settings(peer, message, now)
             case Forward():
@@ -218,23 +219,23 @@ class GossipNode:
             case _:
                 reason = f"{type(message).__name__} is not sent between gossip processes"
                 self._warn("peer.refused", node=peer, reason=reason)
-        return self._done(now)
+        return self._finish_event(now)
 
     def compare_secret(self, peer: str, fits: bool, file: str, now: float) -> list[NodeEffect]:
         """Record whether another gossip process accepts this one's secret, which is in `file`."""
         if self.peering.compare_secret(peer, fits, file):
             self._updates.changed(Urgency.AT_ONCE)
-        return self._done(now)
+        return self._finish_event(now)
 
     def receive_local(self, identity: bytes, message: Any, now: float) -> list[NodeEffect]:
         """Handle a message from a process of this node, or from an administrator."""
         self.local_processes.receive(identity, message, now)
-        return self._done(now)
+        return self._finish_event(now)
 
     def not_sent(self, message: Any, now: float) -> list[NodeEffect]:
         """Handle a message that could not be sent to a peer or a local process."""
         self.local_processes.not_sent(message)
-        return self._done(now)
+        return self._finish_event(now)
 
     def groups_changed(self, change: GroupsChanged, now: float) -> list[NodeEffect]:
         """Handle a change of this node's replicas or workers."""
@@ -244,7 +245,7 @@ class GossipNode:
             self._warn("worker.lost", group=worker.group, worker=worker.identity.decode())
             self.local_processes.worker_exited(worker.group)
         self.local_processes.crashes.add(change.crashes)
-        return self._done(now)
+        return self._finish_event(now)
 
     def refuses_connections(self, peer: str) -> None:
         """Record that a node's host refuses connections to its gossip process."""
@@ -259,13 +260,13 @@ class GossipNode:
         """Announce a graceful shutdown, so that the other nodes need not wait for a timeout."""
         self._publisher.leaving = True
         self._send_heartbeat(now)
-        return self._done(now)
+        return self._finish_event(now)
 
     def announce_exit(self, reason: str, now: float) -> list[NodeEffect]:
         """Tell the other nodes why this process must exit at once."""
         self._publisher.failure = reason
         self._send_heartbeat(now)
-        return self._done(now)
+        return self._finish_event(now)
 
     # --- other nodes ----------------------------------------------------------------------------
 
@@ -276,24 +277,24 @@ class GossipNode:
         if heartbeat.failure:
             self._parts.failures[peer] = heartbeat.incarnation, heartbeat.failure
         if heartbeat.level > self.peering.level:
-            self._use_level(heartbeat.level)
+            self._activate_level(heartbeat.level)
         if heartbeat.wall_ms:
             self._parts.clocks.receive(peer, heartbeat.wall_ms, self._wall_ms())
-        self._process(self.membership.receive(peer, heartbeat, now), now)
+        self._apply_membership(self.membership.receive(peer, heartbeat, now), now)
         missing = self.record_book.to_request(peer, heartbeat.records, now)
         if missing:
             self._effects.append(SendPeer(peer, GetRecords(missing)))
-        self._effects += self.settings.heard(peer, heartbeat, now)
+        self._effects += self.settings.on_heartbeat(peer, heartbeat, now)
         self._decide_placement(now)
-        if self.settings.is_hurried:
-            self._follow_settings(now)
+        if self.settings.is_urgent:
+            self._update_settings(now)
 
     def _finish_upgrade(self, arguments: Arguments, now: float) -> dict[str, Any]:
         """Let the cluster use the highest level that this process knows."""
         before, level = self.peering.level, self.identity.level
         refuse_older(self.admin_answers.cluster, level)
         if level > before:
-            self._use_level(level)
+            self._activate_level(level)
             self._publisher.send_early()
         return {"level": level, "before": before}
 
@@ -317,14 +318,14 @@ class GossipNode:
         self._updates.changed(Urgency.AT_ONCE)
         return {}
 
-    def _use_level(self, level: int) -> None:
+    def _activate_level(self, level: int) -> None:
         """Store and activate a higher feature level."""
         self._effects.append(StoreLevel(level))
         self._effects.append(LogNote("info", "level.raised", {"level": level}))
         self.peering.use(level)
         self._updates.changed(Urgency.AT_ONCE)
 
-    def _process(self, outcomes: Iterable[Outcome], now: float) -> None:
+    def _apply_membership(self, outcomes: Iterable[Outcome], now: float) -> None:
         for outcome in outcomes:
             match outcome:
                 case NodeChanged(node, state, incarnation, cause):
@@ -332,7 +333,7 @@ class GossipNode:
                     level = "info" if state is NodeState.ALIVE else "warning"
                     facts = {"node": node, "incarnation": incarnation, "cause": cause}
                     self._effects.append(LogNote(level, f"node.{state.value}", facts))
-                case MustRaise(incarnation, overtaken):
+                case RaiseIncarnation(incarnation, overtaken):
                     self._raise_incarnation(incarnation, overtaken)
 
     def _raise_incarnation(self, incarnation: int, overtaken: bool) -> None:
@@ -357,19 +358,19 @@ class GossipNode:
 
     def _receive_settings(self, peer: str, message: Settings, now: float) -> None:
         try:
-            self.settings.book.receive(message)
+            self.settings.tracker.receive(message)
         except ValueError as error:
             self._warn("settings.refused", node=peer, reason=str(error))
-        self._follow_settings(now)
+        self._update_settings(now)
 
-    def _follow_settings(self, now: float) -> None:
+    def _update_settings(self, now: float) -> None:
         """Determine the active settings, and restart with them when it is this node's turn."""
         cluster = self._parts.cluster_state(self.local_processes.reports.processes)
         routes = self.admin_answers.routes.entries
-        is_changed, effects = self.settings.follow(cluster, routes, self.local_processes, now)
+        is_changed, effects = self.settings.update(cluster, routes, self.local_processes, now)
         self._effects += effects
-        self._parts.spreads |= self.settings.book.has_more_nodes
-        leaving, self._parts.leaving = self._parts.leaving, self.settings.book.leaving
+        self._parts.spreads |= self.settings.tracker.has_more_nodes
+        leaving, self._parts.leaving = self._parts.leaving, self.settings.tracker.leaving
         if is_changed or leaving != self._parts.leaving:
             self._updates.changed(Urgency.AT_ONCE)
 
@@ -409,10 +410,10 @@ class GossipNode:
         self._effects += [SendPeer(peer, GetIntroduction(self.identity.cluster)) for peer in asked]
 
     def _reconnect(self, now: float) -> None:
-        cluster, known = self.admin_answers.cluster, self.settings.book.in_force
+        cluster, known = self.admin_answers.cluster, self.settings.tracker.in_force
         self._effects += self._search.update(cluster, known, self.membership.receives_from(now), now)
 
-    def _follow_links(self, now: float) -> None:
+    def _update_links(self, now: float) -> None:
         """Publish which nodes this one hears, and hand off the primaries that others cannot reach."""
         cluster, routes = self.admin_answers.cluster, self.admin_answers.routes.entries
         is_changed = self._parts.links.update(cluster, now)
@@ -427,21 +428,21 @@ class GossipNode:
         self._request_introduction(decision.ask, now)
         if decision.placement is not None:
             if decision.is_first and self.peering.common_level() > self.peering.level:
-                self._use_level(self.peering.common_level())
+                self._activate_level(self.peering.common_level())
             self._effects.append(StorePlacement(decision.placement))
             self._effects.append(LogNote("info", "placement.decided", {"digest": decision.placement.digest}))
             self._updates.changed(Urgency.AT_ONCE)
 
     # --- derived state --------------------------------------------------------------------------
 
-    def _done(self, now: float) -> list[NodeEffect]:
+    def _finish_event(self, now: float) -> list[NodeEffect]:
         self._effects += self.settings.store()
-        self._settle(now)
+        self._update_derived_state(now)
         self._effects += self.local_processes.take_effects()
         effects, self._effects = self._effects, []
         return effects
 
-    def _settle(self, now: float) -> None:
+    def _update_derived_state(self, now: float) -> None:
         """Recompute the state derived from any changes, and once a second whatever depends on the time."""
         self._updates.changed(self.local_processes.take_urgency())
         urgency = self._updates.begin(now)
@@ -450,7 +451,7 @@ class GossipNode:
         refusal = self._parts.refusal()
         is_state = urgency >= Urgency.STATE
         if is_state:
-            self._follow_placement()
+            self._update_placement()
         is_state |= self._update_alerts(now)
         is_state |= self.admin_answers.follow_clock(now)
         if is_state or urgency is Urgency.NUMBERS:
@@ -463,16 +464,16 @@ class GossipNode:
 
     def _update_record(self, refusal: str, now: float) -> None:
         """Update this node's record, and the routes that follow from all records."""
-        is_urgent = self.own_record.update(self._describe(refusal, now), now)
+        is_urgent = self.own_record.update(self._build_record(refusal, now), now)
         if self.admin_answers.update(self._parts.cluster_state(self.local_processes.reports.processes)):
             self._publish_routes(now)
         if is_urgent and self._publisher.may_send_early(now):
             self._send_heartbeat(now)
 
-    def _follow_placement(self) -> None:
+    def _update_placement(self) -> None:
         """Store the placement if a group has moved or groups must now be spread evenly."""
         reports, even = self._parts.positions(self.positions), self._parts.wants_even
-        if self.node_placement.follow(reports, self._parts.planned_groups, even=even):
+        if self.node_placement.update(reports, self._parts.planned_groups, even=even):
             assert self.node_placement.placement is not None
             self._effects.append(StorePlacement(self.node_placement.placement))
 
@@ -498,7 +499,7 @@ class GossipNode:
             self._effects.append(LogNote("info", "alert.over", {"about": alert.about, "text": alert.text}))
         return bool(new or over)
 
-    def _describe(self, refusal: str, now: float) -> NodeRecord:
+    def _build_record(self, refusal: str, now: float) -> NodeRecord:
         reports = self.local_processes.reports
         return NodeRecord(
             node=self.identity.node,
@@ -522,7 +523,7 @@ class GossipNode:
         )
 
     def _send_heartbeat(self, now: float) -> None:
-        level, settings = self.peering.level, self.settings.book.in_force
+        level, settings = self.peering.level, self.settings.tracker.in_force
         self._effects.append(self._publisher.heartbeat(now, self._wall_ms(), level, settings))
 
     def _publish_routes(self, now: float) -> None:
@@ -538,10 +539,10 @@ class GossipNode:
 
     def wake(self, now: float) -> list[NodeEffect]:
         """Call this at `due`, to perform delayed updates."""
-        self._settle(now)
+        self._update_derived_state(now)
         if self._publisher.due <= now:
             self._publish_routes(now)
-        return self._done(now)
+        return self._finish_event(now)
 
     def _warn(self, event: str, **facts: Any) -> None:
         self._effects.append(LogNote("warning", event, facts))

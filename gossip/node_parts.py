@@ -1,4 +1,4 @@
-"""What a node knows, as a state of the cluster, and the alerts that only this node can raise. Pure."""
+"""What a node knows, as a state of the cluster, and the alerts that only this node can raise. No I/O."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ from gossip.alerts.detection import worker_alerts
 from gossip.alerts.registry import Alert
 from gossip.bootstrap import NodePlacement
 from gossip.effects import Place
-from gossip.membership.clocks import CLOCK_MS, Clocks
+from gossip.membership.clocks import MAX_SKEW_MS, Clocks
 from gossip.membership.cluster_state import UNREACHABLE, ClusterState
 from gossip.membership.local_reports import LocalReports
 from gossip.membership.membership import Membership, NodeState
-from gossip.membership.node_records import OwnRecord, RecordBook
+from gossip.membership.node_records import OwnRecord, PeerRecords
 from gossip.peers.admission import NodeIdentity, Peering
 from gossip.peers.handshake import address_of
 from gossip.routing.partial_outages import Links
@@ -33,7 +33,7 @@ class NodeParts(Struct, kw_only=True):
     peering: Peering
     placement: NodePlacement
     own_record: OwnRecord
-    records: RecordBook
+    records: PeerRecords
     links: Links = field(default_factory=Links)
     clocks: Clocks = field(default_factory=Clocks)
     failures: dict[str, tuple[int, str]] = field(default_factory=dict)
@@ -162,9 +162,9 @@ class NodeParts(Struct, kw_only=True):
             yield Alert("memory-low", f"node:{reports.host_node}", reports.low_memory)
         for name in self.clocks.wrong(node, self.membership.receives_from(now)):
             text = (
-                f"The clock of node {name} differs by more than {CLOCK_MS // 1000} s from those of the other "
-                "nodes. Token and certificate validation depend on it; synchronise it with chrony or "
-                "systemd-timesyncd."
+                f"The clock of node {name} differs by more than {MAX_SKEW_MS // 1000} s from those of the "
+                "other nodes. Token and certificate validation depend on it; synchronise it with chrony "
+                "or systemd-timesyncd."
             )
             yield Alert("clock-off", f"node:{name}", text)
         for gateway in reports.hung_gateways():

@@ -16,7 +16,7 @@ from connserver.protocol.records import replace
 from gossip.bootstrap import NodePlacement
 from gossip.effects import Publish
 from gossip.membership.membership import Membership
-from gossip.membership.node_records import OwnRecord, RecordBook
+from gossip.membership.node_records import OwnRecord, PeerRecords
 from gossip.peers.admission import NodeIdentity
 from gossip.routing.updates import RouteUpdates, published_by
 
@@ -34,7 +34,7 @@ class Publisher:
         membership: Membership,
         placement: NodePlacement,
         own_record: OwnRecord,
-        record_book: RecordBook,
+        record_book: PeerRecords,
     ) -> None:
         self.leaving = False
         self.failure = ""

@@ -22,26 +22,26 @@ from connserver.runtime.process import ENTRY_MODULES
 from gossip.membership.cluster_state import LIVING, ClusterState
 from gossip.routing.table import READY
 
-REPEAT_S: Final = 2.5
+RETRY_INTERVAL_S: Final = 2.5
 """The retry interval for handoffs, which are cancelled after two seconds, and for the restart request."""
-TURN_S: Final = 20.0
+RESTART_TIMEOUT_S: Final = 20.0
 """A node whose restart has not started within this time takes its groups back and requests another turn."""
-RETURN_S: Final = 20.0
+RETURN_TIMEOUT_S: Final = 20.0
 """A restarted node that does not get its groups back within this time leaves them to the others."""
 
 
-class Turn(Enum):
+class RestartPhase(Enum):
     """A node's phase in a rolling restart, as published in its record."""
 
     NONE = ""
-    ASKS = "asks"
-    TURN = "turn"
-    RETURNS = "returns"
+    REQUESTED = "asks"
+    RESTARTING = "turn"
+    RETURNING = "returns"
     FAILED = "failed"
     """The node could not start with the active settings, and is using the previous ones."""
 
 
-AWAY: Final = frozenset({Turn.TURN.value, Turn.RETURNS.value})
+AWAY: Final = frozenset({RestartPhase.RESTARTING.value, RestartPhase.RETURNING.value})
 Version = tuple[int, int]
 """The incarnation and version of a record."""
 
@@ -52,10 +52,10 @@ class Rollout:
 
     def __init__(self, node: str, led: Iterable[int]) -> None:
         self.led = frozenset(led)
-        self.turn = Turn.RETURNS if self.led else Turn.NONE
+        self.phase = RestartPhase.RETURNING if self.led else RestartPhase.NONE
         self.reason = ""
         self._node = node
-        self._asked: Version | None = None
+        self._request: Version | None = None
         """The version of this node's first record that shows its request."""
         self._known: dict[str, tuple[Version, Version]] = {}
         """By peer: the versions of this node's record and of its own in its last heartbeat."""
@@ -64,7 +64,7 @@ class Rollout:
         self._tried_at: dict[int, float] = {}
         self._begun_at = self._restarted_at = float("-inf")
 
-    def heard(self, peer: str, heartbeat: Heartbeat) -> None:
+    def on_heartbeat(self, peer: str, heartbeat: Heartbeat) -> None:
         """Record which versions of the node records an accepted peer's heartbeat lists."""
         versions = {row.node: (row.incarnation, row.version) for row in heartbeat.records}
         self._known[peer] = versions.get(self._node, (0, 0)), versions.get(peer, (0, 0))
@@ -79,47 +79,51 @@ class Rollout:
         is_outdated: bool,
         now: float,
     ) -> bool:
-        """Advance the state machine. Returns whether `turn` has changed, which must be published at once.
+        """Advance the state machine. Returns whether `phase` has changed, which must be published at once.
 
         `newest` is the digest of the active settings, and `named` are the nodes that they list.
         """
-        before = self.turn
-        if not is_outdated and before is Turn.NONE:
+        before = self.phase
+        if not is_outdated and before is RestartPhase.NONE:
             self.reason = ""
             return False
         others = [name for name in self._peers(cluster) if name in named]
-        found = (obstacle(cluster, name, newest, is_named=name in named) for name in self._peers(cluster))
-        self.reason = next(filter(None, found), "")
-        if self.turn is Turn.TURN and now - self._begun_at >= TURN_S:
+        blockers = (
+            restart_blocker(cluster, name, newest, is_named=name in named) for name in self._peers(cluster)
+        )
+        self.reason = next(filter(None, blockers), "")
+        if self.phase is RestartPhase.RESTARTING and now - self._begun_at >= RESTART_TIMEOUT_S:
             self.reason = "other nodes do not serve its groups, or its supervisor does not restart it"
         if not is_outdated or self.reason:
-            if self.turn in (Turn.ASKS, Turn.TURN):
-                self._to(Turn.RETURNS if self.led else Turn.NONE)
-            if self.turn is Turn.RETURNS:
+            if self.phase in (RestartPhase.REQUESTED, RestartPhase.RESTARTING):
+                self._enter(RestartPhase.RETURNING if self.led else RestartPhase.NONE)
+            if self.phase is RestartPhase.RETURNING:
                 self._return(cluster, routes, now)
-        elif self.turn in (Turn.NONE, Turn.RETURNS):
-            self._to(Turn.ASKS)
+        elif self.phase in (RestartPhase.NONE, RestartPhase.RETURNING):
+            self._enter(RestartPhase.REQUESTED)
         elif (
-            self.turn is Turn.ASKS
-            and self._is_said(cluster)
+            self.phase is RestartPhase.REQUESTED
+            and self._is_request_published(cluster)
             and all(self._yields(cluster, name) for name in others)
         ):
-            self._to(Turn.TURN)
+            self._enter(RestartPhase.RESTARTING)
             self._begun_at = now
             self.led |= {*self._leads(routes)}
-        return self.turn is not before
+        return self.phase is not before
 
     def to_move(self, routes: Sequence[RouteEntry], now: float) -> list[int]:
         """The groups to hand off now: to other nodes before this one restarts, or back to it afterwards."""
-        if self.turn is Turn.TURN:
-            found = self._leads(routes)
-        elif self.turn is Turn.RETURNS and self._complete_at is not None:
-            found = [
+        if self.phase is RestartPhase.RESTARTING:
+            groups = self._leads(routes)
+        elif self.phase is RestartPhase.RETURNING and self._complete_at is not None:
+            groups = [
                 row.group for row in self._shared(routes) if row.group in self.led and row.node != self._node
             ]
         else:
             return []
-        due = [group for group in found if now - self._tried_at.get(group, float("-inf")) >= REPEAT_S]
+        due = [
+            group for group in groups if now - self._tried_at.get(group, float("-inf")) >= RETRY_INTERVAL_S
+        ]
         self._tried_at.update(dict.fromkeys(due, now))
         return due
 
@@ -128,7 +132,11 @@ class Rollout:
         rows = [row for row in self._shared(routes) if row.group in self.led]
         is_served = all(row.state == READY and row.node != self._node for row in rows)
         is_served &= not self._leads(routes)
-        if self.turn is not Turn.TURN or not is_served or now - self._restarted_at < REPEAT_S:
+        if (
+            self.phase is not RestartPhase.RESTARTING
+            or not is_served
+            or now - self._restarted_at < RETRY_INTERVAL_S
+        ):
             return False
         self._restarted_at = now
         return True
@@ -137,15 +145,15 @@ class Rollout:
         return [name for name in cluster.states if name != self._node]
 
     def _return(self, cluster: ClusterState, routes: Sequence[RouteEntry], now: float) -> None:
-        if incomplete(cluster, self._node):
+        if unready_reason(cluster, self._node):
             self._complete_at = None
             return
         if self._complete_at is None:
             self._complete_at = now
         is_back = all(row.node == self._node for row in self._shared(routes) if row.group in self.led)
-        if is_back or now - self._complete_at >= RETURN_S:
+        if is_back or now - self._complete_at >= RETURN_TIMEOUT_S:
             self.led = frozenset()
-            self._to(Turn.NONE)
+            self._enter(RestartPhase.NONE)
 
     def _shared(self, routes: Sequence[RouteEntry]) -> list[RouteEntry]:
         """The routes of this node's groups that have other replicas."""
@@ -155,32 +163,33 @@ class Rollout:
         """The groups that this node serves now and could hand off."""
         return [row.group for row in self._shared(routes) if row.node == self._node and row.state == READY]
 
-    def _is_said(self, cluster: ClusterState) -> bool:
+    def _is_request_published(self, cluster: ClusterState) -> bool:
         """Whether this node's record shows its request yet."""
         record = cluster.current(self._node)
-        if self._asked is None and _turn_of(record) == Turn.ASKS.value and record is not None:
-            self._asked = record.incarnation, record.version
-        return self._asked is not None
+        if self._request is None and _phase_of(record) == RestartPhase.REQUESTED.value and record is not None:
+            self._request = record.incarnation, record.version
+        return self._request is not None
 
     def _yields(self, cluster: ClusterState, name: str) -> bool:
         """Whether another node has seen this node's request and will not go first."""
-        assert self._asked is not None
+        assert self._request is not None
         if cluster.states[name] != "alive":
-            return True  # `obstacle` found no request from it, and it cannot start without this node's answer
-        of_this, of_other = self._known.get(name, ((0, 0), (0, 0)))
+            # `restart_blocker` found no request from it, and it cannot start without this node's answer.
+            return True
+        seen_own, seen_theirs = self._known.get(name, ((0, 0), (0, 0)))
         record = cluster.current(name)
-        if record is None or of_this < self._asked or (record.incarnation, record.version) < of_other:
+        if record is None or seen_own < self._request or (record.incarnation, record.version) < seen_theirs:
             return False
         names = [*cluster.states]
         is_first = names.index(self._node) < names.index(name)
-        return _turn_of(record) in (Turn.NONE.value, *[Turn.ASKS.value] * is_first)
+        return _phase_of(record) in (RestartPhase.NONE.value, *[RestartPhase.REQUESTED.value] * is_first)
 
-    def _to(self, turn: Turn) -> None:
-        if turn is not self.turn:
-            self.turn, self._asked, self._complete_at = turn, None, None
+    def _enter(self, phase: RestartPhase) -> None:
+        if phase is not self.phase:
+            self.phase, self._request, self._complete_at = phase, None, None
 
 
-def obstacle(cluster: ClusterState, name: str, newest: str, *, is_named: bool = True) -> str:
+def restart_blocker(cluster: ClusterState, name: str, newest: str, *, is_named: bool = True) -> str:
     """Why node `name` prevents this node from restarting, or "".
 
     That node may be restarting itself, may have failed with the new settings, or may be needed for a quorum.
@@ -190,22 +199,22 @@ def obstacle(cluster: ClusterState, name: str, newest: str, *, is_named: bool = 
     """
     if not is_named and cluster.states[name] not in LIVING:
         return ""
-    turn, record = _turn_of(cluster.records.get(name)), cluster.current(name)
-    may_be_away = turn in AWAY or (turn and cluster.states[name] != "alive")  # it may have its turn by now
-    if turn == Turn.FAILED.value and is_named:
+    phase, record = _phase_of(cluster.records.get(name)), cluster.current(name)
+    may_be_away = phase in AWAY or (phase and cluster.states[name] != "alive")  # it may have its phase by now
+    if phase == RestartPhase.FAILED.value and is_named:
         return f"node {name} could not start with them, and uses the former ones"
     if may_be_away and is_named:
         return f"node {name} restarts with other settings"
     if record is not None and record.settings is not None and record.settings.running == newest:
-        return incomplete(cluster, name)
+        return unready_reason(cluster, name)
     if cluster.placement is None:
         return ""
     own = cluster.current(cluster.node)
     useful = {row.group for row in own.positions if row.ready} if own is not None else set()
-    return _lacks(cluster, name, useful & cluster.placement.groups_of(name))
+    return _unready_replica(cluster, name, useful & cluster.placement.groups_of(name))
 
 
-def incomplete(cluster: ClusterState, name: str) -> str:
+def unready_reason(cluster: ClusterState, name: str) -> str:
     """Why a node is not fully operational, or "". Groups that no node can serve are ignored, since the new
     settings may repair them."""
     rows = [row for row in cluster.processes if row.node == name and row.role in ENTRY_MODULES]
@@ -215,12 +224,12 @@ def incomplete(cluster: ClusterState, name: str) -> str:
     groups = cluster.placement.groups_of(name) if cluster.placement else frozenset()
     records = [cluster.current(each) for each, state in cluster.states.items() if state == "alive"]
     able = {row.group for record in records if record for row in record.positions if row.ready}
-    return _lacks(cluster, name, groups & able) or (
+    return _unready_replica(cluster, name, groups & able) or (
         "" if rows else f"the processes of {name} are not known yet"
     )
 
 
-def _lacks(cluster: ClusterState, name: str, groups: Collection[int]) -> str:
+def _unready_replica(cluster: ClusterState, name: str, groups: Collection[int]) -> str:
     """Why a node could not serve one of these groups, or ""."""
     record = cluster.current(name) if cluster.states[name] == "alive" else None
     if record is None:
@@ -229,5 +238,5 @@ def _lacks(cluster: ClusterState, name: str, groups: Collection[int]) -> str:
     return f"the copy of group {lacking[0]} on {name} is not up to date" if lacking else ""
 
 
-def _turn_of(record: NodeRecord | None) -> str:
+def _phase_of(record: NodeRecord | None) -> str:
     return record.settings.turn if record is not None and record.settings is not None else ""

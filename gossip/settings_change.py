@@ -19,68 +19,68 @@ from gossip.alerts.registry import Alert
 from gossip.effects import LogNote, NodeEffect, SendLocal, SendPeer, StoreSettings
 from gossip.local_processes import LocalProcesses, Logs
 from gossip.membership.cluster_state import ClusterState
-from gossip.membership.settings_book import SettingsBook, StartedWith
-from gossip.rollout import Rollout, Turn
+from gossip.membership.settings_book import SettingsTracker, StartupSettings
+from gossip.rollout import RestartPhase, Rollout
 
 
 class SettingsChange:
     """A node's settings and its part in a rolling restart."""
 
-    def __init__(self, node: str, started: StartedWith, logs: Logs) -> None:
-        self.book = SettingsBook(node, started)
+    def __init__(self, node: str, started: StartupSettings, logs: Logs) -> None:
+        self.tracker = SettingsTracker(node, started)
         self.rollout = Rollout(node, started.stored.led)
         self._node = node
         self._logs = logs
         self._stored = started.stored
 
     @property
-    def is_hurried(self) -> bool:
+    def is_urgent(self) -> bool:
         """Whether to call `update` after every message from another node, rather than only at each tick."""
-        return self.book.is_outdated or self.rollout.turn is not Turn.NONE
+        return self.tracker.is_outdated or self.rollout.phase is not RestartPhase.NONE
 
     # --- events ---------------------------------------------------------------------------------
 
-    def heard(self, peer: str, heartbeat: Heartbeat, now: float) -> list[NodeEffect]:
+    def on_heartbeat(self, peer: str, heartbeat: Heartbeat, now: float) -> list[NodeEffect]:
         """Handle an accepted peer's heartbeat, and request its settings if they are newer."""
-        self.rollout.heard(peer, heartbeat)
-        is_newer = self.book.to_request(peer, heartbeat.settings_number, heartbeat.settings, now)
+        self.rollout.on_heartbeat(peer, heartbeat)
+        is_newer = self.tracker.to_request(peer, heartbeat.settings_number, heartbeat.settings, now)
         return [SendPeer(peer, GetSettings())] if is_newer else []
 
     def answer(self, peer: str) -> SendPeer:
         """The reply to a peer that has asked for the active settings."""
-        known = self.book.in_force
+        known = self.tracker.in_force
         return SendPeer(peer, Settings(known.number, known.text, known.former))
 
-    def follow(
+    def update(
         self, cluster: ClusterState, routes: Sequence[RouteEntry], local: LocalProcesses, now: float
     ) -> tuple[bool, list[NodeEffect]]:
         """Advance the rollout. Returns whether this node's record must be published at once, and the
         effects."""
-        self.book.follow_files(cluster)
-        is_outdated = self.book.is_outdated or self._node in local.reports.outdated
-        named = self.book.named or cluster.states
-        newest = self.book.in_force.digest
+        self.tracker.adopt_agreed_file(cluster)
+        is_outdated = self.tracker.is_outdated or self._node in local.reports.outdated
+        named = self.tracker.named or cluster.states
+        newest = self.tracker.in_force.digest
         is_other_turn = self.rollout.update(cluster, routes, newest, named, is_outdated=is_outdated, now=now)
         for group in self.rollout.to_move(routes, now):
-            if self.rollout.turn is Turn.TURN:
+            if self.rollout.phase is RestartPhase.RESTARTING:
                 self._logs.resign(group, None)
             else:
                 local.request_group(group, now)
         effects = self.store()
         is_free = cluster.placement is not None and not cluster.placement.groups_of(self._node)
-        if self.rollout.must_restart(routes, now) or (self.book.known.is_removed and is_free):
+        if self.rollout.must_restart(routes, now) or (self.tracker.known.is_removed and is_free):
             effects += [SendLocal(local.supervisor, RestartNode(self._node))] if local.supervisor else []
         return is_other_turn or bool(effects), effects
 
     def store(self) -> list[NodeEffect]:
         """Return effects that store any changes. They must precede every message that reveals those
         changes."""
-        known = replace(self.book.known, led=tuple(sorted(self.rollout.led)))
+        known = replace(self.tracker.known, led=tuple(sorted(self.rollout.led)))
         if known == self._stored:
             return []
         effects: list[NodeEffect] = [StoreSettings(known)]
         if known.in_force != self._stored.in_force:
-            facts = {"number": known.in_force.number, "is_outdated": self.book.is_outdated}
+            facts = {"number": known.in_force.number, "is_outdated": self.tracker.is_outdated}
             effects.append(LogNote("info", "settings.in_force", facts))
         self._stored = known
         return effects
@@ -89,19 +89,22 @@ class SettingsChange:
 
     def use(self) -> SettingsUse:
         """The settings part of this node's record."""
-        turn = Turn.FAILED if self.book.known.is_failed else self.rollout.turn
-        return self.book.use(turn.value, self.rollout.reason)
+        turn = RestartPhase.FAILED if self.tracker.known.is_failed else self.rollout.phase
+        return self.tracker.use(turn.value, self.rollout.reason)
 
     def alerts(self, cluster: ClusterState) -> Iterable[Alert]:
         """Alerts for a cluster.toml that has not been applied, and for a stalled rollout."""
-        yield from self.book.alerts(cluster)
-        newest, uses = self.book.in_force.digest, {name: cluster.settings_of(name) for name in cluster.states}
+        yield from self.tracker.alerts(cluster)
+        newest, uses = (
+            self.tracker.in_force.digest,
+            {name: cluster.settings_of(name) for name in cluster.states},
+        )
         waiting = [
             name
             for name, use in uses.items()
-            if use and use.running != newest and use.turn != Turn.FAILED.value
+            if use and use.running != newest and use.turn != RestartPhase.FAILED.value
         ]
-        if self.rollout.reason and self.book.is_outdated and waiting[:1] == [self._node]:
+        if self.rollout.reason and self.tracker.is_outdated and waiting[:1] == [self._node]:
             text = (
                 f"The new settings have not been applied on {listed(waiting)}, because "
                 f"{self.rollout.reason}. If these settings are the cause, correct cluster.toml and run "
@@ -119,7 +122,7 @@ class SettingsChange:
 
     def _describe(self, cluster: ClusterState) -> dict[str, Any]:
         """The settings in force, and which ones each living node uses."""
-        known = self.book.in_force
+        known = self.tracker.in_force
         nodes = {name: asdict(use) for name in cluster.states if (use := cluster.settings_of(name))}
         return {
             "number": known.number,
@@ -131,12 +134,12 @@ class SettingsChange:
 
     def _read_file(self, arguments: Arguments, now: float) -> dict[str, Any]:
         """The cluster.toml of this node has these settings now."""
-        self.book.read_file(argument(arguments, "text", str, "the settings"))
+        self.tracker.read_file(argument(arguments, "text", str, "the settings"))
         return {}
 
     def _propose(self, arguments: Arguments, now: float) -> dict[str, Any]:
         """Bring the settings `text` into force, instead of those with this `number`."""
         text = argument(arguments, "text", str, "the settings")
         number = argument(arguments, "number", Number, "the number of the settings in force")
-        found = self.book.propose(text, number)
+        found = self.tracker.propose(text, number)
         return {"number": found.number, "digest": found.digest}

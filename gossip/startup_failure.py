@@ -31,7 +31,7 @@ INTERVAL_S = 0.1
 
 
 class StartupFailure:
-    """The heartbeats of a failed start. `store_incarnation` is called before a raised one is used. Pure."""
+    """The heartbeats of a failed start. `store_incarnation` is called before a raised one is used. No I/O."""
 
     def __init__(
         self,

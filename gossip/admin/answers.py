@@ -15,7 +15,7 @@ from connserver.cluster.messages import AlertRecord, Routes
 from gossip.admin import status
 from gossip.admin.arguments import flag_argument, text_argument
 from gossip.alerts.detection import cluster_alerts
-from gossip.alerts.registry import Alert, AlertBook
+from gossip.alerts.registry import ActiveAlerts, Alert
 from gossip.membership.cluster_state import LIVING, ClusterState
 from gossip.routing.table import prepared as prepared_routes
 from gossip.routing.table import table
@@ -35,7 +35,7 @@ class AdminAnswers:
     def __init__(self, cluster: ClusterState, *, wall_ms: Callable[[], int], now: float) -> None:
         self.cluster = cluster
         self.routes = Routes(cluster.digest, cluster.node, 1, table(cluster))
-        self._own_alerts, self._cluster_alerts = AlertBook(), AlertBook()
+        self._own_alerts, self._cluster_alerts = ActiveAlerts(), ActiveAlerts()
         self._is_new = True
         self._alerts_at = -inf
         self._wall_ms = wall_ms

@@ -1,7 +1,7 @@
 """The commands of administrators: answers them, or forwards them to a worker or another gossip process.
 
 All arguments are checked first (`gossip.admin.arguments`). A request is forwarded to one process, once: it is
-not retried, because it might be executed twice. Pure; times in monotonic seconds.
+not retried, because it might be executed twice. No I/O; times are in monotonic seconds.
 """
 
 from __future__ import annotations

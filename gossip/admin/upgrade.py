@@ -1,4 +1,4 @@
-"""Finds the processes for which an upgrade cannot be finished yet. Pure."""
+"""Finds the processes for which an upgrade cannot be finished yet. No I/O."""
 
 from __future__ import annotations
 

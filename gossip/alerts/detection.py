@@ -1,4 +1,4 @@
-"""Finds the alerts that follow from the cluster's state, and those about the workers of this node. Pure."""
+"""Finds the alerts that follow from the cluster's state, and those about the workers of this node. No I/O."""
 
 from __future__ import annotations
 
@@ -93,19 +93,19 @@ def _isolation(cluster: ClusterState) -> Alert:
 
 def _cuts(cluster: ClusterState, routes: Sequence[RouteEntry]) -> Iterable[Alert]:
     """Living nodes that cannot reach each other, and groups that cannot move away from them."""
-    for one, other in cluster.cuts:
+    for first, other in cluster.cuts:
         both = [
             name
             for name, state in cluster.states.items()
-            if state == "alive" and name not in (one, other)
-            if not (cluster.is_cut(name, one) or cluster.is_cut(name, other))
+            if state == "alive" and name not in (first, other)
+            if not (cluster.is_cut(name, first) or cluster.is_cut(name, other))
         ]
         reached = f"; both reach {', '.join(both)}" if both else ""
         text = (
-            f"{one} and {other} cannot reach each other{reached}. Check the network between {one} and "
+            f"{first} and {other} cannot reach each other{reached}. Check the network between {first} and "
             f"{other}. Meanwhile, the groups are served by nodes that can reach each other."
         )
-        yield Alert("link-cut", f"link:{one}-{other}", text)
+        yield Alert("link-cut", f"link:{first}-{other}", text)
     for group, targets in misplaced(cluster, routes).items() if cluster.cuts else ():
         if not targets:
             node = routes[group].node
@@ -172,12 +172,12 @@ def _memory(cluster: ClusterState) -> Iterable[Alert]:
 
 def _damaged_objects(cluster: ClusterState) -> Iterable[Alert]:
     """Each is known to all replicas of its group, and named once."""
-    found = {
-        str(one.get("oid")): (row.group, one.get("kind"))
+    damaged = {
+        str(entry.get("oid")): (row.group, entry.get("kind"))
         for _, row in _workers(cluster)
-        for one in row.damaged
+        for entry in row.damaged
     }
-    for oid, (group, kind) in found.items():
+    for oid, (group, kind) in damaged.items():
         effect = (
             "The server recreates it when needed"
             if str(kind).startswith("cs.")

@@ -88,7 +88,7 @@ class Alert(Struct, frozen=True):
         return SEVERITIES[self.name]
 
 
-class AlertBook:
+class ActiveAlerts:
     """The present alerts, and when they began. `is_waiting`: some causes have not lasted long enough yet."""
 
     def __init__(self) -> None:
@@ -99,15 +99,15 @@ class AlertBook:
 
     def update(self, alerts: Iterable[Alert], now: float) -> tuple[list[Alert], list[Alert]]:
         """Replace the present alerts. Returns those that are new and those that are over."""
-        found = dict.fromkeys(alerts)
-        causes = dict.fromkeys((alert.name, alert.about) for alert in found)
+        current = dict.fromkeys(alerts)
+        causes = dict.fromkeys((alert.name, alert.about) for alert in current)
         self._causes = {cause: self._causes.get(cause, now) for cause in causes}
         present = {
             alert: None
-            for alert in found
+            for alert in current
             if now - self._causes[alert.name, alert.about] >= AFTER_S.get(alert.name, 0.0)
         }
-        self.is_waiting = len(present) < len(found)
+        self.is_waiting = len(present) < len(current)
         new = [alert for alert in present if alert not in self._since]
         over = [alert for alert in self._since if alert not in present]
         for alert in over:

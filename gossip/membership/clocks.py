@@ -6,7 +6,7 @@ from collections.abc import Collection, Iterable
 from statistics import median_low
 from typing import Final
 
-CLOCK_MS: Final = 2_000
+MAX_SKEW_MS: Final = 2_000
 """The tolerated skew. Heartbeats arrive much sooner than this unless a process was blocked."""
 
 
@@ -25,4 +25,4 @@ class Clocks:
         """The nodes, among this one and `peers`, whose clocks are too far from the median."""
         ahead = {node: 0} | {name: ms for name, ms in self._ahead_ms.items() if name in peers}
         middle = median_low(ahead.values())
-        return [name for name, ms in ahead.items() if abs(ms - middle) > CLOCK_MS]
+        return [name for name, ms in ahead.items() if abs(ms - middle) > MAX_SKEW_MS]

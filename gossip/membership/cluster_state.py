@@ -64,9 +64,9 @@ class ClusterState:
         """Whether this node is cut off from all others."""
         return UNREACHABLE in self.states.values()
 
-    def is_cut(self, one: str, other: str) -> bool:
+    def is_cut(self, node: str, other: str) -> bool:
         """Whether these two nodes cannot reach each other."""
-        return (one, other) in self.cuts or (other, one) in self.cuts
+        return (node, other) in self.cuts or (other, node) in self.cuts
 
     def can_lead(self, node: str, group: int) -> bool:
         """Whether a node's replica and worker of a group could take over now."""
@@ -116,12 +116,12 @@ class ClusterState:
     @cached_property
     def commits(self) -> dict[int, tuple[int, int]]:
         """For each group its newest era and the highest op that a replica knows to be committed in it."""
-        found: dict[int, tuple[int, int]] = {}
+        commits: dict[int, tuple[int, int]] = {}
         for name, state in self.states.items():
             record = self.current(name) if state in LIVING else None
             for row in record.positions if record else ():
-                found[row.group] = max(found.get(row.group, (0, 0)), (row.era, row.commit))
-        return found
+                commits[row.group] = max(commits.get(row.group, (0, 0)), (row.era, row.commit))
+        return commits
 
     def process(self, node: str, name: str) -> ProcessRecord | None:
         """A process as the supervisor of its node reports it."""
@@ -137,7 +137,7 @@ class ClusterState:
         A supervisor reports all processes of its host to all nodes of the host. So if a gossip process is
         down, another node of the host still reports its processes; otherwise their state is "unknown".
         """
-        found: dict[tuple[str, str], tuple[int, ProcessRecord]] = {}
+        best: dict[tuple[str, str], tuple[int, ProcessRecord]] = {}
         for reporter in self.states:
             record = self.records.get(reporter)
             is_current = self.states[reporter] in LIVING and self.current(reporter) is not None
@@ -145,9 +145,9 @@ class ClusterState:
                 if row.node not in self.states:
                     continue
                 rank = (2 if row.node == reporter else 1) if is_current else 0
-                known = found.get((row.node, row.name))
+                known = best.get((row.node, row.name))
                 if known is None or rank > known[0]:
                     shown = row if rank else replace(row, state=UNKNOWN, pid=0)
-                    found[row.node, row.name] = rank, shown
+                    best[row.node, row.name] = rank, shown
         order = {name: index for index, name in enumerate(self.states)}
-        return sorted((row for _, row in found.values()), key=lambda row: (order[row.node], row.name))
+        return sorted((row for _, row in best.values()), key=lambda row: (order[row.node], row.name))

@@ -30,7 +30,7 @@ class DuplicateNodeDetector:
         """The other process that was reported last, or ""."""
         self._proof_s, self._silent_s = proof_s, silent_s
         self._newest = (0, 0)
-        self._first_at = self._risen_at = self._named_at = -inf
+        self._first_at = self._advanced_at = self._named_at = -inf
 
     def reported(self, sighting: Sighting, now: float, *, accepted: bool) -> None:
         """Record which process a peer, `accepted` or not, knows by this node's name."""
@@ -41,17 +41,19 @@ class DuplicateNodeDetector:
         newest = sighting.incarnation, sighting.number
         if sighting.process != self.process:
             self.process, self._newest = sighting.process, newest
-            self._first_at, self._risen_at = now, -inf
+            self._first_at, self._advanced_at = now, -inf
         elif newest > self._newest:
             if self.is_silent(now):
                 self._first_at = now  # may be a late report of a heartbeat sent before the exit
-            self._newest, self._risen_at = newest, now
+            self._newest, self._advanced_at = newest, now
 
     def is_silent(self, now: float) -> bool:
         """Whether the other process has made no progress for long enough to be superseded."""
-        return now - max(self._first_at, self._risen_at) >= self._proof_s
+        return now - max(self._first_at, self._advanced_at) >= self._proof_s
 
     def has_name(self, now: float) -> bool:
         """Whether the other process, rather than this one, holds the node's name."""
-        is_alive = self._risen_at - self._first_at >= self._proof_s and now - self._risen_at < self._silent_s
+        is_alive = (
+            self._advanced_at - self._first_at >= self._proof_s and now - self._advanced_at < self._silent_s
+        )
         return is_alive and now - self._named_at >= self._silent_s

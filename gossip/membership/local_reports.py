@@ -84,7 +84,7 @@ class LocalReports(Struct):
         at = self._supervisor_at
         return at is not None and now - at >= REPORTER_SILENT_MS / 1000
 
-    def add_delay(self, late_s: float) -> None:
+    def discount_pause(self, late_s: float) -> None:
         """Discount `late_s` seconds for which this process was blocked, so they do not count as silence."""
         self._gateways = {name: (at + late_s, row) for name, (at, row) in self._gateways.items()}
         if self._supervisor_at is not None:

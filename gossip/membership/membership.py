@@ -60,7 +60,7 @@ class NodeChanged(Struct, frozen=True):
     cause: str
 
 
-class MustRaise(Struct, frozen=True):
+class RaiseIncarnation(Struct, frozen=True):
     """This node must store `incarnation` on disk and then call `raised`.
 
     `overtaken` means that an earlier process with this node's name had a higher incarnation. Otherwise other
@@ -71,7 +71,7 @@ class MustRaise(Struct, frozen=True):
     overtaken: bool
 
 
-Outcome = NodeChanged | MustRaise
+Outcome = NodeChanged | RaiseIncarnation
 
 
 class PeerNode(Struct):
@@ -136,7 +136,8 @@ class Membership:
         return [peer.name for peer in self.peers.values() if now - peer.received_at < self._timing.suspect_s]
 
     def raised(self, incarnation: int) -> None:
-        """Adopt the incarnation of a MustRaise, which is now on disk. Heartbeat numbers restart at 1."""
+        """Adopt the incarnation of a RaiseIncarnation, which is now on disk. Heartbeat numbers restart at
+        1."""
         assert incarnation > self.incarnation
         self.incarnation = incarnation
         self.number = 0
@@ -146,7 +147,7 @@ class Membership:
     def receive(self, sender: str, heartbeat: Heartbeat, now: float) -> list[Outcome]:
         """Process a heartbeat from `sender` itself. One of an earlier incarnation changes nothing."""
         peer = self.peers[sender]
-        if not _may_be(peer, heartbeat.incarnation, heartbeat.process):
+        if not _can_be_node(peer, heartbeat.incarnation, heartbeat.process):
             return []
         peer.received_at = now
         outcomes: list[Outcome] = []
@@ -196,7 +197,7 @@ class Membership:
 
     def _learn_from(self, sender: str, sighting: Sighting, now: float, outcomes: list[Outcome]) -> None:
         peer = self.peers[sighting.node]
-        if not _may_be(peer, sighting.incarnation, sighting.process):
+        if not _can_be_node(peer, sighting.incarnation, sighting.process):
             return
         known = (peer.incarnation, peer.number)
         reported = (sighting.incarnation, sighting.number)
@@ -242,7 +243,7 @@ class Membership:
         is_dead = sighting.declared_dead or NodeState(sighting.state) in GONE
         must_raise = is_dead or (overtaken and self.duplicates.is_silent(now))
         if must_raise and self.incarnation <= sighting.incarnation < INCARNATION_LIMIT - 1:
-            outcomes.append(MustRaise(sighting.incarnation + 1, overtaken))
+            outcomes.append(RaiseIncarnation(sighting.incarnation + 1, overtaken))
 
     def _set_state(self, peer: PeerNode, state: NodeState, cause: str, outcomes: list[Outcome]) -> None:
         peer.state = state
@@ -258,7 +259,7 @@ class Membership:
             assert not (peer.declared_dead and peer.state in GONE), peer
 
 
-def _may_be(peer: PeerNode, incarnation: int, process: str) -> bool:
+def _can_be_node(peer: PeerNode, incarnation: int, process: str) -> bool:
     """Whether this process can be the node: it is the known one, or has a higher incarnation."""
     return incarnation > peer.incarnation or (incarnation, process) == (peer.incarnation, peer.process)
 

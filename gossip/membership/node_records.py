@@ -75,7 +75,7 @@ def _state(record: NodeRecord) -> object:
     )
 
 
-class RecordBook:
+class PeerRecords:
     """The newest record of every other node."""
 
     def __init__(self, peers: Iterable[str]) -> None:
@@ -95,7 +95,7 @@ class RecordBook:
         After an unanswered request, other senders are preferred. The previous one may not be receiving
         requests, or may ignore them because its cluster.toml does not list this node yet.
         """
-        wanted = []
+        outdated = []
         for version in versions:
             known = self.records.get(version.node)
             if version.node not in self._peers or (known and _order(version) <= _order(known)):
@@ -103,8 +103,8 @@ class RecordBook:
             asked_at, asked = self._asked.get(version.node, (float("-inf"), set()))
             if now - asked_at >= GOSSIP_ASK_MS / 1000 * (1 + (sender in asked)):
                 self._asked[version.node] = now, {sender} if sender in asked else asked | {sender}
-                wanted.append(version.node)
-        return wanted
+                outdated.append(version.node)
+        return outdated
 
     def receive(self, record: NodeRecord) -> bool:
         """Store a record if it is newer, and return whether it was. Raises ValueError if it is invalid."""

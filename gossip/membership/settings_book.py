@@ -24,12 +24,12 @@ from connserver.limits import GOSSIP_ASK_MS, RECORD_TEXT_CHARS
 from gossip.alerts.registry import Alert
 from gossip.membership.cluster_state import ClusterState
 
-SHOWN = 5
+MAX_LISTED = 5
 """The most differences that an alert lists."""
 GONE = frozenset({"dead", "stopped"})
 
 
-class StartedWith(Struct, frozen=True):
+class StartupSettings(Struct, frozen=True):
     """The settings with which a gossip process started.
 
     `stored` comes from its folder, and `running` is the text of the settings that it runs with. `uses(text)`
@@ -43,10 +43,10 @@ class StartedWith(Struct, frozen=True):
     is_fixed: bool = False
 
 
-class SettingsBook:
+class SettingsTracker:
     """The active settings, and this node's cluster.toml."""
 
-    def __init__(self, node: str, started: StartedWith) -> None:
+    def __init__(self, node: str, started: StartupSettings) -> None:
         self.known = started.stored
         self._node = node
         self._started = started
@@ -64,7 +64,7 @@ class SettingsBook:
         return self.known.in_force
 
     @property
-    def is_other_file(self) -> bool:
+    def file_differs(self) -> bool:
         """Whether this node's cluster.toml differs from the active settings."""
         return bool(self.known.file) and self._file != self.in_force.digest
 
@@ -107,9 +107,9 @@ class SettingsBook:
         self._adopt(self.in_force.followed_by(text))
         return self.in_force
 
-    def follow_files(self, cluster: ClusterState) -> None:
+    def adopt_agreed_file(self, cluster: ClusterState) -> None:
         """Activate this node's cluster.toml if all other live nodes have the same one."""
-        if self.is_other_file and not self._started.is_fixed and self._is_agreed(cluster):
+        if self.file_differs and not self._started.is_fixed and self._is_agreed(cluster):
             self._adopt(self.in_force.followed_by(self.known.file))
 
     def _is_agreed(self, cluster: ClusterState) -> bool:
@@ -123,11 +123,11 @@ class SettingsBook:
             return len(living) == len(named) and not any(
                 self._numbers.get(name, 1) for name in living - {self._node}
             )
-        is_most = all(
+        is_majority = all(
             2 * len(living.intersection(names)) > len(names)
             for names in (named, nodes_in(self.in_force.text))
         )
-        return is_most and any(use is not None and use.is_edited for use in uses)
+        return is_majority and any(use is not None and use.is_edited for use in uses)
 
     def _adopt(self, newer: InForce) -> None:
         if newer.rank > self.in_force.rank:
@@ -160,16 +160,16 @@ class SettingsBook:
         uses = {name: use for name in cluster.states if (use := cluster.settings_of(name)) is not None}
         same = [name for name, use in uses.items() if use.file == self._file]
         others = [name for name in uses if name not in same]
-        if not self.is_other_file or same[:1] != [self._node]:
+        if not self.file_differs or same[:1] != [self._node]:
             return
         if self.in_force.number and any(uses[name].is_edited for name in same):
-            found = [str(each) for each in changes(self.in_force.text, self.known.file)]
-            more = [f"{len(found) - SHOWN} more"] if len(found) > SHOWN else []
+            diffs = [str(each) for each in changes(self.in_force.text, self.known.file)]
+            more = [f"{len(diffs) - MAX_LISTED} more"] if len(diffs) > MAX_LISTED else []
             text = (
                 f"The cluster.toml of {listed(same)} has changes that have not been applied: "
-                f"{'; '.join([*found[:SHOWN], *more])}. They take effect once all nodes have the file: run "
-                f"`cs-cluster apply` on {same[0]}, or copy it to {listed(others) or 'the others'} and "
-                "restart them."
+                f"{'; '.join([*diffs[:MAX_LISTED], *more])}. They take effect once all nodes have the "
+                f"file: run `cs-cluster apply` on {same[0]}, or copy it to "
+                f"{listed(others) or 'the others'} and restart them."
             )
             yield Alert("settings-differ", f"settings:{self._file}", text)
         elif not self.in_force.number and others:

@@ -29,7 +29,7 @@ from gossip.peers import handshake
 from gossip.peers.handshake import Announcement, address_of
 
 _STATES = frozenset(state.value for state in NodeState)
-_LARGEST = (1 << 63) - 1
+_MAX_NUMBER = (1 << 63) - 1
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -78,10 +78,10 @@ class _Refusal:
 
 
 @dataclass(slots=True)
-class _Stranger:
+class _Duplicate:
     """A process that uses a node's name but is not at its address."""
 
-    told: Announcement
+    sender: Announcement
     first_at: float
     last_at: float
 
@@ -100,9 +100,9 @@ class Peering:
     _refused: dict[str, _Refusal] = field(default_factory=dict)
     _sections: dict[str, dict[str, str]] = field(default_factory=dict)
     _asked_at: dict[str, float] = field(default_factory=dict)
-    _speakers: dict[str, bytes] = field(default_factory=dict)
+    _handshakes: dict[str, bytes] = field(default_factory=dict)
     """The handshake of the process at each peer's address."""
-    _strangers: dict[str, _Stranger] = field(default_factory=dict)
+    _duplicates: dict[str, _Duplicate] = field(default_factory=dict)
 
     def admits(self, peer: str, announced: bytes, now: float, *, published: bool) -> bool:
         """Whether to read a message at all, judging by its sender's handshake, `announced`.
@@ -110,33 +110,35 @@ class Peering:
         `published` means that it came from the peer's address, rather than over a connection that its sender
         opened.
         """
-        if announced == self._speakers.get(peer):
+        if announced == self._handshakes.get(peer):
             return True
-        told = handshake.read(announced)
-        if peer in self._speakers and not published:
-            known = self._strangers.get(peer)
-            first_at = known.first_at if known is not None and known.told == told else now
-            self._strangers[peer] = _Stranger(told, first_at, now)
+        sender = handshake.read(announced)
+        if peer in self._handshakes and not published:
+            known = self._duplicates.get(peer)
+            first_at = known.first_at if known is not None and known.sender == sender else now
+            self._duplicates[peer] = _Duplicate(sender, first_at, now)
             return False
-        if told.level < self.level:
-            self._speakers.pop(peer, None)
-            self._refuse(peer, self._too_old(peer, told.version), now)
+        if sender.level < self.level:
+            self._handshakes.pop(peer, None)
+            self._refuse(peer, self._too_old(peer, sender.version), now)
             return False
         if published:
-            self._speakers[peer] = announced
-            self._strangers.pop(peer, None)
+            self._handshakes[peer] = announced
+            self._duplicates.pop(peer, None)
         return True
 
     def use(self, level: int) -> None:
         """Activate a higher feature level. Peers that do not support it are refused from now on."""
         self.level = level
-        self._speakers = {
-            peer: told for peer, told in self._speakers.items() if handshake.read(told).level >= level
+        self._handshakes = {
+            peer: announced
+            for peer, announced in self._handshakes.items()
+            if handshake.read(announced).level >= level
         }
 
     def common_level(self) -> int:
         """The highest feature level that this node and all the peers it has heard support."""
-        levels = [handshake.read(told).level for told in self._speakers.values()]
+        levels = [handshake.read(announced).level for announced in self._handshakes.values()]
         return min([self.identity.level, *levels])
 
     def accepts(self, peer: str) -> bool:
@@ -201,9 +203,9 @@ class Peering:
 
     def tick(self, now: float) -> bool:
         """Forget refused peers that have fallen silent. Returns whether there were any."""
-        for peer, stranger in list(self._strangers.items()):
-            if now - stranger.last_at >= self.refusal_s:
-                del self._strangers[peer]
+        for peer, duplicate in list(self._duplicates.items()):
+            if now - duplicate.last_at >= self.refusal_s:
+                del self._duplicates[peer]
         silent = [peer for peer, row in self._refused.items() if now - row.at >= self.refusal_s]
         for peer in silent:
             del self._refused[peer]
@@ -213,17 +215,17 @@ class Peering:
         """An alert for each refused peer, and for each live peer whose name a second process also uses."""
         for peer, row in self._refused.items():
             yield Alert("node-refused", f"node:{peer}", row.text)
-        for peer, stranger in self._strangers.items():
+        for peer, duplicate in self._duplicates.items():
             node = membership.peers[peer]
             # An exited process's messages keep arriving briefly after its successor has connected.
-            both_until = min(node.progress_at, stranger.last_at)
-            is_other = stranger.told.process != node.process  # others can hear a new process earlier
-            long = both_until - stranger.first_at >= self.refusal_s / 2
-            if node.state is NodeState.ALIVE and is_other and long:
+            both_until = min(node.progress_at, duplicate.last_at)
+            is_other = duplicate.sender.process != node.process  # others can hear a new process earlier
+            is_lasting = both_until - duplicate.first_at >= self.refusal_s / 2
+            if node.state is NodeState.ALIVE and is_other and is_lasting:
                 text = (
                     f"Two processes use the name {peer}: the one at {address_of(node.process)} is the node, "
-                    f"and the one at {address_of(stranger.told.process)} is ignored. To stop the duplicate, "
-                    "run `cs-cluster down` on its machine."
+                    f"and the one at {address_of(duplicate.sender.process)} is ignored. To stop the "
+                    "duplicate, run `cs-cluster down` on its machine."
                 )
                 yield Alert("node-twice", f"node:{peer}", text)
 
@@ -261,11 +263,11 @@ class Peering:
                 "change these settings deliberately, stop all nodes first."
             )
         if heartbeat.level > own.level:
-            told = handshake.read(self._speakers.get(peer, b""))
+            sender = handshake.read(self._handshakes.get(peer, b""))
             return (
                 f"Node {own.node} runs version {own.version} of ConnServer, which is too old for this "
-                f"cluster, and node {peer} refuses it. Install version {told.version[:40]} here and restart "
-                f"{own.node}."
+                f"cluster, and node {peer} refuses it. Install version {sender.version[:40]} here and "
+                f"restart {own.node}."
             )
         fault = _impossible(heartbeat)
         return f"Node {peer} sends heartbeats with {fault}, and is ignored. Restart it." if fault else ""
@@ -292,4 +294,4 @@ def _impossible(heartbeat: Heartbeat) -> str:
 
 
 def _in_range(incarnation: int, number: int) -> bool:
-    return 0 <= incarnation < INCARNATION_LIMIT and 0 <= number <= _LARGEST
+    return 0 <= incarnation < INCARNATION_LIMIT and 0 <= number <= _MAX_NUMBER

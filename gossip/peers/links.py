@@ -85,7 +85,7 @@ class PeerLinks:
         """The announcement with which each peer has connected to this process."""
         self._publisher = sockets.publisher(context)
         router = sockets.router(context)
-        self._router = Port(loop, router, self._from_router, self._piece_from_router)
+        self._router = Port(loop, router, self._from_router, self._chunk_from_router)
         self._subscribers: dict[str, Port] = {}
         self._dealers: dict[str, Port] = {}
         self._monitors: dict[str, tuple[PeerMonitor, Port]] = {}
@@ -143,20 +143,20 @@ class PeerLinks:
         dealer, monitor = sockets.watched_dealer(self._context, self._announcement, endpoint)
         self._watch(peer, monitor)
         handle, handle_direct = (self._handler(peer, each) for each in (events.published, events.direct))
-        handle_piece = self._handler(peer, lambda peer, topic, piece: events.arriving(peer))
-        self._subscribers[peer] = Port(self._loop, subscriber, handle, handle_piece)
-        self._dealers[peer] = Port(self._loop, dealer, handle_direct, handle_piece)
+        handle_chunk = self._handler(peer, lambda peer, topic, chunk: events.arriving(peer))
+        self._subscribers[peer] = Port(self._loop, subscriber, handle, handle_chunk)
+        self._dealers[peer] = Port(self._loop, dealer, handle_direct, handle_chunk)
 
     def _watch(self, peer: str, monitor: PeerMonitor) -> None:
         def received(frames: list[bytes]) -> None:
-            found = monitor.read(frames)
-            if found is Peer.OTHER_SECRET:
+            event = monitor.read(frames)
+            if event is Peer.OTHER_SECRET:
                 now = self._loop.time()
                 if now - self._failing_since.setdefault(peer, now) >= OTHER_SECRET_S:
                     self._events.secret(peer, False)
-            elif found is not None and self._failing_since.pop(peer, None) is not None:
+            elif event is not None and self._failing_since.pop(peer, None) is not None:
                 self._events.secret(peer, True)
-            if found is Peer.EXITED:
+            if event is Peer.EXITED:
                 self._events.down(peer)
 
         self._monitors[peer] = monitor, Port(self._loop, monitor.socket, received)
@@ -191,7 +191,7 @@ class PeerLinks:
             if answer:
                 self._router.send([frames[0], frames[1], self._announcement, answer])
 
-    def _piece_from_router(self, frames: list[bytes]) -> None:
+    def _chunk_from_router(self, frames: list[bytes]) -> None:
         peer = self._names.get(frames[0].partition(b" ")[0])
         if peer is not None and self._events.admits(peer, frames[0], False):
             self._events.arriving(peer)

@@ -19,17 +19,17 @@ from connserver.limits import GOSSIP_RECONNECT_MS
 from gossip.effects import Reconnect
 from gossip.membership.cluster_state import ClusterState
 
-SILENT_S: Final = GOSSIP_RECONNECT_MS / 1000
+RECONNECT_AFTER_S: Final = GOSSIP_RECONNECT_MS / 1000
 
 
 class Search(Struct):
     """The search for one node. `settings` supply the address in use. `since` is the time of its last message
-    or the last connection attempt. `followed` is its incarnation and the settings it was last known to use.
+    or the last connection attempt. `last_known` is its incarnation and the settings it was last known to use.
     """
 
     settings: str
     since: float
-    followed: tuple[int, str] | None = None
+    last_known: tuple[int, str] | None = None
 
 
 class PeerSearch:
@@ -46,18 +46,18 @@ class PeerSearch:
         self, cluster: ClusterState, known: InForce, receives_from: Collection[str], now: float
     ) -> list[Reconnect]:
         """The connections to replace now. `receives_from`: the nodes whose own heartbeats arrive here."""
-        found = []
+        reconnects = []
         for peer, search in self._searches.items():
             expected = _expected(cluster, known, peer, is_heard=peer in receives_from)
             other = ""
-            if expected and (news := (cluster.incarnations[peer], expected)) != search.followed:
-                search.followed = news
+            if expected and (current := (cluster.incarnations[peer], expected)) != search.last_known:
+                search.last_known = current
                 other = _elsewhere(peer, search.settings, [expected])
-            if other or now - search.since >= SILENT_S:
+            if other or now - search.since >= RECONNECT_AFTER_S:
                 other = other or _elsewhere(peer, search.settings, [known.text, known.former])
                 search.settings, search.since = other or search.settings, now
-                found.append(Reconnect(peer, search.settings))
-        return found
+                reconnects.append(Reconnect(peer, search.settings))
+        return reconnects
 
 
 def _expected(cluster: ClusterState, known: InForce, peer: str, *, is_heard: bool) -> str:

@@ -34,8 +34,8 @@ def next_move(
     """
     held = Counter(dict.fromkeys(nodes, 0))
     held.update(name for present in groups for name in present if name in held)
-    found = _repair(groups, nodes, able, held) or (_spread(groups, nodes, able, held) if even else None)
-    return found and (found[0], _led(groups, found[0], found[1], nodes))
+    move = _repair(groups, nodes, able, held) or (_spread(groups, nodes, able, held) if even else None)
+    return move and (move[0], _with_primary_first(groups, move[0], move[1], nodes))
 
 
 def all_moves(
@@ -57,11 +57,11 @@ def _repair(
     if count == 1:  # the same one for all groups
         preferred = sorted(nodes, key=lambda name: (-held[name], name not in able))[:1]
     for group, present in enumerate(groups):
-        kept = [name for name in present if name in preferred]
-        if len(kept) == len(present) == count:
+        staying = [name for name in present if name in preferred]
+        if len(staying) == len(present) == count:
             continue
-        taking = [name for name in preferred if name in able and name not in kept]
-        chosen = (*kept, *taking)[:count]
+        candidates = [name for name in preferred if name in able and name not in staying]
+        chosen = (*staying, *candidates)[:count]
         if len(chosen) == count:
             return group, chosen
     return None
@@ -71,19 +71,19 @@ def _spread(
     groups: Sequence[ReplicaNodes], nodes: Sequence[str], able: Collection[str], held: Counter[str]
 ) -> Move | None:
     """Move a group from the node with the most to the node with the fewest, if they differ by two or more."""
-    takers = [name for name in nodes if name in able]
-    if len(nodes) < REPLICAS or not takers:
+    recipients = [name for name in nodes if name in able]
+    if len(nodes) < REPLICAS or not recipients:
         return None
-    taker, giver = min(takers, key=held.__getitem__), max(nodes, key=held.__getitem__)
-    if held[giver] - held[taker] < 2:
+    recipient, donor = min(recipients, key=held.__getitem__), max(nodes, key=held.__getitem__)
+    if held[donor] - held[recipient] < 2:
         return None
     for group, present in enumerate(groups):
-        if giver in present and taker not in present and len(present) == REPLICAS:
-            return group, (*(name for name in present if name != giver), taker)
+        if donor in present and recipient not in present and len(present) == REPLICAS:
+            return group, (*(name for name in present if name != donor), recipient)
     return None
 
 
-def _led(
+def _with_primary_first(
     groups: Sequence[ReplicaNodes], group: int, chosen: ReplicaNodes, nodes: Sequence[str]
 ) -> ReplicaNodes:
     """Order the chosen nodes so that the first, the primary, does not lead more than its share of groups."""

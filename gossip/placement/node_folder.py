@@ -27,7 +27,7 @@ from gossip.placement.placement import Placement, from_rows, id_without_one
 INCARNATION_FILE = "incarnation"
 PLACEMENT_FILE = "placement"
 LOCK_FILE = "gossip.lock"
-LARGEST_FILE_BYTES = 1 << 20
+MAX_FILE_BYTES = 1 << 20
 """A placement of the largest cluster is a twentieth of this."""
 
 
@@ -160,7 +160,7 @@ def _write(path: Path, document: dict[str, Any]) -> None:
 def _read(path: Path) -> dict[str, Any] | None:
     try:
         with path.open("rb") as file:
-            content = file.read(LARGEST_FILE_BYTES + 1)
+            content = file.read(MAX_FILE_BYTES + 1)
     except FileNotFoundError:
         return None
     line, _, rest = content.partition(b"\n")

@@ -67,7 +67,7 @@ class Placement:
         """The form that is sent and stored, and that `from_rows` reads."""
         return [list(nodes) for nodes in self.groups]
 
-    def followed(self, reports: Iterable[GroupPosition]) -> Placement:
+    def with_reports(self, reports: Iterable[GroupPosition]) -> Placement:
         """The placement updated from replicas' reports; the same object if no configuration has changed."""
         since, groups = list(self.since), list(self.groups)
         for row in reports:
@@ -139,10 +139,10 @@ def compute(cluster: str, cluster_id: str, nodes: Sequence[str], groups: int) ->
     count = REPLICAS if len(nodes) >= REPLICAS else 1
     placed = []
     for group in range(groups):
-        found = [nodes[(group + step) % len(nodes)] for step in range(count)]
+        members = [nodes[(group + step) % len(nodes)] for step in range(count)]
         if group // len(nodes) % 2:
-            found[1:] = reversed(found[1:])
-        placed.append(tuple(found))
+            members[1:] = reversed(members[1:])
+        placed.append(tuple(members))
     for group, replicas in list(all_moves(placed, nodes, nodes)):
         placed[group] = replicas
     return from_rows(cluster, cluster_id, placed, even=True)
@@ -178,7 +178,7 @@ class Verdict(Struct, frozen=True):
     differing: tuple[str, ...]
 
 
-def verdict(own: str, others: Mapping[str, str]) -> Verdict:
+def compare_digests(own: str, others: Mapping[str, str]) -> Verdict:
     """Compare placement digests: `own`, and those of other nodes ("" if they have none yet)."""
     counted = Counter([own, *filter(None, others.values())])
     ahead = max((count for digest, count in counted.items() if digest != own), default=0)

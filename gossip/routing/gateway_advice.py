@@ -44,7 +44,7 @@ def _reason_to_leave(cluster: ClusterState, missing: Collection[int]) -> str:
         if refused:
             return f"nodes {node} and {', '.join(refused)} refuse each other: see `cs-cluster status`"
         return f"node {node} is cut off from the majority: it receives nothing from {', '.join(away)}"
-    others = [found for name in cluster.states if name != node and (found := _missing(cluster, name))]
+    others = [unreached for name in cluster.states if name != node and (unreached := _missing(cluster, name))]
     better = sum(any(theirs < set(missing) for theirs in gateways) for gateways in others)
     if better and 2 * better >= len(others):
         groups = ", ".join(map(str, sorted(missing)))

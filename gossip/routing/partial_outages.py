@@ -20,16 +20,16 @@ from connserver.util.backoff import Backoff
 from gossip.membership.cluster_state import LIVING, ClusterState, Cut
 from gossip.routing.table import READY
 
-CUT_S = 1.0
+CUT_AFTER_S = 1.0
 """A link that is down for this long is cut. It exceeds a failover, which is the remedy if a node is dead."""
-MOVE_AGAIN_S = Backoff(3.0, 60.0)
+MOVE_BACKOFF_S = Backoff(3.0, 60.0)
 """The backoff between moves, in case a link flaps. A handoff that fails takes two seconds."""
-REST_S = 60.0
+BACKOFF_RESET_S = 60.0
 """The backoff is reset after this long without a move."""
 
 
 class Links:
-    """Tracks `cuts`: the links between live nodes that have been down for CUT_S."""
+    """Tracks `cuts`: the links between live nodes that have been down for CUT_AFTER_S."""
 
     def __init__(self) -> None:
         self.cuts: tuple[Cut, ...] = ()
@@ -40,23 +40,26 @@ class Links:
     def update(self, cluster: ClusterState, now: float) -> bool:
         """Returns whether `cuts` has changed."""
         self._since = {cut: self._since.get(cut, now) for cut in _down(cluster)}
-        before, self.cuts = self.cuts, tuple(cut for cut, at in self._since.items() if now - at >= CUT_S)
+        before, self.cuts = (
+            self.cuts,
+            tuple(cut for cut, at in self._since.items() if now - at >= CUT_AFTER_S),
+        )
         return self.cuts != before
 
     def moves(self, cluster: ClusterState, routes: Sequence[RouteEntry], now: float) -> dict[int, str]:
         """The groups that this node must hand over now, and the node that takes each."""
         if not cluster.cuts or now < self._move_at:
             return {}
-        found = {
+        handoffs = {
             group: ready[0]
             for group, targets in misplaced(cluster, routes).items()
             if routes[group].node == cluster.node
             and (ready := [name for name in targets if cluster.can_lead(name, group)])
         }
-        if found:
-            self._moves = 1 if now - self._move_at >= REST_S else self._moves + 1
-            self._move_at = now + MOVE_AGAIN_S.delay(self._moves)
-        return found
+        if handoffs:
+            self._moves = 1 if now - self._move_at >= BACKOFF_RESET_S else self._moves + 1
+            self._move_at = now + MOVE_BACKOFF_S.delay(self._moves)
+        return handoffs
 
 
 def _down(cluster: ClusterState) -> Iterable[Cut]:
@@ -65,9 +68,9 @@ def _down(cluster: ClusterState) -> Iterable[Cut]:
         for name, state in cluster.states.items()
         if state == "alive" and (record := cluster.current(name)) is not None
     }
-    for one, other in combinations(records, 2):
-        if _misses(records[one], other) or _misses(records[other], one):
-            yield one, other
+    for node, other in combinations(records, 2):
+        if _misses(records[node], other) or _misses(records[other], node):
+            yield node, other
 
 
 def _misses(record: NodeRecord, other: str) -> bool:

@@ -14,7 +14,7 @@ from connserver.util.backoff import Backoff
 
 COST_FACTOR: Final = 3.0
 """The interval is at least this many times the duration of the last run."""
-LONGEST_S: Final = 1.0
+MAX_INTERVAL_S: Final = 1.0
 """The cap on the duration-based interval, because a run may have been slow only due to a pause."""
 
 
@@ -47,7 +47,7 @@ class Throttle:
 
     def took(self, seconds: float) -> None:
         """Record the duration of the last run."""
-        self._cost_s = min(COST_FACTOR * seconds, LONGEST_S)
+        self._cost_s = min(COST_FACTOR * seconds, MAX_INTERVAL_S)
 
     def cancel(self) -> None:
         """Cancel the delayed run."""
@@ -55,5 +55,5 @@ class Throttle:
 
     def check_invariants(self) -> None:
         """No run is delayed for longer than the interval."""
-        assert 0 <= self._cost_s <= LONGEST_S
+        assert 0 <= self._cost_s <= MAX_INTERVAL_S
         assert self.due in (inf, self._next_at)

@@ -16,7 +16,7 @@ from connserver.cluster.messages import Attach, ProcessRecord
 from connserver.transport import sockets
 from connserver.transport.driver import Port
 from connserver.transport.sockets import Sent
-from gossip.beginning import Beginning
+from gossip.beginning import StartupState
 from gossip.consensus.replica import ReplicaStatus
 from gossip.effects import (
     LogNote,
@@ -54,7 +54,7 @@ class Gossip:
         self._waker: asyncio.Handle | None = None
         node.incarnation += 1
         options = world.settings.options("gossip", node.name, "")
-        beginning = Beginning(
+        startup = StartupState(
             identity=NodeIdentity(
                 cluster="simulated",
                 node=node.name,
@@ -72,7 +72,7 @@ class Gossip:
             clock=self.process.clock,
         )
         logs = Logs(world, node)
-        self.machine = GossipNode(beginning, logs, lambda group: {}, self.process.clock())
+        self.machine = GossipNode(startup, logs, lambda group: {}, self.process.clock())
         self.process.run(self._listen)
 
     def _listen(self) -> None:

@@ -22,7 +22,7 @@ from connserver.cluster.messages import (
     WorkerReport,
 )
 from connserver.config import settings_of
-from gossip.beginning import Beginning
+from gossip.beginning import StartupState
 from gossip.consensus import protocol, replica_state
 from gossip.consensus.records import Boot, replay
 from gossip.consensus.wire import Decoder, Encoder
@@ -41,7 +41,7 @@ from gossip.effects import (
     StoreSettings,
 )
 from gossip.membership.membership import MembershipTiming
-from gossip.membership.settings_book import StartedWith
+from gossip.membership.settings_book import StartupSettings
 from gossip.node import GossipNode
 from gossip.peers.admission import NodeIdentity
 from gossip.publisher import GOSSIP_TOPIC
@@ -107,7 +107,7 @@ class Mesh:
             host.waiting.clear()
             host.paused = False
             self._boots += 1
-            beginning = Beginning(
+            startup = StartupState(
                 identity=self._identity(host),
                 incarnation=host.disk.incarnation,
                 boot=self._boots,
@@ -120,7 +120,7 @@ class Mesh:
                 crashes=tuple(host.disk.crashes),
                 settings=self._started_with(host),
             )
-            host.announced = beginning.identity.announcement.encode()
+            host.announced = startup.identity.announcement.encode()
             restored = replay(host.disk.records)
             host.disk.records.append(Boot("boot", False, host.cluster, host.name))
             host.encoder, host.decoder = Encoder(host.name), Decoder(host.name)
@@ -129,12 +129,12 @@ class Mesh:
                 host.name, self.groups, self._boots, restored, self.log_timing, random, take_source, self.now
             )
             log = HostLogs(host, lambda: self.now)
-            host.node = GossipNode(beginning, log, self, self.now)
+            host.node = GossipNode(startup, log, self, self.now)
             self._settle(host)
 
-    def _started_with(self, host: Host) -> StartedWith:
+    def _started_with(self, host: Host) -> StartupSettings:
         """The settings of a node; see `settings_mesh`."""
-        return StartedWith()
+        return StartupSettings()
 
     def _wall_ms(self, host: Host) -> int:
         return WALL_MS + round((self.now - BEGIN_S) * 1000) + host.clock_off_ms

@@ -11,7 +11,7 @@ from connserver.config import ClusterConfig, NodeConfig
 from connserver.config.in_force import begin
 from connserver.config.shared import shared_text, with_shared
 from connserver.limits import Limits
-from gossip.membership.settings_book import StartedWith
+from gossip.membership.settings_book import StartupSettings
 from gossip.rollout import AWAY
 from tests.unit.gossip.mesh import Mesh
 from tests.unit.gossip.mesh_host import Host
@@ -55,14 +55,14 @@ class SettingsMesh(Mesh):
         self._loading: dict[str, float] = {}
         self._pid = 100
 
-    def _started_with(self, host: Host) -> StartedWith:
+    def _started_with(self, host: Host) -> StartupSettings:
         name = host.name
         host.disk.settings = begin({name: host.disk.settings}, self.files[name], is_alone=False)[name]
         if host.disk.settings.text == self.unusable:  # the supervisor has seen it crash five times
             host.disk.settings = replace(host.disk.settings, is_failed=True)
         text = self.running[name] = host.disk.settings.text or self.files[name]
         host.connected_with.clear()
-        return StartedWith(host.disk.settings, text, lambda other: other == text)
+        return StartupSettings(host.disk.settings, text, lambda other: other == text)
 
     def _give(self, host: Host, how: str, sender: Any, message: Any) -> None:
         """A subscriber needs the address of the publisher; for other messages either connection will do."""

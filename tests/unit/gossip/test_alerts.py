@@ -10,7 +10,7 @@ from connserver.cluster.messages import ProcessRecord, ProcessTable
 from connserver.runtime.free_space import DISK_FULL
 from connserver.supervisor import shortages
 from gossip.alerts.detection import BEHIND_ENTRIES
-from gossip.alerts.registry import AFTER_S, Alert, AlertBook
+from gossip.alerts.registry import AFTER_S, ActiveAlerts, Alert
 from tests.unit.gossip.mesh import Mesh
 
 
@@ -96,7 +96,7 @@ def test_a_node_that_does_not_keep_up_is_an_alert(mesh: Mesh, monkeypatch: pytes
 
 
 def test_a_cause_that_is_described_anew_has_lasted_all_the_time() -> None:
-    book = AlertBook()
+    book = ActiveAlerts()
     assert book.update([Alert("group-starting", "group:0", "It waits for n2.")], 0.0) == ([], [])
     later = Alert("group-starting", "group:0", "It waits for n3.")
     assert book.update([later], 9.0) == ([], []) and book.is_waiting

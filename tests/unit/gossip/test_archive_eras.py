@@ -167,7 +167,7 @@ def test_the_state_of_the_archive_is_returned_once_it_is_read(database: Database
         states = [shell.state(4), shell.state(4)]
         await until(lambda: shell.state(4)["state"] != "asked")
         states.append(shell.state(4))
-        shell._states[4].at -= 2 * archive_eras.FRESH_S
+        shell._states[4].at -= 2 * archive_eras.CACHE_S
         states.append(shell.state(4))
         await until(lambda: shell.state(4)["state"] != "asked")
         states.append(shell.state(4))

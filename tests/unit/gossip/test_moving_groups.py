@@ -16,14 +16,14 @@ from connserver.errors import TRY_AGAIN
 from connserver.protocol.ids import GroupId
 from gossip.alerts.registry import AFTER_S
 from gossip.consensus.wire import Bundle
-from gossip.membership.settings_book import StartedWith
+from gossip.membership.settings_book import StartupSettings
 from gossip.workers.replication import Replication
 from tests.unit.gossip.mesh import Mesh
 from tests.unit.gossip.mesh_host import Host
 
 GROUPS = 2
 STEP_S = 0.5
-LONGEST_S = 60.0
+MAX_INTERVAL_S = 60.0
 
 
 class Cluster(Mesh):
@@ -49,9 +49,9 @@ class Cluster(Mesh):
                     self._supervise(host.name)
                     self._write(host.name)
 
-    def _started_with(self, host: Host) -> StartedWith:
+    def _started_with(self, host: Host) -> StartupSettings:
         nodes = tuple(NodeConfig(name=name, leaving=name in self.leaving) for name in self.names)
-        return StartedWith(running=shared_text(ClusterConfig(nodes=nodes)))
+        return StartupSettings(running=shared_text(ClusterConfig(nodes=nodes)))
 
     def _supervise(self, name: str) -> None:
         host = self.hosts[name]
@@ -88,7 +88,7 @@ class Cluster(Mesh):
 
     def settle(self) -> None:
         """Let all moves end."""
-        for _ in range(round(LONGEST_S / STEP_S)):
+        for _ in range(round(MAX_INTERVAL_S / STEP_S)):
             self.go_on(STEP_S)
             tables = [host.machine.admin_answers for host in self.hosts.values() if host.node is not None]
             if not any(entry.moving_to for table in tables for entry in table.routes.entries):

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from gossip.routing.partial_outages import CUT_S, MOVE_AGAIN_S
+from gossip.routing.partial_outages import CUT_AFTER_S, MOVE_BACKOFF_S
 from tests.unit.gossip.mesh import Mesh, serving
 
-MOVED_S = CUT_S + 1.5
+MOVED_S = CUT_AFTER_S + 1.5
 """A link is noticed to be down after 0.6 s."""
 
 
@@ -48,7 +48,7 @@ def test_a_short_cut_moves_nothing() -> None:
     mesh = serving()
     for _ in range(5):
         mesh.cuts = {("n1", "n2")}
-        mesh.run(CUT_S)
+        mesh.run(CUT_AFTER_S)
         mesh.cuts = set()
         mesh.run(0.5)
     assert primaries(mesh, "n1") == ["n1", "n2", "n3", "n1"]
@@ -59,7 +59,7 @@ def test_moves_wait_longer_each_time_while_links_come_and_go() -> None:
     cut(mesh, ("n1", "n2"))
     views = [mesh.route("n1", group).view for group in range(4)]
     mesh.result("n3", "failover", group=1, to="n2")
-    mesh.run(MOVE_AGAIN_S.first - MOVED_S)
+    mesh.run(MOVE_BACKOFF_S.first - MOVED_S)
     assert mesh.route("n1", 1).node == "n2"
     mesh.run(MOVED_S)
     assert mesh.route("n1", 1).node == "n3"

@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from gossip.rollout import Turn
+from gossip.rollout import RestartPhase
 from tests.unit.gossip.settings_mesh import NEW, OLD, OTHER, SettingsMesh, file, settled
 
 pytestmark = pytest.mark.slow
@@ -149,7 +149,7 @@ def test_nothing_restarts_while_another_node_is_away() -> None:
     mesh.pass_time(3.0)
     propose(mesh, "n1", NEW)
     mesh.pass_time(20.0)
-    assert mesh.restarted == [] and mesh.hosts["n1"].machine.settings.rollout.turn is Turn.NONE
+    assert mesh.restarted == [] and mesh.hosts["n1"].machine.settings.rollout.phase is RestartPhase.NONE
     mesh.pass_time(30.0)
     assert sorted(mesh.restarted) == [*NAMES]
 

@@ -10,10 +10,10 @@ from connserver.protocol.records import replace
 from gossip.membership.membership import (
     Membership,
     MembershipTiming,
-    MustRaise,
     NodeChanged,
     NodeState,
     Outcome,
+    RaiseIncarnation,
 )
 
 TIMING = MembershipTiming(heartbeat_s=0.1, suspect_s=0.6, dead_s=1.5)
@@ -160,7 +160,7 @@ def test_that_a_node_was_declared_dead_is_passed_on(story: Story) -> None:
 @pytest.mark.parametrize("state", ["dead", "stopped"])
 def test_a_node_that_was_declared_dead_raises_its_incarnation(story: Story, state: str) -> None:
     story.machine.next_number()
-    assert story.beat("n2", sighting("n1", 5, 1, state)) == [MustRaise(6, overtaken=False)]
+    assert story.beat("n2", sighting("n1", 5, 1, state)) == [RaiseIncarnation(6, overtaken=False)]
     story.machine.raised(6)
     assert story.beat("n3", sighting("n1", 5, 1, state)) == []
     assert story.machine.next_number() == 1
@@ -169,7 +169,7 @@ def test_a_node_that_was_declared_dead_raises_its_incarnation(story: Story, stat
 def test_a_node_that_another_one_declared_dead_raises_its_incarnation(story: Story) -> None:
     story.machine.next_number()
     assert story.beat("n2", sighting("n1", 5, 1, "alive", declared_dead=True)) == [
-        MustRaise(6, overtaken=False)
+        RaiseIncarnation(6, overtaken=False)
     ]
 
 
@@ -186,7 +186,7 @@ def test_a_higher_incarnation_of_an_earlier_process_is_raised_once_it_is_silent(
     story.wait(0.5, "n2", "n3")
     assert story.beat("n2", earlier) == []
     story.wait(0.2, "n2", "n3")
-    assert story.beat("n2", earlier) == [MustRaise(10, overtaken=True)]
+    assert story.beat("n2", earlier) == [RaiseIncarnation(10, overtaken=True)]
     assert story.beat("n2", replace(earlier, incarnation=INCARNATION_LIMIT - 1, state="dead")) == []
 
 

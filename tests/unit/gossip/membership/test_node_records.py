@@ -9,7 +9,7 @@ import pytest
 from connserver.cluster.messages import GatewayReport, GroupPosition, NodeRecord, RecordVersion
 from connserver.limits import GOSSIP_ASK_MS, GOSSIP_RECORD_MS
 from connserver.protocol.records import replace
-from gossip.membership.node_records import OwnRecord, RecordBook, empty_record
+from gossip.membership.node_records import OwnRecord, PeerRecords, empty_record
 from tests.unit.gossip.mesh import Mesh
 
 SECOND = GOSSIP_RECORD_MS / 1000
@@ -62,7 +62,7 @@ def test_the_state_of_a_replica_is_urgent(own: OwnRecord, changed: dict[str, Any
 
 
 def test_the_record_of_a_node_counts_while_a_group_moves_to_it() -> None:
-    book = RecordBook(["n1"])
+    book = PeerRecords(["n1"])
     assert book.receive(replace(empty_record("n1", 1), positions=[replace(POSITION, status="following")]))
 
 
@@ -99,7 +99,7 @@ def test_deferred_numbers_are_published_without_another_report() -> None:
 
 
 def test_a_newer_record_is_requested_until_it_arrives() -> None:
-    book = RecordBook(("n2", "n3"))
+    book = PeerRecords(("n2", "n3"))
     newer = [RecordVersion("n2", 1, 3), RecordVersion("nx", 1, 1), RecordVersion("n1", 1, 1)]
     assert book.to_request("n2", newer, 0.0) == ["n2"]
     assert book.to_request("n2", newer, 0.1) == []
@@ -116,7 +116,7 @@ def test_a_newer_record_is_requested_until_it_arrives() -> None:
 
 
 def test_the_greatest_incarnation_and_version_wins_in_any_order() -> None:
-    book = RecordBook(("n2",))
+    book = PeerRecords(("n2",))
     newest = replace(empty_record("n2", 2), version=1, refusal="new")
     assert book.receive(newest)
     assert not book.receive(replace(empty_record("n2", 1), version=9))

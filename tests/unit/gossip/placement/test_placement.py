@@ -10,7 +10,7 @@ from connserver.cluster.messages import GroupPosition
 from connserver.protocol.records import replace
 from gossip.consensus.protocol import first_view
 from gossip.placement.moves import next_move
-from gossip.placement.placement import Verdict, compute, from_rows, misfit, verdict
+from gossip.placement.placement import Verdict, compare_digests, compute, from_rows, misfit
 
 NAMES = ("n1", "n2", "n3")
 ID = "0123456789abcdef"
@@ -68,7 +68,7 @@ def test_a_cluster_of_an_earlier_version_keeps_its_groups_where_they_are() -> No
 
 def test_a_cluster_keeps_its_digest_while_groups_move() -> None:
     placement = compute("demo", ID, NAMES, 4)
-    moved = placement.followed([position(0, 1 << 32, "n1", "n2", "n4")])
+    moved = placement.with_reports([position(0, 1 << 32, "n1", "n2", "n4")])
     assert moved.digest == placement.digest
     assert len({compute(name, key, NAMES, 4).digest for name in ("demo", "x") for key in (ID, "0" * 16)}) == 4
 
@@ -79,7 +79,7 @@ def position(group: int, view: int, *nodes: str, era: int = 1, status: str = "no
 
 
 def test_it_survives_travelling() -> None:
-    placement = compute("demo", ID, NAMES, 4).followed([position(1, 7 << 32, "n5")])
+    placement = compute("demo", ID, NAMES, 4).with_reports([position(1, 7 << 32, "n5")])
     assert placement.groups[1] == ("n5",)
     sent = placement.rows(), placement.since, placement.digest, placement.even
     assert from_rows("demo", ID, *sent) == placement
@@ -88,27 +88,27 @@ def test_it_survives_travelling() -> None:
 def test_the_newest_report_says_where_a_group_is() -> None:
     placement = compute("demo", ID, NAMES, 2)
     later, earlier = position(0, 2 << 32, *NAMES), position(0, 1 << 32 | 9, "n1", "n2", "n4")
-    assert placement.followed([position(0, 5, *NAMES)]) is placement
-    assert placement.followed([earlier]).groups == (("n1", "n2", "n4"), placement.groups[1])
+    assert placement.with_reports([position(0, 5, *NAMES)]) is placement
+    assert placement.with_reports([earlier]).groups == (("n1", "n2", "n4"), placement.groups[1])
     for reports in ([earlier, later], [later, earlier]):
-        followed = placement.followed(reports)
-        assert followed.groups == placement.groups
-        assert followed.followed([earlier]) is followed, "it is older than what was seen"
-    assert placement.followed([earlier, position(0, 0, "n5", era=2)]).groups[0] == ("n5",)
+        with_reports = placement.with_reports(reports)
+        assert with_reports.groups == placement.groups
+        assert with_reports.with_reports([earlier]) is with_reports, "it is older than what was seen"
+    assert placement.with_reports([earlier, position(0, 0, "n5", era=2)]).groups[0] == ("n5",)
 
 
 @pytest.mark.parametrize("status", ["blank", "forming", "following"])
 def test_a_replica_outside_does_not_know_where_its_group_is(status: str) -> None:
     placement = compute("demo", ID, NAMES, 2)
-    assert placement.followed([position(0, 1 << 32, "n1", "n2", "n4", status=status)]) is placement
+    assert placement.with_reports([position(0, 1 << 32, "n1", "n2", "n4", status=status)]) is placement
 
 
 def test_a_lost_log_was_that_of_a_later_config() -> None:
     """Its replica knows the nodes of that, but maybe not those of a later era."""
     first = from_rows("demo", ID, [["n1"]])
     lost = position(0, first_view(1), "n2", status="recovering")
-    assert first.followed([lost]).replicas(0) == ("n2",)
-    assert first.followed([replace(lost, era=2)]) is first
+    assert first.with_reports([lost]).replicas(0) == ("n2",)
+    assert first.with_reports([replace(lost, era=2)]) is first
 
 
 @pytest.mark.parametrize(
@@ -141,4 +141,4 @@ def test_a_file_that_was_changed_after_the_first_start() -> None:
     ],
 )
 def test_who_serves_when_nodes_hold_different_ones(others: dict[str, str], expected: Verdict) -> None:
-    assert verdict("a", others) == expected
+    assert compare_digests("a", others) == expected

@@ -7,7 +7,7 @@ from math import inf
 import pytest
 
 from connserver.util.backoff import Backoff
-from gossip.routing.throttle import COST_FACTOR, LONGEST_S, Throttle
+from gossip.routing.throttle import COST_FACTOR, MAX_INTERVAL_S, Throttle
 
 
 @pytest.fixture
@@ -65,4 +65,4 @@ def test_a_slow_task_leaves_time_for_everything_else(throttle: Throttle) -> None
 
 def test_a_pause_of_the_process_during_a_run_delays_the_next_one_only_a_little(throttle: Throttle) -> None:
     throttle.took(60.0)
-    assert not throttle.may_run(1.5) and throttle.due == pytest.approx(1.0 + LONGEST_S)
+    assert not throttle.may_run(1.5) and throttle.due == pytest.approx(1.0 + MAX_INTERVAL_S)

@@ -9,7 +9,7 @@ from connserver.cluster.messages import RouteEntry
 from connserver.protocol.records import replace
 from gossip.routing.updates import INTERVAL_S, RouteUpdates, published_by
 
-SHORTEST_S, LONGEST_S = INTERVAL_S
+SHORTEST_S, MAX_INTERVAL_S = INTERVAL_S
 ENTRIES = [RouteEntry(group, 0, 1, 1, 0, 7, "n1", "ipc://x", ["n1"], "ready", "") for group in range(3)]
 
 
@@ -52,7 +52,7 @@ def test_while_changes_continue_the_interval_grows_up_to_a_limit() -> None:
             published.append(now)
         updates.check_invariants()
     intervals = [later - earlier for earlier, later in pairwise(published)]
-    assert intervals[0] < 1.1 * SHORTEST_S and max(intervals) < 1.1 * LONGEST_S
+    assert intervals[0] < 1.1 * SHORTEST_S and max(intervals) < 1.1 * MAX_INTERVAL_S
     assert intervals == sorted(intervals[:5]) + intervals[5:] and len(published) < 20
     updates.take(changed(1, 9_000), now + 0.5)
     assert updates.take(changed(2, 1), now + 1), "at once again after a quiet time"
