@@ -35,7 +35,6 @@ from connserver.transport.pipes import PipeServer
 from connserver.transport.sockets import Sent
 from gossip import metrics, startup_failure
 from gossip.archive_eras import ArchiveEras
-from gossip.beginning import identity_of, read_startup_state
 from gossip.effects import (
     ForgetCrash,
     LogNote,
@@ -57,6 +56,7 @@ from gossip.peers.links import GATEWAY, PeerEvents, PeerLinks
 from gossip.peers.pipes import PeerPipes, connect_peers
 from gossip.placement.node_folder import NodeFolder
 from gossip.publisher import GOSSIP_TOPIC
+from gossip.startup import identity_of, read_startup_state
 from gossip.startup_failure import StartupFailure
 from gossip.wal.diagnostics import advice, failure
 from gossip.workers import crash_notes

@@ -36,8 +36,8 @@ from connserver.protocol.records import replace
 from gossip.admin.answers import AdminAnswers
 from gossip.admin.replica_commands import Archive, replica_commands
 from gossip.admin.upgrade import refuse_older, refuse_unfinished
-from gossip.beginning import StartupState
 from gossip.bootstrap import NodePlacement
+from gossip.cluster_view import ClusterView, place_of
 from gossip.effects import (
     LogNote,
     NodeEffect,
@@ -56,12 +56,12 @@ from gossip.membership.membership import (
     RaiseIncarnation,
 )
 from gossip.membership.node_records import OwnRecord, PeerRecords
-from gossip.node_parts import NodeParts, place_of
 from gossip.peers.admission import Peering
 from gossip.peers.search import PeerSearch
 from gossip.publisher import Publisher
 from gossip.routing.table import READY
-from gossip.settings_change import SettingsChange
+from gossip.settings.change import SettingsChange
+from gossip.startup import StartupState
 from gossip.update_schedule import UpdateSchedule
 from gossip.workers.replication import GroupsChanged
 from gossip.workers.worker_processes import Urgency
@@ -91,7 +91,7 @@ class GossipNode:
         self._publisher = Publisher(
             identity, self.membership, self.node_placement, self.own_record, self.record_book
         )
-        self._parts = NodeParts(
+        self._view = ClusterView(
             identity=identity,
             membership=self.membership,
             peering=self.peering,
@@ -100,7 +100,7 @@ class GossipNode:
             records=self.record_book,
         )
         self.settings = SettingsChange(identity.node, startup.settings, logs)
-        self.admin_answers = AdminAnswers(self._parts.cluster_state(()), wall_ms=startup.wall_ms, now=now)
+        self.admin_answers = AdminAnswers(self._view.cluster_state(()), wall_ms=startup.wall_ms, now=now)
         self.local_processes = LocalProcesses(
             identity,
             logs,
@@ -133,9 +133,9 @@ class GossipNode:
         """Call this every `timing.heartbeat_s`."""
         self._apply_membership(self.membership.tick(now), now)
         is_changed = self.peering.tick(now)
-        if self._parts.check_for_duplicate(now) or is_changed:
+        if self._view.check_for_duplicate(now) or is_changed:
             self._updates.changed(Urgency.AT_ONCE)
-        if self._parts.duplicate_address:
+        if self._view.duplicate_address:
             self._request_introduction(self.identity.peers, now)  # so that they know of this process, too
         self.local_processes.tick(now, self.membership.late_s)
         self._decide_placement(now)
@@ -171,7 +171,7 @@ class GossipNode:
     def receive_published(self, peer: str, message: Any, now: float) -> list[NodeEffect]:
         """Handle a message from the PUB socket at the address of node `peer`."""
         self._search.heard(peer, now)
-        self._parts.refusing.discard(peer)
+        self._view.refusing.discard(peer)
         if not isinstance(message, Heartbeat):
             self._warn(
                 "peer.refused", node=peer, reason=f"{type(message).__name__} is not published to peers"
@@ -249,12 +249,12 @@ class GossipNode:
 
     def refuses_connections(self, peer: str) -> None:
         """Record that a node's host refuses connections to its gossip process."""
-        self._parts.refusing.add(peer)
+        self._view.refusing.add(peer)
 
     def accepts(self, peer: str) -> bool:
         """Whether the replicated logs accept messages of this peer; never while this node may not serve."""
         is_ours = self.node_placement.is_of_this_cluster(self.peering.placements.get(peer, ""))
-        return is_ours and self.peering.accepts(peer) and not self._parts.refusal()
+        return is_ours and self.peering.accepts(peer) and not self._view.refusal()
 
     def stopping(self, now: float) -> list[NodeEffect]:
         """Announce a graceful shutdown, so that the other nodes need not wait for a timeout."""
@@ -275,11 +275,11 @@ class GossipNode:
         if heartbeat.suspicion_ms:
             self._logs.adopt_peer_timing(peer, heartbeat.heartbeat_ms, heartbeat.suspicion_ms)
         if heartbeat.failure:
-            self._parts.failures[peer] = heartbeat.incarnation, heartbeat.failure
+            self._view.failures[peer] = heartbeat.incarnation, heartbeat.failure
         if heartbeat.level > self.peering.level:
             self._activate_level(heartbeat.level)
         if heartbeat.wall_ms:
-            self._parts.clocks.receive(peer, heartbeat.wall_ms, self._wall_ms())
+            self._view.clocks.receive(peer, heartbeat.wall_ms, self._wall_ms())
         self._apply_membership(self.membership.receive(peer, heartbeat, now), now)
         missing = self.record_book.to_request(peer, heartbeat.records, now)
         if missing:
@@ -301,7 +301,7 @@ class GossipNode:
     def _spread_groups(self, arguments: Arguments, now: float) -> dict[str, Any]:
         """From now on groups are spread evenly over the nodes."""
         refuse_unfinished(self.peering.level)
-        self._parts.spreads = True
+        self._view.spreads = True
         self._updates.changed(Urgency.AT_ONCE)
         return {}
 
@@ -309,12 +309,12 @@ class GossipNode:
         """Let all nodes have logs and workers for a group that will come from a division."""
         refuse_unfinished(self.peering.level, Level.SPLIT)
         groups = Groups(tuple(argument(arguments, "firsts", list[int], "a list of partitions")))
-        known, move = self._parts.groups, self.admin_answers.cluster.move
+        known, move = self._view.groups, self.admin_answers.cluster.move
         if groups.firsts[: len(known)] != known.firsts or len(groups) > len(known) + 1:
             raise ClusterError(f"the groups are {known.firsts}, so {groups.firsts} cannot be the next ones")
         if move is not None:  # the new group begins on the nodes of the one that is divided
             raise Retryable(f"group {move[0]} moves to {' '.join(move[1])}; {TRY_AGAIN}")
-        self._parts.planned = groups
+        self._view.planned = groups
         self._updates.changed(Urgency.AT_ONCE)
         return {}
 
@@ -365,13 +365,13 @@ class GossipNode:
 
     def _update_settings(self, now: float) -> None:
         """Determine the active settings, and restart with them when it is this node's turn."""
-        cluster = self._parts.cluster_state(self.local_processes.reports.processes)
+        cluster = self._view.cluster_state(self.local_processes.reports.processes)
         routes = self.admin_answers.routes.entries
         is_changed, effects = self.settings.update(cluster, routes, self.local_processes, now)
         self._effects += effects
-        self._parts.spreads |= self.settings.tracker.has_more_nodes
-        leaving, self._parts.leaving = self._parts.leaving, self.settings.tracker.leaving
-        if is_changed or leaving != self._parts.leaving:
+        self._view.spreads |= self.settings.tracker.has_more_nodes
+        leaving, self._view.leaving = self._view.leaving, self.settings.tracker.leaving
+        if is_changed or leaving != self._view.leaving:
             self._updates.changed(Urgency.AT_ONCE)
 
     def _known(self, names: Iterable[str]) -> list[NodeRecord]:
@@ -416,10 +416,10 @@ class GossipNode:
     def _update_links(self, now: float) -> None:
         """Publish which nodes this one hears, and hand off the primaries that others cannot reach."""
         cluster, routes = self.admin_answers.cluster, self.admin_answers.routes.entries
-        is_changed = self._parts.links.update(cluster, now)
+        is_changed = self._view.links.update(cluster, now)
         if is_changed or self.membership.receives_from(now) != self.own_record.record.receives_from:
             self._updates.changed(Urgency.AT_ONCE)
-        for group, target in self._parts.links.moves(cluster, routes, now).items():
+        for group, target in self._view.links.moves(cluster, routes, now).items():
             refusal = self._logs.resign(group, target)
             self._warn("group.moved", group=group, target=target, refusal=refusal, cuts=cluster.cuts)
 
@@ -448,7 +448,7 @@ class GossipNode:
         urgency = self._updates.begin(now)
         if urgency is None:
             return
-        refusal = self._parts.refusal()
+        refusal = self._view.refusal()
         is_state = urgency >= Urgency.STATE
         if is_state:
             self._update_placement()
@@ -465,15 +465,15 @@ class GossipNode:
     def _update_record(self, refusal: str, now: float) -> None:
         """Update this node's record, and the routes that follow from all records."""
         is_urgent = self.own_record.update(self._build_record(refusal, now), now)
-        if self.admin_answers.update(self._parts.cluster_state(self.local_processes.reports.processes)):
+        if self.admin_answers.update(self._view.cluster_state(self.local_processes.reports.processes)):
             self._publish_routes(now)
         if is_urgent and self._publisher.may_send_early(now):
             self._send_heartbeat(now)
 
     def _update_placement(self) -> None:
         """Store the placement if a group has moved or groups must now be spread evenly."""
-        reports, even = self._parts.positions(self.positions), self._parts.wants_even
-        if self.node_placement.update(reports, self._parts.planned_groups, even=even):
+        reports, even = self._view.positions(self.positions), self._view.wants_even
+        if self.node_placement.update(reports, self._view.planned_groups, even=even):
             assert self.node_placement.placement is not None
             self._effects.append(StorePlacement(self.node_placement.placement))
 
@@ -488,7 +488,7 @@ class GossipNode:
         """Update the alerts that only this node can raise. Returns whether they have changed."""
         reports = self.local_processes.reports
         alerts = [
-            *self._parts.alerts(self._workers, reports, self.positions, self.disk_problems, now),
+            *self._view.alerts(self._workers, reports, self.positions, self.disk_problems, now),
             *self.settings.alerts(self.admin_answers.cluster),
         ]
         new, over = self.admin_answers.update_own_alerts(alerts, now)
@@ -519,7 +519,7 @@ class GossipNode:
             level=self.identity.level,
             settings=self.settings.use(),
             even=self.node_placement.placement is not None and self.node_placement.placement.even,
-            planned=[*self._parts.planned_groups.firsts],
+            planned=[*self._view.planned_groups.firsts],
         )
 
     def _send_heartbeat(self, now: float) -> None:
@@ -556,4 +556,4 @@ class GossipNode:
         routes = self.admin_answers.routes.entries
         assert len(routes) >= self.identity.groups
         serving = [entry.node for entry in routes if entry.state == READY]
-        assert not (self._parts.refusal() and self.identity.node in serving), "a node serves that may not"
+        assert not (self._view.refusal() and self.identity.node in serving), "a node serves that may not"

@@ -4,7 +4,7 @@ Each node stores them in its directory, together with the contents of its cluste
 distinguishes a file that was edited from one that is merely older than the active settings.
 
 An edited file takes effect at once if this host runs the whole cluster. Otherwise the nodes compare their
-files (`gossip.membership.settings_book`), and the active settings stay until all files are equal.
+files (`gossip.settings.tracker`), and the active settings stay until all files are equal.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Changes the settings of the running cluster, and shows how its nodes restart with them.
 
-The nodes do that by themselves (`gossip.rollout`): it continues if the command ends.
+The nodes do that by themselves (`gossip.settings.rollout`): it continues if the command ends.
 """
 
 from __future__ import annotations

@@ -165,7 +165,7 @@ class SettingsUse(Row):
     * `file`: the settings in its cluster.toml.
     * `is_edited`: that file has changed since the active settings were applied.
     * `turn`, `waits`: whether the node is restarting for new settings, and what blocks it (see
-      `gossip.rollout`).
+      `gossip.settings.rollout`).
     """
 
     running: str

@@ -16,7 +16,6 @@ from connserver.cluster.messages import Attach, ProcessRecord
 from connserver.transport import sockets
 from connserver.transport.driver import Port
 from connserver.transport.sockets import Sent
-from gossip.beginning import StartupState
 from gossip.consensus.replica import ReplicaStatus
 from gossip.effects import (
     LogNote,
@@ -31,6 +30,7 @@ from gossip.node import GossipNode
 from gossip.peers.admission import NodeIdentity
 from gossip.placement.placement import compute
 from gossip.publisher import GOSSIP_TOPIC
+from gossip.startup import StartupState
 from gossip.workers.replication import WORKER_MESSAGES, GroupsChanged, Replication
 from gossip.workers.worker_processes import WorkerProcesses
 from tests.simulation.whole.pipes import SimulatedPipeServer

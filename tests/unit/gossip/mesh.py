@@ -22,7 +22,6 @@ from connserver.cluster.messages import (
     WorkerReport,
 )
 from connserver.config import settings_of
-from gossip.beginning import StartupState
 from gossip.consensus import protocol, replica_state
 from gossip.consensus.records import Boot, replay
 from gossip.consensus.wire import Decoder, Encoder
@@ -41,10 +40,11 @@ from gossip.effects import (
     StoreSettings,
 )
 from gossip.membership.membership import MembershipTiming
-from gossip.membership.settings_book import StartupSettings
 from gossip.node import GossipNode
 from gossip.peers.admission import NodeIdentity
 from gossip.publisher import GOSSIP_TOPIC
+from gossip.settings.tracker import StartupSettings
+from gossip.startup import StartupState
 from gossip.workers.replication import (
     WORKER_MESSAGES,
     GroupsChanged,

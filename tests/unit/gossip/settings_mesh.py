@@ -11,8 +11,8 @@ from connserver.config import ClusterConfig, NodeConfig
 from connserver.config.in_force import begin
 from connserver.config.shared import shared_text, with_shared
 from connserver.limits import Limits
-from gossip.membership.settings_book import StartupSettings
-from gossip.rollout import AWAY
+from gossip.settings.rollout import AWAY
+from gossip.settings.tracker import StartupSettings
 from tests.unit.gossip.mesh import Mesh
 from tests.unit.gossip.mesh_host import Host
 

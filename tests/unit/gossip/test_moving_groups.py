@@ -16,7 +16,7 @@ from connserver.errors import TRY_AGAIN
 from connserver.protocol.ids import GroupId
 from gossip.alerts.registry import AFTER_S
 from gossip.consensus.wire import Bundle
-from gossip.membership.settings_book import StartupSettings
+from gossip.settings.tracker import StartupSettings
 from gossip.workers.replication import Replication
 from tests.unit.gossip.mesh import Mesh
 from tests.unit.gossip.mesh_host import Host

@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from gossip.rollout import RestartPhase
+from gossip.settings.rollout import RestartPhase
 from tests.unit.gossip.settings_mesh import NEW, OLD, OTHER, SettingsMesh, file, settled
 
 pytestmark = pytest.mark.slow

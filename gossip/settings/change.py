@@ -19,8 +19,8 @@ from gossip.alerts.registry import Alert
 from gossip.effects import LogNote, NodeEffect, SendLocal, SendPeer, StoreSettings
 from gossip.local_processes import LocalProcesses, Logs
 from gossip.membership.cluster_state import ClusterState
-from gossip.membership.settings_book import SettingsTracker, StartupSettings
-from gossip.rollout import RestartPhase, Rollout
+from gossip.settings.rollout import RestartPhase, Rollout
+from gossip.settings.tracker import SettingsTracker, StartupSettings
 
 
 class SettingsChange:

@@ -25,7 +25,7 @@ from gossip.routing.partial_outages import Links
 from gossip.workers.worker_processes import WorkerProcesses
 
 
-class NodeParts(Struct, kw_only=True):
+class ClusterView(Struct, kw_only=True):
     """The parts of a gossip process that know something of the cluster."""
 
     identity: NodeIdentity

@@ -18,11 +18,11 @@ from connserver.config.in_force import stored_settings
 from connserver.config.shared import read_at_start, shared_text, with_shared
 from connserver.protocol.ids import PARTITIONS
 from gossip.membership.membership import MembershipTiming
-from gossip.membership.settings_book import StartupSettings
 from gossip.peers.admission import NodeIdentity
 from gossip.peers.handshake import process_id
 from gossip.placement.node_folder import DamagedFile, NodeFolder
 from gossip.placement.placement import Placement
+from gossip.settings.tracker import StartupSettings
 from gossip.workers import crash_notes
 
 if TYPE_CHECKING:
