@@ -1,7 +1,15 @@
 """The gossip process, one per node: the replicated logs, cluster membership and the routing table.
 
-`daemon` is the process with its sockets and files, `node` the state machine that it runs. The folders,
-from the bottom up: `consensus` (the replication protocol; its docstring is the specification), `wal`
-(the write-ahead log), `workers` (logs and worker processes of this node), `membership` (which nodes are
-alive, placement, routes) and `admin` (commands of `cs-cluster`).
+`daemon` is the I/O shell, and `node` the state machine that it runs. The packages, from the bottom up:
+
+    consensus   the replication protocol; its docstring is the specification
+    wal         the write-ahead log
+    workers     this node's logs and worker processes
+    placement   which nodes hold each partition group
+    membership  which nodes are alive, and what each reports about itself
+    peers       connections to the other nodes, and which of them are admitted
+    routing     which worker serves each group
+    alerts      problems that an operator should act on
+    admin       the commands of `cs-cluster`
+    settings    rolling changes of the cluster's settings
 """

@@ -1,13 +1,13 @@
-"""The state machine of a gossip process: joins membership, node records, routes, alerts and administration.
+"""The state machine of a gossip process: connects membership, peers, placement, routes, alerts and settings.
 
-After each event, everything that follows from it is updated together (`_update_derived_state`): first the
-placement and alerts, then this node's record, then the routes. `update_schedule` says when, and `node_parts`
-keeps what the node knows. The replicated logs and the workers belong to `gossip.workers.replication`. This
-module reads its `workers`, is notified by `groups_changed`, and says with Place which groups the node may
-serve.
+After each event, the derived state is recomputed in one pass (`_update_derived_state`): first the placement
+and alerts, then this node's record, then the routes. `update_schedule` decides when, and `cluster_view`
+supplies the state of the cluster. The replicated logs and the workers belong to `gossip.workers.replication`.
+This module reads its `workers`, is notified through `groups_changed`, and tells it with Place which groups
+the node may serve.
 
-Invariant: a node without a usable placement serves nothing. Messages that make no sense are logged and have
-no other effect.
+Invariant: a node without a usable placement serves nothing. Invalid messages are logged and otherwise
+ignored.
 """
 
 from __future__ import annotations
@@ -36,6 +36,7 @@ from connserver.protocol.records import replace
 from gossip.admin.answers import AdminAnswers
 from gossip.admin.replica_commands import Archive, replica_commands
 from gossip.admin.upgrade import refuse_older, refuse_unfinished
+from gossip.alerts.local import local_alerts
 from gossip.bootstrap import NodePlacement
 from gossip.cluster_view import ClusterView, place_of
 from gossip.effects import (
@@ -55,9 +56,8 @@ from gossip.membership.membership import (
     Outcome,
     RaiseIncarnation,
 )
-from gossip.membership.node_records import OwnRecord, PeerRecords
+from gossip.membership.node_records import NodeRecords
 from gossip.peers.admission import Peering
-from gossip.peers.search import PeerSearch
 from gossip.publisher import Publisher
 from gossip.routing.table import READY
 from gossip.settings.change import SettingsChange
@@ -82,23 +82,13 @@ class GossipNode:
         self.membership = Membership(
             identity.node, identity.peers, startup.incarnation, timing, now, identity.process
         )
-        self.peering = Peering(identity, refusal_s=timing.dead_s, level=startup.level)
+        self.records = NodeRecords(identity.node, identity.peers, startup.incarnation, now)
+        self.peering = Peering(identity, startup.settings.running, startup.level, timing.dead_s, now)
         self.node_placement = NodePlacement(
             identity, startup.placement, damaged=startup.placement_damaged, random=startup.boot
         )
-        self.record_book = PeerRecords(identity.peers)
-        self.own_record = OwnRecord(identity.node, startup.incarnation, now)
-        self._publisher = Publisher(
-            identity, self.membership, self.node_placement, self.own_record, self.record_book
-        )
-        self._view = ClusterView(
-            identity=identity,
-            membership=self.membership,
-            peering=self.peering,
-            placement=self.node_placement,
-            own_record=self.own_record,
-            records=self.record_book,
-        )
+        self._view = ClusterView(self.membership, self.records, self.peering, self.node_placement)
+        self._publisher = Publisher(identity, self.membership, self.node_placement, self.records)
         self.settings = SettingsChange(identity.node, startup.settings, logs)
         self.admin_answers = AdminAnswers(self._view.cluster_state(()), wall_ms=startup.wall_ms, now=now)
         self.local_processes = LocalProcesses(
@@ -121,7 +111,6 @@ class GossipNode:
         self._workers = logs.workers
         self.positions: list[GroupPosition] = []
         self._placed: Place | None = None
-        self._search = PeerSearch(identity.peers, startup.settings.running, now)
         self.disk_problems: Sequence[str] = ()
         """A sentence for each problem of the write-ahead log."""
         self._effects: list[NodeEffect] = []
@@ -154,7 +143,7 @@ class GossipNode:
         is_admitted = self.peering.admits(peer, announced, now, published=published)
         if not is_admitted:
             if published:
-                self._search.heard(peer, now)
+                self.peering.search.heard(peer, now)
             if before != self.peering.standing(peer):
                 self._updates.changed(Urgency.AT_ONCE)
         return is_admitted
@@ -164,14 +153,14 @@ class GossipNode:
         accepted."""
         if not self.accepts(peer):
             return False
-        self._search.heard(peer, now)
+        self.peering.search.heard(peer, now)
         self.membership.on_partial_message(peer, now)
         return True
 
     def receive_published(self, peer: str, message: Any, now: float) -> list[NodeEffect]:
         """Handle a message from the PUB socket at the address of node `peer`."""
-        self._search.heard(peer, now)
-        self._view.refusing.discard(peer)
+        self.peering.search.heard(peer, now)
+        self.membership.note_refusing(peer, refuses=False)
         if not isinstance(message, Heartbeat):
             self._warn(
                 "peer.refused", node=peer, reason=f"{type(message).__name__} is not published to peers"
@@ -203,7 +192,9 @@ class GossipNode:
             case GetSettings():
                 self._effects.append(self.settings.answer(peer))
             case GetRecords():
-                self._effects += [SendPeer(peer, Records([record])) for record in self._known(message.nodes)]
+                self._effects += [
+                    SendPeer(peer, Records([record])) for record in self.records.select(message.nodes)
+                ]
             case _ if not self.peering.accepts(peer):
                 self._warn("peer.refused", node=peer, reason="none of its heartbeats has been accepted yet")
             case Records():
@@ -249,7 +240,7 @@ class GossipNode:
 
     def refuses_connections(self, peer: str) -> None:
         """Record that a node's host refuses connections to its gossip process."""
-        self._view.refusing.add(peer)
+        self.membership.note_refusing(peer, refuses=True)
 
     def accepts(self, peer: str) -> bool:
         """Whether the replicated logs accept messages of this peer; never while this node may not serve."""
@@ -275,13 +266,13 @@ class GossipNode:
         if heartbeat.suspicion_ms:
             self._logs.adopt_peer_timing(peer, heartbeat.heartbeat_ms, heartbeat.suspicion_ms)
         if heartbeat.failure:
-            self._view.failures[peer] = heartbeat.incarnation, heartbeat.failure
+            self.membership.note_failure(peer, heartbeat.incarnation, heartbeat.failure)
         if heartbeat.level > self.peering.level:
             self._activate_level(heartbeat.level)
         if heartbeat.wall_ms:
-            self._view.clocks.receive(peer, heartbeat.wall_ms, self._wall_ms())
+            self.membership.clocks.receive(peer, heartbeat.wall_ms, self._wall_ms())
         self._apply_membership(self.membership.receive(peer, heartbeat, now), now)
-        missing = self.record_book.to_request(peer, heartbeat.records, now)
+        missing = self.records.peers.to_request(peer, heartbeat.records, now)
         if missing:
             self._effects.append(SendPeer(peer, GetRecords(missing)))
         self._effects += self.settings.on_heartbeat(peer, heartbeat, now)
@@ -351,7 +342,7 @@ class GossipNode:
     def _receive_records(self, peer: str, message: Records) -> None:
         for record in message.records:
             try:
-                if self.record_book.receive(record):
+                if self.records.peers.receive(record):
                     self._updates.changed(Urgency.STATE)
             except ValueError as error:
                 self._warn("record.refused", node=peer, about=record.node[:40], reason=str(error))
@@ -373,10 +364,6 @@ class GossipNode:
         leaving, self._view.leaving = self._view.leaving, self.settings.tracker.leaving
         if is_changed or leaving != self._view.leaving:
             self._updates.changed(Urgency.AT_ONCE)
-
-    def _known(self, names: Iterable[str]) -> list[NodeRecord]:
-        known = {self.identity.node: self.own_record.record, **self.record_book.records}
-        return [known[name] for name in dict.fromkeys(names) if name in known]
 
     def _introduction(self) -> Introduction:
         own, placement = self.identity, self.node_placement.placement
@@ -411,13 +398,13 @@ class GossipNode:
 
     def _reconnect(self, now: float) -> None:
         cluster, known = self.admin_answers.cluster, self.settings.tracker.in_force
-        self._effects += self._search.update(cluster, known, self.membership.receives_from(now), now)
+        self._effects += self.peering.search.update(cluster, known, self.membership.receives_from(now), now)
 
     def _update_links(self, now: float) -> None:
         """Publish which nodes this one hears, and hand off the primaries that others cannot reach."""
         cluster, routes = self.admin_answers.cluster, self.admin_answers.routes.entries
         is_changed = self._view.links.update(cluster, now)
-        if is_changed or self.membership.receives_from(now) != self.own_record.record.receives_from:
+        if is_changed or self.membership.receives_from(now) != self.records.own.record.receives_from:
             self._updates.changed(Urgency.AT_ONCE)
         for group, target in self._view.links.moves(cluster, routes, now).items():
             refusal = self._logs.resign(group, target)
@@ -460,11 +447,11 @@ class GossipNode:
             self._place()
         self.local_processes.report_crashes(self.admin_answers.cluster.records.values(), now)
         self.admin_answers.update_alerts(now)
-        self._updates.end(Urgency.NUMBERS if self.own_record.deferred else Urgency.NONE)
+        self._updates.end(Urgency.NUMBERS if self.records.own.deferred else Urgency.NONE)
 
     def _update_record(self, refusal: str, now: float) -> None:
         """Update this node's record, and the routes that follow from all records."""
-        is_urgent = self.own_record.update(self._build_record(refusal, now), now)
+        is_urgent = self.records.own.update(self._build_record(refusal, now), now)
         if self.admin_answers.update(self._view.cluster_state(self.local_processes.reports.processes)):
             self._publish_routes(now)
         if is_urgent and self._publisher.may_send_early(now):
@@ -488,7 +475,8 @@ class GossipNode:
         """Update the alerts that only this node can raise. Returns whether they have changed."""
         reports = self.local_processes.reports
         alerts = [
-            *self._view.alerts(self._workers, reports, self.positions, self.disk_problems, now),
+            *self._view.alerts(),
+            *local_alerts(self.membership, self._workers, reports, self.positions, self.disk_problems, now),
             *self.settings.alerts(self.admin_answers.cluster),
         ]
         new, over = self.admin_answers.update_own_alerts(alerts, now)
@@ -549,7 +537,7 @@ class GossipNode:
 
     def check_invariants(self) -> None:
         self.membership.check_invariants()
-        self.record_book.check_invariants()
+        self.records.peers.check_invariants()
         self.local_processes.check_invariants()
         self._publisher.check_invariants()
         self._updates.check_invariants()

@@ -9,14 +9,14 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from connserver.cluster.messages import Heartbeat, RecordVersion, Routes
+from connserver.cluster.messages import Heartbeat, Routes
 from connserver.config.in_force import InForce
 from connserver.limits import FAILURE_CHARS, GOSSIP_URGENT_MS
 from connserver.protocol.records import replace
 from gossip.bootstrap import NodePlacement
 from gossip.effects import Publish
 from gossip.membership.membership import Membership
-from gossip.membership.node_records import OwnRecord, PeerRecords
+from gossip.membership.node_records import NodeRecords
 from gossip.peers.admission import NodeIdentity
 from gossip.routing.updates import RouteUpdates, published_by
 
@@ -33,14 +33,13 @@ class Publisher:
         identity: NodeIdentity,
         membership: Membership,
         placement: NodePlacement,
-        own_record: OwnRecord,
-        record_book: PeerRecords,
+        records: NodeRecords,
     ) -> None:
         self.leaving = False
         self.failure = ""
         """Why this process must exit, for the following heartbeats."""
         self._identity, self._membership, self._placement = identity, membership, placement
-        self._own_record, self._record_book = own_record, record_book
+        self._records = records
         self._updates = RouteUpdates()
         self._routes_at = self.heartbeat_at = float("-inf")
 
@@ -59,8 +58,7 @@ class Publisher:
 
     def heartbeat(self, now: float, wall_ms: int, level: int, settings: InForce) -> Publish:
         """The next heartbeat, with the Unix time `wall_ms` and the active feature level and settings."""
-        membership, record = self._membership, self._own_record.record
-        own = RecordVersion(self._identity.node, record.incarnation, record.version)
+        membership = self._membership
         self.heartbeat_at = now
         heartbeat = Heartbeat(
             cluster=self._identity.cluster,
@@ -73,7 +71,7 @@ class Publisher:
             settings_number=settings.number,
             placement=self._placement.digest,
             sightings=membership.sightings(),
-            records=[own, *self._record_book.versions()],
+            records=self._records.versions(),
             failure=self.failure[:FAILURE_CHARS],
             process=self._identity.process,
             wall_ms=wall_ms,

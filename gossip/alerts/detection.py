@@ -1,4 +1,4 @@
-"""Finds the alerts that follow from the cluster's state, and those about the workers of this node. No I/O."""
+"""Finds the alerts that follow from the cluster's state, which every node sees alike. No I/O."""
 
 from __future__ import annotations
 
@@ -9,7 +9,6 @@ from gossip.alerts.registry import AFTER_S, Alert
 from gossip.membership.cluster_state import LIVING, ClusterState
 from gossip.routing.partial_outages import misplaced
 from gossip.routing.table import STARTING, UNAVAILABLE, move_condition
-from gossip.workers.worker_processes import WorkerProcesses, worker_name
 
 BEHIND_ENTRIES = 1_000
 """A copy that lacks more committed entries than this is far behind."""
@@ -46,17 +45,6 @@ def cluster_alerts(cluster: ClusterState, routes: Sequence[RouteEntry]) -> list[
             )
             alerts.append(Alert("group-moving", f"group:{entry.group}", text))
     return alerts
-
-
-def worker_alerts(node: str, workers: WorkerProcesses) -> Iterable[Alert]:
-    """Alerts about the worker processes of this node."""
-    for group, worker in workers.waiting.items():
-        name, first = worker_name(node, group), workers.attached[group]
-        text = (
-            f"A second {name} process (pid {worker.pid}) is waiting because the first (pid {first.pid}) is "
-            "still running. It takes over when the first one exits."
-        )
-        yield Alert("process-waits", f"process:{name}", text)
 
 
 def _nodes(cluster: ClusterState) -> Iterable[Alert]:

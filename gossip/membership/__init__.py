@@ -1,10 +1,6 @@
-"""Which nodes are alive, where the groups are placed, and the routing table made from that.
+"""Which nodes are alive, and what each of them reports about itself.
 
-`membership` detects failed nodes; `node_records` replicates what each node reports about itself, and
-`cluster_state` combines both. `routing` computes the routing table from it, and `publisher` and
-`route_updates` send it. `bootstrap` and `placement` decide at the first start which nodes hold each group,
-and `moves` which group moves when the nodes change; `node_folder` stores where they are. `links` moves
-primaries away from nodes that cannot reach each other. `peer_links` connects the nodes, and `peering` decides
-which of them this one accepts, by what they say first (`announcement`). `duplicate_node` finds out whether
-another machine has the name of this node.
+`membership` is the failure detector, helped by `duplicate_node` and `clocks`. `node_records` spreads each
+node's record to the others, and `local_reports` collects what this node's gateways and supervisor contribute
+to its own. `cluster_state` combines the states and records of all nodes.
 """

@@ -21,13 +21,14 @@ those of van Renesse's gossip-style failure detector (1998).
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from enum import Enum
 
 from msgspec import Struct
 
 from connserver.cluster.messages import Heartbeat, Sighting
 from connserver.limits import GOSSIP_DEAD_MS, GOSSIP_HEARTBEAT_MS, GOSSIP_SUSPECT_MS, INCARNATION_LIMIT
+from gossip.membership.clocks import Clocks
 from gossip.membership.duplicate_node import DuplicateNodeDetector
 
 
@@ -108,6 +109,11 @@ class Membership:
         self.number = 0
         self.peers = {name: PeerNode(name, progress_at=now) for name in peers}
         self.duplicates = DuplicateNodeDetector(process, proof_s=timing.suspect_s, silent_s=timing.dead_s)
+        self.clocks = Clocks()
+        self._refusing: set[str] = set()
+        """Nodes whose host refuses connections: their gossip process has exited, but the network works."""
+        self._failures: dict[str, tuple[int, str]] = {}
+        """By node: the incarnation of a process that had to exit, and its reason."""
         self._timing = timing
         self._ticked_at = now
         self.late_s = 0.0
@@ -167,6 +173,17 @@ class Membership:
         peer = self.peers[sender]
         peer.progress_at = peer.received_at = now
 
+    def note_failure(self, sender: str, incarnation: int, reason: str) -> None:
+        """Record why a node's process has to exit."""
+        self._failures[sender] = incarnation, reason
+
+    def note_refusing(self, name: str, *, refuses: bool) -> None:
+        """Record whether a node's host refuses connections to its gossip process."""
+        if refuses:
+            self._refusing.add(name)
+        else:
+            self._refusing.discard(name)
+
     def tick(self, now: float) -> list[Outcome]:
         """Suspect silent nodes, and declare those dead that have been silent for longer."""
         timing = self._timing
@@ -192,6 +209,28 @@ class Membership:
     def incarnation_of(self, name: str) -> int:
         """The highest known incarnation of any node; 0 if no heartbeat of it is known."""
         return self.incarnation if name == self.node else self.peers[name].incarnation
+
+    def failures(self) -> dict[str, str]:
+        """Why gossip processes had to exit, for the nodes that have not started again since."""
+        return {
+            name: reason
+            for name, (incarnation, reason) in self._failures.items()
+            if incarnation == self.incarnation_of(name)
+        }
+
+    def is_isolated(self, local_nodes: Collection[str]) -> bool:
+        """Whether all other nodes have fallen silent, and nothing shows that their processes have exited.
+
+        `local_nodes` run on this host, so the network cannot explain their silence.
+        """
+        return len(self.peers) > 1 and all(
+            peer.state is NodeState.DEAD
+            and peer.incarnation
+            and peer.name not in self._refusing
+            and peer.name not in local_nodes
+            and self._failures.get(peer.name, (0, ""))[0] != peer.incarnation
+            for peer in self.peers.values()
+        )
 
     # --- details --------------------------------------------------------------------------------
 

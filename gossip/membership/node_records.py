@@ -85,7 +85,7 @@ class PeerRecords:
         self.records: dict[str, NodeRecord] = {}
 
     def versions(self) -> list[RecordVersion]:
-        """The versions of all records, for heartbeats."""
+        """The version of each record."""
         return [_version(record) for record in self.records.values()]
 
     def to_request(self, sender: str, versions: Iterable[RecordVersion], now: float) -> list[str]:
@@ -122,6 +122,26 @@ class PeerRecords:
         for name, record in self.records.items():
             assert name == record.node and name in self._peers
             assert not record_fault(record, self._peers)
+
+
+class NodeRecords:
+    """The records of all nodes: this node's `own`, and the newest known one of each of its `peers`."""
+
+    def __init__(self, node: str, peers: Iterable[str], incarnation: int, now: float) -> None:
+        self.own = OwnRecord(node, incarnation, now)
+        self.peers = PeerRecords(peers)
+
+    def by_node(self) -> dict[str, NodeRecord]:
+        return {**self.peers.records, self.own.record.node: self.own.record}
+
+    def select(self, names: Iterable[str]) -> list[NodeRecord]:
+        """The known records of these nodes, each once."""
+        records = self.by_node()
+        return [records[name] for name in dict.fromkeys(names) if name in records]
+
+    def versions(self) -> list[RecordVersion]:
+        """The versions of all records, this node's first, for heartbeats."""
+        return [_version(self.own.record), *self.peers.versions()]
 
 
 def _order(record: NodeRecord | RecordVersion) -> tuple[int, int]:

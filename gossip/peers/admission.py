@@ -14,12 +14,12 @@ process finds out.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from functools import cached_property
 from hashlib import blake2b
 from math import inf
 
-from connserver.cluster.feature_levels import KNOWN, Level
+from connserver.cluster.feature_levels import KNOWN
 from connserver.cluster.messages import Heartbeat, Introduction
 from connserver.config.schema import CLUSTER_SECTIONS
 from connserver.limits import FAILURE_CHARS, GOSSIP_ASK_MS, INCARNATION_LIMIT, RECORD_ROWS
@@ -27,6 +27,7 @@ from gossip.alerts.registry import Alert
 from gossip.membership.membership import Membership, NodeState
 from gossip.peers import handshake
 from gossip.peers.handshake import Announcement, address_of
+from gossip.peers.search import PeerSearch
 
 _STATES = frozenset(state.value for state in NodeState)
 _MAX_NUMBER = (1 << 63) - 1
@@ -86,23 +87,29 @@ class _Duplicate:
     last_at: float
 
 
-@dataclass(slots=True)
 class Peering:
-    """Accepted and refused peers, by the node whose address they use."""
+    """The accepted and refused peers, by the node whose address they use, and the `search` for silent ones.
 
-    identity: NodeIdentity
-    refusal_s: float
-    level: int = Level.FIRST
-    """The active feature level."""
-    placements: dict[str, str] = field(default_factory=dict)
-    """The placement digest in the last heartbeat of each accepted peer; "" if it has none."""
-    _accepted: set[str] = field(default_factory=set)
-    _refused: dict[str, _Refusal] = field(default_factory=dict)
-    _sections: dict[str, dict[str, str]] = field(default_factory=dict)
-    _asked_at: dict[str, float] = field(default_factory=dict)
-    _handshakes: dict[str, bytes] = field(default_factory=dict)
-    """The handshake of the process at each peer's address."""
-    _duplicates: dict[str, _Duplicate] = field(default_factory=dict)
+    A refusal expires after `refusal_s` of silence. `settings` are those that this process started with.
+    """
+
+    def __init__(
+        self, identity: NodeIdentity, settings: str, level: int, refusal_s: float, now: float
+    ) -> None:
+        self.identity = identity
+        self.refusal_s = refusal_s
+        self.level = level
+        """The active feature level."""
+        self.placements: dict[str, str] = {}
+        """The placement digest in the last heartbeat of each accepted peer; "" if it has none."""
+        self.search = PeerSearch(identity.peers, settings, now)
+        self._accepted: set[str] = set()
+        self._refused: dict[str, _Refusal] = {}
+        self._sections: dict[str, dict[str, str]] = {}
+        self._asked_at: dict[str, float] = {}
+        self._handshakes: dict[str, bytes] = {}
+        """The handshake of the process at each peer's address."""
+        self._duplicates: dict[str, _Duplicate] = {}
 
     def admits(self, peer: str, announced: bytes, now: float, *, published: bool) -> bool:
         """Whether to read a message at all, judging by its sender's handshake, `announced`.

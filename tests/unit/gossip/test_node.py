@@ -87,11 +87,11 @@ def test_roles_are_repeated_as_a_heartbeat_also_to_one_that_waits(mesh: Mesh) ->
 def test_an_idle_cluster_changes_nothing(mesh: Mesh) -> None:
     mesh.run(2.0)
     versions = [mesh.hosts[name].machine.admin_answers.routes.version for name in mesh.names]
-    records = mesh.hosts["n1"].machine.record_book.versions()
+    records = mesh.hosts["n1"].machine.records.peers.versions()
     written = [len(host.disk.records) for host in mesh.hosts.values()]
     mesh.run(30.0)
     assert [mesh.hosts[name].machine.admin_answers.routes.version for name in mesh.names] == versions
-    assert mesh.hosts["n1"].machine.record_book.versions() == records
+    assert mesh.hosts["n1"].machine.records.peers.versions() == records
     assert [len(host.disk.records) for host in mesh.hosts.values()] == written
 
 
@@ -302,7 +302,7 @@ def test_records_arrive_around_a_broken_link(mesh: Mesh) -> None:
     mesh.run(1.0)
     mesh.report("n2", b"worker:2:20002", 7, 7, storage="down")
     mesh.run(0.5)
-    rows = mesh.hosts["n1"].machine.record_book.records["n2"].workers
+    rows = mesh.hosts["n1"].machine.records.peers.records["n2"].workers
     assert [row.storage for row in rows if row.group == 2] == ["down"]
 
 

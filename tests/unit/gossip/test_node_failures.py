@@ -191,7 +191,7 @@ def test_direct_messages_of_a_refused_node_have_no_effect() -> None:
             for effect in host.machine.receive_direct("n3", message, mesh.now)
             if isinstance(effect, SendPeer)
         ]
-    assert host.machine.record_book.records["n2"].refusal == ""
+    assert host.machine.records.peers.records["n2"].refusal == ""
     assert not any(isinstance(row, AdminRequest) for row in mesh.got("n1", b"worker:0:100"))
 
 
@@ -276,7 +276,7 @@ def test_a_node_with_another_placement_serves_nothing_and_the_others_continue(me
     assert mesh.route("n1", 2).node in ("n1", "n2")
     assert (
         "its placement differs from that of n1, n2"
-        in mesh.hosts["n1"].machine.record_book.records["n3"].refusal
+        in mesh.hosts["n1"].machine.records.peers.records["n3"].refusal
     )
     assert any("n1 and n3 belong to different clusters" in text for text in mesh.alerts("n1"))
     assert any("Until then, n3 is not serving" in text for text in mesh.alerts("n1"))
@@ -296,7 +296,7 @@ def test_a_node_that_later_finds_another_placement_gives_no_grant(mesh: Mesh) ->
     mesh.run(0.3)
     mesh.start("n1", "n2")
     mesh.run(3.0)
-    assert "its placement differs" in mesh.hosts["n1"].machine.record_book.records["n3"].refusal
+    assert "its placement differs" in mesh.hosts["n1"].machine.records.peers.records["n3"].refusal
     assert not any(worker.grant for worker in mesh.hosts["n3"].workers.values())
     mesh.attach_all()
     mesh.run(3.0)

@@ -57,7 +57,7 @@ def test_an_old_machine_that_boots_again_changes_nothing(mesh: Mesh, digest: str
     assert [mesh.hosts[name].machine.membership.incarnation_of("n2") for name in mesh.names] == known
     assert any(TWO in text for text in mesh.alerts("n1")) and any(TWO in text for text in mesh.alerts("n3"))
     assert any(TOLD in text for text in mesh.alerts("old")) and mesh.states("old")["n2"] == "refused"
-    assert old.machine.own_record.record.refusal and not any(worker.grant for worker in old.workers.values())
+    assert old.machine.records.own.record.refusal and not any(worker.grant for worker in old.workers.values())
     mesh.kill("old")
     mesh.run(2.5)
     assert [mesh.alerts(name) for name in mesh.names] == [[], [], []]

@@ -80,14 +80,14 @@ def test_sightings_of_unknown_nodes_are_ignored(mesh: Mesh) -> None:
 def refusal(mesh: Mesh, **wrong: Any) -> str:
     """Why n1 refuses a record that n2 sends of itself with these fields."""
     host = mesh.hosts["n1"]
-    known = host.machine.record_book.records["n2"]
+    known = host.machine.records.peers.records["n2"]
     host.notes.clear()
     data = encode(Records([replace(known, **{"version": known.version + 1, **wrong})]))
     try:
         mesh.perform(host.name, host.machine.receive_direct("n2", decode(data), mesh.now))
     except WireError as error:
         return str(error)
-    assert host.machine.record_book.records["n2"] == known
+    assert host.machine.records.peers.records["n2"] == known
     return str(host.notes[-1].facts["reason"])
 
 
@@ -125,7 +125,7 @@ def test_impossible_records_are_refused(mesh: Mesh, wrong: dict[str, Any], words
     ],
 )
 def test_impossible_workers_are_refused(mesh: Mesh, wrong: dict[str, Any], words: str) -> None:
-    first, *others = mesh.hosts["n1"].machine.record_book.records["n2"].workers
+    first, *others = mesh.hosts["n1"].machine.records.peers.records["n2"].workers
     assert words in refusal(mesh, workers=[replace(first, **wrong), *others])
 
 
@@ -143,16 +143,16 @@ def test_impossible_positions_are_refused(mesh: Mesh, wrong: dict[str, Any], wor
 
 def test_groups_that_only_another_node_knows_break_nothing(mesh: Mesh) -> None:
     """A record can arrive before the one that says that a group was divided."""
-    first, *others = mesh.hosts["n1"].machine.record_book.records["n2"].workers
+    first, *others = mesh.hosts["n1"].machine.records.peers.records["n2"].workers
     unknown = {
         "workers": [replace(first, group=9, state="serving"), *others],
         "positions": [replace(POSITION, group=9, nodes=["n1", "n2", "n3"])],
         "crashes": [WorkerCrash(9, (1, 2, 3), 4)],
     }
-    before = mesh.hosts["n1"].machine.record_book.records["n2"]
+    before = mesh.hosts["n1"].machine.records.peers.records["n2"]
     record = replace(before, version=before.version + 1, **unknown)
     mesh.perform("n1", mesh.hosts["n1"].machine.receive_direct("n2", Records([record]), mesh.now))
-    assert mesh.hosts["n1"].machine.record_book.records["n2"] == record
+    assert mesh.hosts["n1"].machine.records.peers.records["n2"] == record
     assert mesh.route_states("n1") == ["ready"] * 4
     for command in ("status", "routes", "plugin.list"):
         assert mesh.result("n1", command) is not None
@@ -162,10 +162,10 @@ def test_groups_that_only_another_node_knows_break_nothing(mesh: Mesh) -> None:
 
 def test_an_older_record_changes_nothing(mesh: Mesh) -> None:
     host = mesh.hosts["n1"]
-    known = host.machine.record_book.records["n2"]
+    known = host.machine.records.peers.records["n2"]
     older = replace(known, version=known.version - 1, refusal="old")
     mesh.perform(host.name, host.machine.receive_direct("n2", Records([older]), mesh.now))
-    assert host.machine.record_book.records["n2"] is known
+    assert host.machine.records.peers.records["n2"] is known
 
 
 def test_misplaced_messages_are_logged(mesh: Mesh) -> None:

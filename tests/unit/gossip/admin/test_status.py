@@ -186,9 +186,9 @@ def test_a_silent_gateway_is_removed(mesh: Mesh) -> None:
 def test_numbers_reach_the_other_nodes_within_two_seconds(mesh: Mesh) -> None:
     mesh.report("n2", b"worker:1:20001", 21, 17)
     mesh.report("n2", b"worker:1:20001", 22, 18)
-    version = mesh.hosts["n1"].machine.record_book.records["n2"].version
+    version = mesh.hosts["n1"].machine.records.peers.records["n2"].version
     mesh.run(2.2)
-    record = mesh.hosts["n1"].machine.record_book.records["n2"]
+    record = mesh.hosts["n1"].machine.records.peers.records["n2"]
     assert [row.commit for row in record.workers if row.group == 1] == [22]
     assert record.version - version <= 2
     assert mesh.result("n1", "status")["groups"][1]["commit"] == 22

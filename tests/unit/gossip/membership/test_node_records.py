@@ -94,7 +94,7 @@ def test_deferred_numbers_are_published_without_another_report() -> None:
     mesh.now += 0.2
     mesh.crash_worker("n3", 30000)  # another node's change settles this one before its second is over
     mesh.run(2.5)
-    rows = mesh.hosts["n1"].machine.record_book.records["n2"].workers
+    rows = mesh.hosts["n1"].machine.records.peers.records["n2"].workers
     assert [row.commit for row in rows if row.group == 1] == [99]
 
 

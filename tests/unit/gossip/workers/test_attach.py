@@ -262,7 +262,7 @@ def test_positions_of_all_replicas_are_in_every_nodes_record(mesh: Mesh) -> None
     mesh.submit("n2", 1, b"a", b"b")
     mesh.run(2.0)
     for name in ("n2", "n3"):
-        rows = {row.group: row for row in mesh.hosts["n1"].machine.record_book.records[name].positions}
+        rows = {row.group: row for row in mesh.hosts["n1"].machine.records.peers.records[name].positions}
         assert sorted(rows) == [0, 1, 2, 3]
         row = rows[1]
         assert (row.era, row.view, row.status, row.head, row.commit) == (1, 0, "normal", 2, 2)
@@ -271,7 +271,7 @@ def test_positions_of_all_replicas_are_in_every_nodes_record(mesh: Mesh) -> None
 
 def test_whether_a_worker_is_ready_is_published_at_once(mesh: Mesh) -> None:
     def ready() -> bool:
-        return mesh.hosts["n3"].machine.own_record.record.positions[1].ready
+        return mesh.hosts["n3"].machine.records.own.record.positions[1].ready
 
     mesh.crash_worker("n3", 30001)
     mesh.run(0.13)
@@ -301,7 +301,7 @@ def test_a_view_that_has_not_begun_changes_no_route(mesh: Mesh) -> None:
     mesh.cuts = {(name, other) for name in mesh.names for other in mesh.names}
     mesh.hosts["n3"].log.host.replicas[GroupId(1)].leave_for(4)
     mesh.run(0.15)
-    row = mesh.hosts["n3"].machine.own_record.record.positions[1]
+    row = mesh.hosts["n3"].machine.records.own.record.positions[1]
     assert (row.status, row.view) == ("view_change", 0)
     assert mesh.route("n3", 1).view == 0
 
@@ -314,12 +314,12 @@ def test_a_replica_on_a_lost_disk_is_shown_as_recovering(mesh: Mesh) -> None:
     mesh.cuts = {("n2", "n1"), ("n1", "n2")}
     mesh.start("n2")
     mesh.run(1.0)
-    row = mesh.hosts["n3"].machine.record_book.records["n2"].positions[1]
+    row = mesh.hosts["n3"].machine.records.peers.records["n2"].positions[1]
     assert row.status == "recovering" and not row.ready, "it needs both of the others"
     assert mesh.route("n3", 1).state == "ready"
     mesh.cuts = set()
     mesh.run(1.0)
-    row = mesh.hosts["n3"].machine.record_book.records["n2"].positions[1]
+    row = mesh.hosts["n3"].machine.records.peers.records["n2"].positions[1]
     assert row.status == "normal" and mesh.payloads("n2", 1) == [b"a", b"b"]
 
 

@@ -1,0 +1,87 @@
+"""Finds the alerts that only this node can observe: about its host, its processes and its logs. No I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+
+from connserver.cluster.messages import GroupPosition
+from connserver.runtime.free_space import DISK_FULL
+from gossip.alerts.registry import Alert
+from gossip.membership.clocks import MAX_SKEW_MS
+from gossip.membership.local_reports import LocalReports
+from gossip.membership.membership import Membership
+from gossip.workers.worker_processes import WorkerProcesses, worker_name
+
+
+def local_alerts(
+    membership: Membership,
+    workers: WorkerProcesses,
+    reports: LocalReports,
+    positions: Sequence[GroupPosition],
+    disk_problems: Sequence[str],
+    now: float,
+) -> Iterable[Alert]:
+    """`disk_problems` has a sentence for each problem of the write-ahead log."""
+    node = membership.node
+    yield from _workers(node, workers)
+    yield from _host(node, reports, disk_problems, now)
+    yield from _clocks(membership, now)
+    yield from _gateways(node, reports)
+    yield from _logs(node, positions, disk_problems)
+
+
+def _workers(node: str, workers: WorkerProcesses) -> Iterable[Alert]:
+    for group, worker in workers.waiting.items():
+        name, first = worker_name(node, group), workers.attached[group]
+        text = (
+            f"A second {name} process (pid {worker.pid}) is waiting because the first (pid {first.pid}) is "
+            "still running. It takes over when the first one exits."
+        )
+        yield Alert("process-waits", f"process:{name}", text)
+
+
+def _host(node: str, reports: LocalReports, disk_problems: Sequence[str], now: float) -> Iterable[Alert]:
+    if reports.supervisor_silent(now):
+        text = f"The supervisor of node {node} is not responding, so crashed processes are not restarted."
+        yield Alert("node-unsupervised", f"node:{node}", f"{text} Start it again with `cs-cluster up`.")
+    if reports.low_disk and not any(text.startswith(DISK_FULL) for text in disk_problems):
+        yield Alert("disk-low", f"node:{reports.host_node}", reports.low_disk)
+    if reports.low_memory:
+        yield Alert("memory-low", f"node:{reports.host_node}", reports.low_memory)
+
+
+def _clocks(membership: Membership, now: float) -> Iterable[Alert]:
+    for name in membership.clocks.wrong(membership.node, membership.receives_from(now)):
+        text = (
+            f"The clock of node {name} differs by more than {MAX_SKEW_MS // 1000} s from those of the "
+            "other nodes. Token and certificate validation depend on it; synchronise it with chrony "
+            "or systemd-timesyncd."
+        )
+        yield Alert("clock-off", f"node:{name}", text)
+
+
+def _gateways(node: str, reports: LocalReports) -> Iterable[Alert]:
+    for gateway in reports.hung_gateways():
+        text = (
+            f"Gateway {gateway.name} on {node} is running but unresponsive (hung or suspended). Run "
+            f"`kill -9 {gateway.pid}` on its host, and the supervisor will restart it. Its clients "
+            "resume on other gateways."
+        )
+        yield Alert("gateway-silent", f"process:{gateway.name}", text)
+    for gateway in reports.gateways():
+        if gateway.problem:
+            text = (
+                f"Gateway {gateway.name} is refusing clients, which connect to other gateways instead: "
+                f"{gateway.problem}."
+            )
+            yield Alert("gateway-refuses", f"process:{gateway.name}", text)
+        for text in gateway.advice:
+            yield Alert("clients-refused", "clients", text)
+
+
+def _logs(node: str, positions: Sequence[GroupPosition], disk_problems: Sequence[str]) -> Iterable[Alert]:
+    for text in disk_problems:
+        yield Alert("node-log", f"node:{node}", f"Write-ahead log of node {node}: {text}.")
+    for row in positions:
+        if row.problem:
+            yield Alert("group-log", f"group:{row.group}", f"{row.problem} (on {node})")
