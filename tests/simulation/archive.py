@@ -1,4 +1,4 @@
-"""A model of PostgreSQL as the archive: the shipped fencing order, and nothing else."""
+"""A model of the PostgreSQL archive that implements only its fencing."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ Objects = dict[str, Any]
 
 @dataclass(slots=True)
 class Row:
-    """A group in the archive."""
+    """A group's row in the archive."""
 
     era: int = 1
     view: int = 0
@@ -24,7 +24,7 @@ class Row:
 
 
 class Archive:
-    """PostgreSQL: one transaction at a time, the fencing UPDATE first."""
+    """Runs one transaction at a time, starting with the fencing UPDATE."""
 
     def __init__(self, world: World) -> None:
         self._world = world
@@ -44,11 +44,11 @@ class Archive:
 
     @staticmethod
     def fence(row: Row, era: int, view: int, op: int) -> bool:
-        """The WHERE clause."""
+        """Evaluate the WHERE clause of the fencing UPDATE."""
         return row.era == era and row.view <= view and row.archived_op <= op
 
     def raise_era(self, group: GroupId, era: int) -> None:
-        """Follow a log whose era has come to be: from now on nothing of an older one gets in."""
+        """Adopt the new era of a log, and reject writes from older eras from now on."""
         row = self.rows[group]
         if not self.down and era > row.era:
             row.era, row.view = era, 0

@@ -1,4 +1,4 @@
-"""Seeds and the worlds they are run in: that of the core, an upgrade of it, or the whole cluster."""
+"""Runs batches of seeds in three kinds of world: the replication core, an upgrade, and the whole cluster."""
 
 from __future__ import annotations
 
@@ -16,18 +16,18 @@ from tests.support.source_tree import ROOT
 
 CORE, WHOLE, BOTH, UPGRADE = "core", "whole", "both", "upgrade"
 EVERY = 3
-"""With both, one seed in so many is of the whole cluster: those cost five times as much."""
+"""In a mixed batch, every nth seed runs the whole cluster, which costs five times as much as the core."""
 
 
 def world_of(seed: int, worlds: str) -> str:
-    """The kind of world in which a seed is run."""
+    """Return the kind of world in which a seed runs."""
     if worlds != BOTH:
         return worlds
     return WHOLE if seed % EVERY == 0 else CORE
 
 
 def run(seed: int, worlds: str, trace: bool = False) -> Outcome:
-    """Run one seed; never raises for what the cluster does."""
+    """Run one seed. Failures of the cluster are returned, not raised."""
     kind = world_of(seed, worlds)
     if kind == WHOLE:
         return whole.run(seed, trace)
@@ -35,13 +35,13 @@ def run(seed: int, worlds: str, trace: bool = False) -> Outcome:
 
 
 def replay(seed: int, worlds: str, mutation: str | None = None) -> str:
-    """What to type to run this seed again, in the same kind of world and event by event."""
+    """Return the command that replays this seed and prints its trace."""
     command = f"scripts/simulate --replay {seed} --worlds {world_of(seed, worlds)} --trace"
     return f"{command} --mutation {mutation}" if mutation else command
 
 
 def missing(coverage: Counter[str], worlds: str) -> list[str]:
-    """What a batch should have reached and did not."""
+    """Return the coverage counters that a batch should have reached but did not."""
     minima = {
         **(runner.MINIMA if worlds in (CORE, BOTH) else {}),
         **(whole.MINIMA if worlds in (WHOLE, BOTH) else {}),
@@ -53,10 +53,11 @@ def missing(coverage: Counter[str], worlds: str) -> list[str]:
 def check_seeds(
     worlds: str, run_one: Callable[[int], Outcome], least: int, most: int, reached: Counter[str]
 ) -> int:
-    """Run seeds from 1 on, `least` of them, and more where something in MINIMA was not reached by then.
+    """Run at least `min_seeds` seeds, and more until all of MINIMA is covered. Return the number of answered
+    requests.
 
-    AssertionError if one fails, or if `most` have not reached everything that was not `reached` before.
-    The number of requests answered.
+    Raise AssertionError if a seed fails, or if `max_seeds` seeds and `reached` together leave something
+    uncovered.
     """
     coverage, answered = reached.copy(), 0
     for seed in range(1, most + 1):
@@ -70,7 +71,7 @@ def check_seeds(
 
 
 def worlds_of(mutation: str) -> str:
-    """The kind of world in which a bug shows."""
+    """Return the kind of world in which a bug is detected."""
     return mutations.MUTATIONS[mutation].worlds
 
 

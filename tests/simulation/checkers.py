@@ -1,4 +1,4 @@
-"""Checks from outside, which know nothing about how the core decides."""
+"""Black-box checks of the protocol's guarantees, independent of how the replication core works."""
 
 from __future__ import annotations
 
@@ -41,14 +41,14 @@ class Finished:
 
 @dataclass(frozen=True, slots=True)
 class NewEra:
-    """An era that `recover` began. Of the eras before it, entries up to `kept` are part of it."""
+    """An era that `recover` began. It inherits the entries of earlier eras up to op `kept`."""
 
     era: int
     kept: int
 
 
 def has_on_disk(node: Node, group: GroupId, op: int, said: tuple[int, int, bytes]) -> bool:
-    """Whether the log on this node's disk has this entry, or has dropped it as archived."""
+    """Return whether the log on a node's disk contains this entry, or has truncated it as archived."""
     stored = restore([(1, node.disk.data)]).node.groups.get(group) if node.disk.data else None
     if stored is None or op <= stored.base:
         return stored is not None and stored.base > 0
@@ -57,7 +57,7 @@ def has_on_disk(node: Node, group: GroupId, op: int, said: tuple[int, int, bytes
 
 
 class Checkers:
-    """Records what happens; raises Violation at once if possible, otherwise at the end."""
+    """Records the history, and raises Violation as soon as one is detectable."""
 
     def __init__(self, world: World) -> None:
         self._world = world
@@ -75,7 +75,7 @@ class Checkers:
     # --- while it runs ---
 
     def after_turn(self, node: Node) -> None:
-        """Committed prefixes are equal."""
+        """Check that the committed prefixes of all replicas are equal."""
         assert node.set is not None
         for group, replica in node.set.replicas.items():
             if replica.era < self.eras[group][-1].era:
@@ -99,13 +99,13 @@ class Checkers:
             self._commit_views[group] = max(known, (replica.era, replica.view))
 
     def committing_primary(self, group: GroupId, era: int, view: int, node: str) -> None:
-        """At most one node commits per (era, view)."""
+        """Check that at most one node commits in each (era, view)."""
         known = self._primaries.setdefault((group, era, view), node)
         if known != node:
             self.violation(f"g{group} view {view}: both {known} and {node} commit")
 
     def granted(self, group: GroupId, node: str, role: Role, applied: int) -> None:
-        """A new primary has applied all committed entries, so that nothing runs twice."""
+        """Check that a new primary has applied all committed entries, so that nothing runs twice."""
         most = max(self.truth[group], default=0)
         if applied < most and self._commit_views[group] <= (role.era, role.view):  # else the Role is outdated
             self.violation(
@@ -113,7 +113,7 @@ class Checkers:
             )
 
     def state_at(self, group: GroupId, op: int) -> dict[str, Any]:
-        """The objects after the first `op` committed entries."""
+        """Return the objects after the first `op` committed entries."""
         states, truth = self._states[group], self.truth[group]
         while len(states) <= op:
             entry = truth.get(len(states))
@@ -124,15 +124,15 @@ class Checkers:
         return states[op]
 
     def archived(self, group: GroupId, op: int, objects: dict[str, Any]) -> None:
-        """The archive equals the committed state."""
+        """Check that the archive equals the committed state."""
         if self.state_at(group, op) != objects:
             self.violation(f"g{group}: the archive at op {op} is not the committed state")
 
     def era_begun(self, group: GroupId, era: int, log: ReplicaLog, archived_op: int) -> int:
-        """An era has begun: committed entries that are not in its log are dropped. Returns their number.
+        """Drop the committed entries that the log of a new era lacks, and return their number.
 
-        Archived entries must be kept. (An uncommitted entry of the log may become part of the era; its
-        client is still waiting.)
+        Archived entries must survive. An uncommitted entry may become part of the era, since its client is
+        still waiting.
         """
         truth = self.truth[group]
         most = kept = max(truth, default=0)
@@ -150,11 +150,11 @@ class Checkers:
         return most - kept
 
     def given_up(self, item: Finished) -> bool:
-        """Whether what the client saw was dropped with an era."""
+        """Return whether a new era has dropped the result that the client saw."""
         return any(item.era < begun.era and item.op > begun.kept for begun in self.eras[item.group])
 
     def check_copies(self) -> None:
-        """While three nodes hold a group, each of the last committed entries is on two disks."""
+        """Check that each recently committed entry is on two disks, while the group has three replicas."""
         world = self._world
         if world.operated or any(node.lost_disk for node in world.nodes.values()):
             return
@@ -171,7 +171,7 @@ class Checkers:
     # --- at the end ---
 
     def check_history(self) -> None:
-        """Every acknowledged request ran once, at its op; reads are correct; real-time order holds."""
+        """Check that each acknowledged request ran once at its op, and that the history is linearizable."""
         for group in self._world.placements:
             places = self._request_places(group)
             items = [item for item in self.finished if item.group == group and not self.given_up(item)]
@@ -210,7 +210,7 @@ class Checkers:
                 self.violation(f"{item}: began after a reply that showed op {highest}")
 
     def check_converged(self) -> None:
-        """After healing all replicas are NORMAL, equal, and fully committed, on the nodes that are wanted."""
+        """Check that after healing the target nodes have equal, fully committed, NORMAL replicas."""
         for group, wanted in self._world.placements.items():
             logs = []
             for node in self._world.nodes.values():
@@ -243,7 +243,7 @@ class Checkers:
                 self.violation(f"{node.name} g{group}: worker at {worker.applied} differs from op {op}")
 
     def check_finished(self, clients: list[Client]) -> None:
-        """Every client has all its replies."""
+        """Check that every client has received all its replies."""
         for client in clients:
             if not client.done:
                 self.violation(f"{client.session} still waits for {sorted(client.waiting)}")

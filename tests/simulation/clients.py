@@ -1,4 +1,4 @@
-"""Clients that number their requests and send them again until they are answered."""
+"""Clients that number their requests and retry them until they are answered."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ KEYS = 4
 
 
 class Client:
-    """One session: some requests, up to three in flight."""
+    """A session with a fixed number of requests, up to three of them in flight."""
 
     def __init__(self, world: World, name: str, group: GroupId, requests: int) -> None:
         self.world, self.session, self.group = world, name, group
@@ -28,7 +28,7 @@ class Client:
 
     @property
     def done(self) -> bool:
-        """All requests are answered."""
+        """Whether all requests have been answered."""
         return not self.left and not self.waiting
 
     def _next(self) -> None:

@@ -1,7 +1,7 @@
-"""Directed traces: each leads the cluster into the one situation in which a bug of the mutation table shows.
+"""Directed traces, each of which steers the cluster into the situation that exposes one known bug.
 
-Random seeds rarely find these. Each function uses a `Stage` and asserts; with the bug put back it, or an
-invariant of the core, must fail. They are also the regression tests of the safety rules in
+Random seeds rarely reach these situations. Each function drives a `Stage`; with the bug injected, one of its
+assertions or an invariant of the core must fail. They are also the regression tests of the safety rules in
 `gossip.consensus`.
 """
 
@@ -14,7 +14,7 @@ from tests.simulation.stage import Stage, before
 
 
 def formed(*working: str) -> Stage:
-    """A group in view 0 under n1, with workers on the named nodes."""
+    """Return a group in view 0 with primary n1, and with workers on the named nodes."""
     stage = Stage()
     stage.form()
     for name in working or ("n1",):
@@ -168,7 +168,7 @@ def a_late_install_begins_no_view() -> None:
 
 
 def damage_is_not_taken_for_absence() -> None:
-    """Rule 10: n2 lost an entry that it acknowledged, so it must not vote as if it had never had it."""
+    """Rule 10: n2 lost an entry that it acknowledged, so it must not vote as if it never had the entry."""
     stage = formed()
     stage.isolate("n3")
     stage.submit("n1", "aaaa")

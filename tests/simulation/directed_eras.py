@@ -110,7 +110,7 @@ def an_era_is_opened_once() -> None:
 
 
 def an_era_that_was_begun_is_remembered() -> None:
-    """All that is left of era 2 is an empty disk that knows of it: this is not a first start."""
+    """Only an empty disk that knows of era 2 is left, which must not be mistaken for a bootstrap."""
     stage = formed()
     for name in NAMES:
         stage.isolate(name)
@@ -281,7 +281,9 @@ def one_node_waits_for_its_disk() -> None:
 
 
 def an_unfinished_upgrade_tells_no_config() -> None:
-    """While an earlier release may run, a late question of the era before gets an answer that it can read."""
+    """While an earlier release may be running, a late request from the previous era gets a reply that it can
+    read.
+    """
     stage = two_disks_lost()
     question = GetView(GROUP, 1, 0, stage.replica("n1").log.outline(0))
     assert stage.begin_era("n1") == ""

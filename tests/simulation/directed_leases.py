@@ -32,7 +32,7 @@ def leased() -> Stage:
 
 
 def until_a_heartbeat(stage: Stage) -> None:
-    """Run until n1 has just sent one, and has its answers: the lease is as long as it can be."""
+    """Run until n1 has the replies to a heartbeat that it has just sent, when its lease is longest."""
     while stage.sets["n1"].due - stage.now < 0.055:
         stage.run(LEASED.tick_ms)
 
@@ -61,7 +61,7 @@ def wait_for_a_successor(stage: Stage) -> str:
 
 
 def taken_for_dead(stage: Stage) -> None:
-    """n2 and n3 find that n1 refuses connections; it lives, and receives nothing."""
+    """Make n2 and n3 find that n1 refuses connections, although it is alive and merely receives nothing."""
     stage.isolate("n1")
     for name in ("n2", "n3"):
         stage.sets[name].peer_down("n1", stage.now)
@@ -69,7 +69,7 @@ def taken_for_dead(stage: Stage) -> None:
 
 
 def answers_wait_for_the_promises() -> None:
-    """The next worker executes at once, but is told of no commit before they are over."""
+    """The next worker executes immediately, but learns of no commit until the lease promises expire."""
     stage = leased()
     taken_for_dead(stage)
     began = stage.now
@@ -81,7 +81,7 @@ def answers_wait_for_the_promises() -> None:
 
 
 def the_promises_of_others_count() -> None:
-    """n2 has promised nothing for long, but n3, with which it forms the next view, has."""
+    """The promise of n2 has long expired, but not that of n3, with which it forms the next view."""
     stage = leased()
     stage.cut("n1", "n2")
     stage.run(round(PROMISE_S * 1000) + 10)
@@ -123,7 +123,7 @@ def an_earlier_promise_outlives_a_handoff() -> None:
 
 
 def a_repeated_acknowledgement_is_a_promise() -> None:
-    """Also one that `idle_bundles` sends without asking the replica."""
+    """This includes acknowledgements that are repeated without involving the replica."""
     stage = leased()
     stage.run(1_000)
     assert stage.sets["n2"].counters["quiet_bundles"] > 10
@@ -144,7 +144,7 @@ def nodes_that_rely_on_no_lease_promise_too() -> None:
 
 
 def a_restarted_replica_keeps_its_promise() -> None:
-    """It has forgotten it, so it joins nothing for as long as one can last."""
+    """The replica has forgotten its promise, so it joins no view for the longest duration of one."""
     stage = leased()
     stage.isolate("n1")
     for name in ("n2", "n3"):
@@ -169,7 +169,7 @@ def a_handoff_ends_the_lease() -> None:
 
 
 def a_lease_begins_when_the_heartbeat_was_sent() -> None:
-    """Not when its answer arrives: the promise in it may be over by then."""
+    """By the time the reply arrives, the promise in it may have expired."""
     stage = leased()
     stage.hold("n2", "n1")
     stage.hold("n3", "n1")
@@ -230,12 +230,12 @@ def write_at_another(stop: Callable[[World, Node], None]) -> None:
 
 
 def ask(node: Node, kind: str, told: list[Reply]) -> None:
-    """A client's request."""
+    """Send a client's request."""
     node.workers[GroupId(0)].request(Request(f"s{kind}{len(told)}{node.name}", 1, kind, "k"), told.append)
 
 
 def a_stopped_worker_looks_at_the_clock_when_it_has_executed() -> None:
-    """It was stopped between two turns, with a lease that was good before."""
+    """The worker is paused between two turns, while its lease expires."""
     write_at_another(lambda world, node: world.pause(node, 1.0))
 
 

@@ -43,7 +43,7 @@ def attach_all(stage: Stage) -> None:
 
 
 def draining(stage: Stage, *wanted: str) -> str:
-    """Up to the moment when the primary waits only for its worker to drain; returns the primary."""
+    """Run until the primary is waiting only for its worker to drain, and return the primary."""
     stage.want(*wanted)
     for _ in range(MAX_STEPS):
         name = stage.primary
@@ -61,7 +61,7 @@ def drained(stage: Stage, name: str) -> None:
 
 
 def moved(stage: Stage, *wanted: str) -> None:
-    """The whole change."""
+    """Run a complete reconfiguration."""
     drained(stage, draining(stage, *wanted))
     stage.run(400)
     attach_all(stage)
@@ -101,7 +101,7 @@ def a_group_moves_and_goes_on() -> None:
 
 
 def another_wish_calls_a_change_off() -> None:
-    """Before the reconfiguration entry; the worker goes on at once."""
+    """The target changes before the reconfiguration entry, and the worker resumes immediately."""
     stage = serving()
     name = draining(stage, "n1", "n2", "n4")
     stage.want(*HELD)
@@ -228,7 +228,7 @@ def reconfig_entry_for_n4(held: tuple[str, ...]) -> Stage:
 
 
 def want_elsewhere(stage: Stage, name: str, *wanted: str) -> None:
-    """One node learns of another wish before the others."""
+    """Tell one node a new target configuration before the others."""
     stage.sets[name].set_target_config(GROUP, wanted, stage.now)
     stage._perform(name)
 
@@ -271,7 +271,7 @@ def a_config_and_its_log_arrive_together() -> None:
 
 
 def moved_without(stage: Stage, away: str, *wanted: str) -> None:
-    """The change, while one of the wanted nodes is away."""
+    """Run a reconfiguration while one of the target nodes is down."""
     drained(stage, draining(stage, *wanted))
     stage.run(400)
     attach_all(stage)
@@ -397,7 +397,9 @@ def a_released_node_keeps_its_log_until_the_next_config_has_begun() -> None:
 
 
 def a_learner_keeps_what_a_reconfig_entry_counts_on() -> None:
-    """n1 has closed the configuration, because n4 has the log, too. n4 first hears that it is not wanted."""
+    """n1 has appended the reconfiguration entry, relying on the log of n4, which first learns that it is no
+    longer a target.
+    """
     for held, restarts in product((("n1",), HELD), (False, True)):
         stage = reconfig_entry_for_n4(held)
         stage.hold("n1", "n4")
@@ -526,7 +528,7 @@ def a_reconfigured_log_restores_no_disk() -> None:
 
 
 def who_lost_its_disk_recovers_in_the_next_config() -> None:
-    """n4 was in it, and may have promised something there."""
+    """n4 was a member of the next configuration, and may have made a promise there."""
     stage = serving()
     moved(stage, "n1", "n2", "n4")
     stage.submit(stage.primary, "b")
@@ -668,7 +670,7 @@ def a_lost_era_leaves_no_replica() -> None:
 
 
 def a_group_goes_on_where_it_is_wanted() -> None:
-    """It moved from n1 to n2, and both are lost. n3 was to be next, and has only the log of before."""
+    """The group moved from n1 to n2, and both are lost. The next target, n3, has only an older log."""
     stage = serving(("n1", "n2", "n3"), ("n1",))
     stage.isolate("n3")
     drained(stage, draining(stage, "n2"))

@@ -127,7 +127,7 @@ def a_join_from_before_the_wipe_is_dropped() -> None:
 
 
 def a_join_of_an_unrecorded_generation_is_dropped() -> None:
-    """The same for a generation that no peer had recorded: recorded + 1 would be equal to it."""
+    """Rule 8, for a generation that no peer has recorded, which recorded + 1 would therefore equal."""
     _join_from_before_the_wipe(unrecorded=True)
 
 
@@ -179,7 +179,7 @@ def an_empty_disk_is_not_a_first_start() -> None:
 
 
 def logs_at_rest_survive_a_power_failure_of_all() -> None:
-    """They were marked complete, so they are trusted, and no operator is needed."""
+    """Logs that were marked complete are trusted, so no operator is needed."""
     stage = formed()
     stage.submit("n1", "a")
     stage.run(600)

@@ -84,7 +84,7 @@ def reads_wait_for_what_they_saw() -> None:
 
 
 def an_archive_of_a_later_era_takes_nothing_of_an_older() -> None:
-    """Rule of `recover`: the archive's era is raised first."""
+    """`recover` raises the archive's era first."""
     world = steady_world()
     assert world.archive.fence(world.archive.rows[GROUP], 1, 1, 1)
     world.archive.raise_era(GROUP, 2)

@@ -1,6 +1,6 @@
-"""What notices each known bug most quickly: a directed trace, or a seed.
+"""The directed trace or seed that detects each known bug fastest.
 
-Tests try it first and everything else after it, so an outdated row costs time and hides nothing.
+Tests try it first and then all others, so an outdated entry costs time but hides nothing.
 """
 
 from __future__ import annotations

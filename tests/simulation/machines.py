@@ -1,4 +1,4 @@
-"""Parts of the simulated world: nodes, their disks, and the faults."""
+"""The hardware of the simulated world: nodes, their disks, and fault probabilities."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ class Faults:
 
 
 class Disk:
-    """The bytes of one node's log, and the writes that are not done yet."""
+    """The bytes of one node's log, and its pending writes."""
 
     def __init__(self) -> None:
         self.data = b""
@@ -52,9 +52,9 @@ class Disk:
         return b"".join(parts)
 
     def crash(self, random: Random, power: bool) -> bool:
-        """The process is killed: a part of the unfinished writes is on disk. True if a record was torn.
+        """Kill the process, keeping only part of the pending writes. Return whether a record was torn.
 
-        With `power` the machine goes down, too, and everything that was not synced is lost.
+        With `power`, the machine fails too, and everything that was not synced is lost.
         """
         torn = False
         if power:
@@ -72,7 +72,7 @@ class Disk:
 
 @dataclass(slots=True)
 class Node:
-    """One machine: a gossip process (or none), its disk, its clock, and workers by group."""
+    """A machine with a disk, a clock, one worker per group, and a gossip process unless that is down."""
 
     name: str
     rate: float
@@ -83,11 +83,11 @@ class Node:
     paused_until: float = 0.0
     stalled_until: float = 0.0
     slept: float = 0.0
-    """By how much its steady clock is behind that of its boot."""
+    """How far its monotonic clock lags behind its boot clock, because of suspends."""
     leases: dict[GroupId, Lease] = field(default_factory=dict)
-    """In the memory that its workers share with its gossip process."""
+    """The read leases in the memory that the workers share with the gossip process."""
     tick_at: float = inf
-    """When the timer of its gossip process ends, on its own clock."""
+    """When the timer of the gossip process expires, by the node's clock."""
     inbox: list[Callable[[], None]] = field(default_factory=list)
     workers: dict[GroupId, Worker] = field(default_factory=dict)
     statuses: dict[GroupId, Status] = field(default_factory=dict)
@@ -96,7 +96,7 @@ class Node:
 
 
 def read_by(receiver: str, sender: str, generation: int, effect: Publish | SendTo) -> Bundle:
-    """What a node reads of a message to it or to all."""
+    """Return what a node reads from a message that is addressed to it or broadcast."""
     if isinstance(effect, SendTo):
         return Bundle(sender, generation, (), 0, effect.messages, effect.answered)
     for ack in effect.acks:
@@ -106,13 +106,13 @@ def read_by(receiver: str, sender: str, generation: int, effect: Publish | SendT
 
 
 def receive(replicas: ReplicaHost, bundle: Bundle, now: float) -> None:
-    """A bundle arrives."""
+    """Deliver a bundle to a node's replicas."""
     sender, generation, messages, beat, own, answered = bundle
     replicas.receive(sender, generation, messages, now, beat, own, answered)
 
 
 def describe(message: ReplicaMessage) -> str:
-    """A message in the trace."""
+    """Format a message for the trace."""
     name = type(message).__name__
     detail = ""
     match name:

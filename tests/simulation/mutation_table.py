@@ -1,7 +1,7 @@
-"""The table of known bugs: a description of each, and the patch that puts it back.
+"""The table of known bugs for mutation testing: each has a description and a patch that injects it.
 
-An entry replaces one decision of the core (or of a model beside it) by a mistake. The files `mutations_of_*`
-contain the entries; `mutations` imports them all.
+A patch replaces one decision of the replication core, or of a model around it, with a mistake. The
+`mutations_of_*` modules define the entries, and `mutations` imports them all.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ Patch = tuple[Any, str, Any]
 
 @dataclass(frozen=True, slots=True)
 class Mutation:
-    """`worlds`: the kind of world in which the bug shows."""
+    """A known bug. `worlds` is the kind of world in which it is detected."""
 
     bug: str
     patches: Callable[[], list[Patch]]
@@ -42,7 +42,7 @@ def mutation(
 
 @contextmanager
 def put_back(name: str | None) -> Iterator[None]:
-    """Apply this bug; without a name, nothing."""
+    """Inject the named bug for the duration of the block. None injects nothing."""
     with ExitStack() as stack:
         for target, attribute, value in MUTATIONS[name].patches() if name else []:
             stack.enter_context(patch.object(target, attribute, value))

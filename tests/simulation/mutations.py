@@ -1,4 +1,4 @@
-"""Every bug that is put back into the core; `scripts/simulate --mutations` must catch each of them."""
+"""Loads all known bugs. `scripts/simulate --mutations` must detect each of them."""
 
 from tests.simulation import (
     mutations_of_leases,
@@ -18,6 +18,6 @@ ENTERED = (
     mutations_of_upgrades,
     mutations_of_workers,
 )
-"""Importing them has filled the table."""
+"""The modules that fill the table when they are imported."""
 
 __all__ = ["ENTERED", "MUTATIONS", "Mutation", "put_back"]

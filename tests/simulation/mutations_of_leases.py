@@ -1,4 +1,4 @@
-"""Bugs put back into read leases, rule 12."""
+"""Known bugs of read leases (rule 12)."""
 
 from __future__ import annotations
 

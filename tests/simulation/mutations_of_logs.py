@@ -1,4 +1,4 @@
-"""Bugs put back into what is promised and written, into views, and into the log itself."""
+"""Known bugs of promises, writes, view changes and the log itself."""
 
 from __future__ import annotations
 

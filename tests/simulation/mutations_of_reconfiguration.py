@@ -1,4 +1,4 @@
-"""Bugs put back into the change of the nodes that hold a group."""
+"""Known bugs of reconfiguration."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Bugs put back into how a lost disk comes back, and into how a new era begins."""
+"""Known bugs of the recovery of a lost disk, and of the start of a new era."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Bugs put back into what workers are granted, what may leave and what is archived.
+"""Known bugs of grants, of releasing outputs, and of archiving.
 
 Some are mistakes of the model of a worker beside the core.
 """

@@ -1,4 +1,4 @@
-"""The faults of a simulated run: at random times, or when the cluster is in a critical state."""
+"""Injects faults into a simulated run, at random times or when the cluster is in a critical state."""
 
 from __future__ import annotations
 
@@ -18,19 +18,19 @@ if TYPE_CHECKING:
 
 NEW = frozenset({Status.BLANK, Status.FORMING})
 LONG_CUTS = 0.4
-"""The share of worlds with a long cut."""
+"""The fraction of worlds with a long network partition."""
 FULL_DISKS = 0.4
-"""The share of worlds with full disks."""
+"""The fraction of worlds with full disks."""
 LATEST_S = 4.0
-"""Until then a long cut begins, and disks become full."""
+"""The latest time at which a long partition starts or a disk fills up."""
 
 
 class LongCut:
-    """In some worlds two nodes cannot reach each other for long; the others reach both.
+    """A long partial network partition: two nodes cannot reach each other, but the others reach both.
 
-    It can have one or both directions, begin at any time after the first start, and last until all clients
-    have finished. The first start, and the recovery of a lost disk, need all links. It has its own dice, so
-    that a world is otherwise the same.
+    It affects one or both directions, starts at any time after bootstrap, and can last until all clients have
+    finished. Bootstrap and the recovery of a lost disk need all links. It has its own random generator, so
+    that it does not change the rest of the run.
     """
 
     def __init__(self, world: World) -> None:
@@ -61,7 +61,7 @@ class LongCut:
         self._world.long_cuts.update(ways)
 
     def end(self) -> None:
-        """The links work again, for good."""
+        """Restore the links permanently."""
         self._ended = True
         if self._world.long_cuts:
             self._world.note("long cut ends")
@@ -69,9 +69,9 @@ class LongCut:
 
 
 class FullDisks:
-    """In some worlds a disk becomes full for a while, or several, with and without space for view changes.
+    """Fills one or more disks for a while, with or without a reserve for view changes.
 
-    It has its own dice, like `LongCut`.
+    Like `LongCut`, it has its own random generator.
     """
 
     def __init__(self, world: World) -> None:
@@ -111,7 +111,7 @@ class Nemesis:
         self._next()
 
     def everything(self) -> tuple[Callable[[], None], ...]:
-        """All faults that it may choose from."""
+        """Return all faults that it can choose from."""
         return (
             self._kill, self._kill_gossip, self._kill_worker, self._pause, self._pause_primary,
             self._cut_one_way, self._cut_link, self._isolate, self._isolate_primary, self._heal_network,
@@ -213,22 +213,23 @@ class Nemesis:
             self.world.after(beat * 0.1 + 0.05, self.world.cuts.clear)
 
     def _mistake(self) -> None:
-        """A node that may well be alive is taken for dead, by one of the others or by both."""
+        """Make one or both peers declare a node dead, although it may be alive."""
         node = self._serving() or self._any()
         for other in self.world.nodes.values():
             if other is not node and self.world.random.random() < 0.7:
                 self.world.report_down(node, other)
 
     def _leave_behind(self) -> None:
-        """Cut a backup off while the log goes on and is truncated."""
+        """Isolate a backup while the log grows and is truncated."""
         node = self._any()
         self._isolate_node(node)
         self.world.after(1.5, self._heal_network)
 
     def _one_disk_may_go(self) -> bool:
-        """At most one disk at a time, while the other two are intact: what the protocol survives.
+        """Return whether a disk may be lost now.
 
-        With an operator any number, once the groups were formed.
+        The protocol survives one lost disk while the other two are intact. With an operator, any number may
+        be lost once the groups have been formed.
         """
         nodes = self.world.nodes.values()
         if self.world.operated:
@@ -251,7 +252,7 @@ class Nemesis:
             self.world.lose_disk(node)
 
     def _is_last_of(self, group: GroupId, node: Node) -> bool:
-        """Whether the disks of all other nodes that hold the group are empty."""
+        """Return whether the disks of all other nodes of the group are empty."""
         others = [name for name in self.world.config(group) if name != node.name]
         return all(self.world.nodes[name].blank for name in others)
 

@@ -1,7 +1,7 @@
-"""The replication core of the release before this one, loaded beside today's.
+"""Loads the replication core of an earlier release beside the current one.
 
-Only its own bytes pass between the two. The rest of the simulator sees one interface: the few classes of
-`SHARED` have not changed and are today's, and `ReplicaHost` gets what today's callers expect.
+The two exchange only encoded bytes. The rest of the simulator sees one interface: the classes in `SHARED` are
+the current ones, and the earlier `ReplicaSet` is adapted to what callers of `ReplicaHost` expect.
 """
 
 from __future__ import annotations
@@ -21,9 +21,9 @@ from gossip.consensus import protocol
 from tests.support.commits import unpack
 
 COMMIT = "8b4a15b"
-"""The last release."""
+"""The earlier release."""
 SHARED = ("Status", "Write", "Publish", "SendTo", "SendToWorker", "ReplicaAlert")
-"""What the simulator compares by identity."""
+"""The classes that the simulator compares by identity."""
 OLDER_TIMING_FIELDS = {"quiesce_after_ms": "calm_after_ms", "wake_submits": "calm_uses"}
 """The names that fields of ReplicaTiming have in that release."""
 TODAYS_COUNTERS = {"calmed": "quiesced", "stirred": "woken"}
@@ -34,7 +34,9 @@ SHARED_MODULES = {"connserver.errors": errors, "connserver.messages.workers": wo
 
 @dataclass(frozen=True, slots=True)
 class Core:
-    """The modules of a release that a simulated node needs. `level`: the highest one that it knows."""
+    """The modules of a release that a simulated node needs, and the highest feature `level` that it
+    supports.
+    """
 
     level: int
     replicas: Any
@@ -44,7 +46,7 @@ class Core:
 
 @cache
 def older_core() -> Core:
-    """That of COMMIT; CommitMissing if this checkout does not have it."""
+    """Load the core of COMMIT. Raise CommitMissing if this checkout lacks it."""
     with TemporaryDirectory() as folder:
         unpack(COMMIT, Path(folder), *PACKAGES)
         todays = {name: sys.modules.pop(name) for name in list(sys.modules) if _is_replaced(name)}

@@ -1,4 +1,4 @@
-"""The operator of the simulated cluster: reads `status`, and runs `recover` when it says so."""
+"""A simulated operator, who reads `status` and runs `recover` when it asks for that."""
 
 from __future__ import annotations
 
@@ -14,8 +14,7 @@ if TYPE_CHECKING:
 
 PERIOD_S = 0.25
 GIVE_UP = 0.15
-"""How often the operator does not wait for a node that does not answer, although its log may be the better
-one."""
+"""The probability that the operator does not wait for an unresponsive node, which may have the better log."""
 
 
 class Operator:

@@ -1,4 +1,4 @@
-"""Which nodes are to hold each group, and how each node learns that: a model of the part above the replicas.
+"""A model of the placement layer: it chooses the nodes of each group and tells the replicas.
 
 A node knows the target and current configurations as of some time ago, and what it knew survives a restart of
 its process. From that it decides for which groups it has a replica.
@@ -24,7 +24,7 @@ Position = tuple[int, int, ReplicaNodes]
 
 
 class Planner:
-    """Tells the nodes again and again, and changes its mind until `stop`."""
+    """Keeps informing the nodes, and changes the target configurations until `stop` is called."""
 
     def __init__(self, world: World) -> None:
         self._world = world
@@ -39,20 +39,20 @@ class Planner:
         world.after(dice.uniform(0.3, 1.0), self._plan)
 
     def stop(self) -> None:
-        """The last wish stays."""
+        """Keep the current target configurations from now on."""
         self._stopped = True
 
     def config(self, group: GroupId) -> ReplicaNodes:
-        """The latest one that any node has reported."""
+        """Return the latest configuration that any node has reported."""
         return self._configs[group][2]
 
     def tell_config(self, replicas: ReplicaHost, group: GroupId, now: float) -> None:
-        """`recover` says where the group is, which its node may not have heard yet."""
+        """Tell a node the group's configuration, as `recover` does; the node may not know it yet."""
         era, view, nodes = self._configs[group]
         replicas.add_group(group, nodes, now, (era, config_number(view)))
 
     def is_single(self, group: GroupId) -> bool:
-        """Whether any node has heard that one node alone is to hold the group."""
+        """Return whether any node has learned of a configuration with a single replica."""
         wishes = [self._world.placements[group], *(seen[group][1] for seen in self._seen.values())]
         return any(len(wanted) == 1 for wanted in wishes)
 
@@ -79,13 +79,13 @@ class Planner:
         return (*nodes[:at], self._dice.choice(others), *nodes[at + 1 :]) if others else nodes
 
     def _forget(self, name: str) -> None:
-        """A new machine learns from the others what they know."""
+        """Reset a replaced machine to what the other nodes know."""
         self._seen[name] = {
             group: (self._configs[group], wanted) for group, wanted in self._world.placements.items()
         }
 
     def _visit(self, name: str) -> None:
-        """One round of a node: learn of changes, then tell its replicas."""
+        """Let a node learn of changes and pass them to its replicas."""
         node = self._world.nodes[name]
         if node.set is not None and node.paused_until <= self._world.now:
             if node.lost_disk and node.blank:
@@ -99,7 +99,7 @@ class Planner:
         self._world.after(self._dice.uniform(0.03, 0.1), lambda: self._visit(name))
 
     def tell(self, node: Node) -> None:
-        """A gossip process starts."""
+        """Inform a gossip process that is starting."""
         assert node.set is not None
         self._tell(node, node.set, self._world.clock(node))
 

@@ -1,8 +1,7 @@
-"""How a simulated cluster is upgraded: a model of its owner, and of how nodes learn the level.
+"""A model of a rolling upgrade: the operator's steps, and how nodes learn the feature level.
 
-The owner restarts one node after the other with the next release, sometimes goes back with one, and finishes
-the upgrade once all nodes have it. Then one node uses the new level, and the others learn it from those that
-they receive from.
+The operator restarts one node after another with the next release, sometimes rolls one back, and finishes the
+upgrade once all nodes run it. One node then activates the new level, and the others learn it from heartbeats.
 """
 
 from __future__ import annotations
@@ -17,11 +16,11 @@ if TYPE_CHECKING:
     from tests.simulation.upgrades import UpgradeWorld
 
 GOES_BACK = 0.3
-"""How often the owner goes back with a node instead of upgrading the next one."""
+"""The probability that the operator rolls a node back instead of upgrading the next one."""
 
 
 class Rollout:
-    """Restarts nodes until the level has risen, or until `stop`."""
+    """Restarts nodes until the feature level has risen or `stop` is called."""
 
     def __init__(self, world: UpgradeWorld) -> None:
         self._world = world
@@ -39,7 +38,7 @@ class Rollout:
         world.after(dice.uniform(0, 0.6), self._step)
 
     def stop(self) -> None:
-        """No node gets another release any more. An upgrade that was finished stays finished."""
+        """Stop changing releases. A finished upgrade stays finished."""
         self._stopped = True
 
     def _step(self) -> None:
@@ -65,14 +64,16 @@ class Rollout:
         self._world.kill(self._world.nodes[name], "for_another_release")
 
     def _finish(self) -> None:
-        """`cs-cluster upgrade --finish`, again if the only node that had noted it has lost its disk."""
+        """Run `cs-cluster upgrade --finish`. It is repeated if the only node that recorded it loses its
+        disk.
+        """
         self.is_finished = True
         if max(self.levels.values()) < KNOWN:
             self._world.coverage["upgrades_finished"] += 1
             self._raise(self._dice.choice(list(self.levels)), KNOWN)
 
     def _listen(self, name: str) -> None:
-        """Heartbeats say the level, and the highest one counts."""
+        """Adopt the highest feature level that heartbeats announce."""
         world = self._world
         running = [each for each, node in world.nodes.items() if node.set and node.paused_until <= world.now]
         if name in running:

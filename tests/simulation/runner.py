@@ -1,4 +1,4 @@
-"""Runs one seed, and lists what a batch of seeds must have reached."""
+"""Runs one seed of the replication core, and defines the coverage that a batch of seeds must reach."""
 
 from __future__ import annotations
 
@@ -15,13 +15,13 @@ from tests.simulation.workers import KeptReplies, SessionLogic
 from tests.simulation.world import World
 
 BATCH_SEEDS = 300
-"""From this size on a batch must have reached everything in MINIMA."""
+"""A batch of at least this size must cover everything in MINIMA."""
 FAULTS_S = 4.0
-"""Virtual seconds of faults."""
+"""The duration of the fault phase, in virtual seconds."""
 HEALED_S = 20.0
 """Virtual seconds after healing within which all requests must be answered."""
 QUIET_S = 1.5
-"""Then replicas become equal within this time, tried a few times."""
+"""The interval at which convergence of the replicas is checked after healing."""
 
 MINIMA = {
     "tails_replaced": 1, "base_jumps": 1, "killed_in_install": 1, "killed_entering_view_change": 1,
@@ -38,7 +38,7 @@ MINIMA = {
     "full_disks": 1, "full_disks_without_reserve": 1, "worlds_moves": 1, "reconfig_entries": 1,
     "configs_entered_late": 1, "learners_started": 1, "replicas_released": 1, "written_at_once": 1,
 }  # fmt: skip
-"""What a batch must have reached at least once. A zero means that something was not tested."""
+"""The coverage counters that a batch must reach. A counter at zero is a situation that was not tested."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,7 +59,7 @@ def run(seed: int, logic: Callable[[], SessionLogic] = KeptReplies, trace: bool 
 
 
 def run_in(world: World) -> Outcome:
-    """Run the seed of this new world."""
+    """Run a newly created world to its end."""
     error = ""
     try:
         _live(world)
@@ -80,7 +80,7 @@ def run_in(world: World) -> Outcome:
 
 
 def where(error: BaseException) -> str:
-    """The line that raised it."""
+    """Return the source line that raised an error."""
     frame = error.__traceback__
     while frame is not None and frame.tb_next is not None:
         frame = frame.tb_next
@@ -122,7 +122,7 @@ def _live(world: World) -> None:
 
 
 def _settle(world: World) -> None:
-    """Wait until all replicas are equal: a recovery may still be under way, or a node paused."""
+    """Wait until all replicas are equal: a recovery may still be in progress, or a node paused."""
     for _ in range(int(HEALED_S / QUIET_S)):
         world.run_until(world.now + QUIET_S)
         with suppress(Violation):

@@ -1,8 +1,8 @@
-"""Three nodes controlled step by step: for directed traces, text scenarios and unit tests of the core.
+"""A cluster that is controlled step by step, for directed traces, text scenarios and unit tests of the core.
 
-Nothing happens by itself. `run` lets time pass and delivers messages that are neither held nor cut;
-everything else is one step that the test names. Disks contain the real bytes of the log; a write is done at
-once unless the node's disk is held.
+Nothing happens by itself. `run` advances time and delivers the messages that are neither held nor cut;
+everything else is an explicit step. Disks contain the real bytes of the log, and a write completes
+immediately unless the disk is held.
 """
 
 from __future__ import annotations
@@ -52,13 +52,13 @@ GROUP = GroupId(0)
 NAMES = ("n1", "n2", "n3")
 QUIET = ("Prepare", "PrepareOk")
 MAX_BUNDLES = 10_000
-"""Delivered in one moment: far more than any exchange takes."""
+"""The limit on bundles delivered at one instant, far more than any exchange needs."""
 
 
 class Stage:
-    """Nodes n1, n2, n3 (or others) with one group; the first is primary of view 0.
+    """Nodes with one group, by default n1, n2 and n3. The first is the primary of view 0.
 
-    `placement`: the nodes that hold the group at first, if these are not all.
+    `placement` names the group's initial nodes, if those are not all.
     """
 
     def __init__(
@@ -94,8 +94,11 @@ class Stage:
     # --- nodes ---
 
     def restart(self, name: str, disorderly: bool = False, since: ConfigId = FIRST_CONFIG) -> None:
-        """Start a node from its disk; `disorderly`: the machine went down and written was not synced.
-        `since`: see `ReplicaHost.add_group`."""
+        """Start a node from its disk.
+
+        `disorderly` means that the machine failed with unsynced writes. For `since`, see
+        `ReplicaHost.add_group`.
+        """
         data = self.disks[name]
         restored = restore([(1, data)] if data else [])
         if disorderly:
@@ -134,7 +137,7 @@ class Stage:
         self._perform(name)
 
     def wipe(self, name: str) -> None:
-        """An empty disk; the node must be down."""
+        """Erase the disk of a node, which must be down."""
         assert name not in self.sets
         self.disks[name] = b""
 
@@ -146,35 +149,35 @@ class Stage:
         self.disks[name] = bytes(data)
 
     def form(self) -> None:
-        """The first start, up to a primary in view 0."""
+        """Bootstrap the group until it has a primary in view 0."""
         self.run(600)
         assert self.replica("n1").leads, self.replica("n1").describe()
 
     def want(self, *nodes: str) -> None:
-        """Tell all nodes which are to hold the group."""
+        """Tell all nodes the group's target configuration."""
         for name in list(self.sets):
             self.sets[name].set_target_config(GROUP, nodes, self.now)
             self._perform(name)
 
     def replica(self, name: str) -> Replica:
-        """The replica on this node."""
+        """Return the replica on this node."""
         return self.sets[name].replicas[GROUP]
 
     @property
     def holders(self) -> list[str]:
-        """Running nodes that have a replica."""
+        """Return the running nodes that have a replica."""
         return [name for name in self.sets if GROUP in self.sets[name].replicas]
 
     @property
     def primary(self) -> str:
-        """The primary of the highest view, or ""."""
+        """Return the primary of the highest view, or ""."""
         leading = [(self.replica(name).view, name) for name in self.holders if self.replica(name).leads]
         return max(leading)[1] if leading else ""
 
     # --- time and messages ---
 
     def run(self, milliseconds: int) -> None:
-        """Let time pass, everywhere at the same rate."""
+        """Advance time on all nodes at the same rate."""
         end = self.now + milliseconds / 1000
         while self.now < end - 1e-9:
             self.now += self.timing.tick_ms / 1000
@@ -196,11 +199,11 @@ class Stage:
     def receive(
         self, source: str, target: str, generation: int, messages: tuple[ReplicaMessage, ...]
     ) -> None:
-        """These messages arrive."""
+        """Deliver these messages."""
         self.arrive(target, Bundle(source, generation, messages))
 
     def arrive(self, target: str, bundle: Bundle) -> None:
-        """One bundle arrives."""
+        """Deliver one bundle."""
         if target not in self.sets:
             return
         for message in bundle.messages + bundle.own:
@@ -225,7 +228,7 @@ class Stage:
         self.cuts.clear()
 
     def hold(self, source: str, target: str) -> None:
-        """Keep the messages in this direction until they are released: a slow network."""
+        """Delay the messages in this direction until they are released."""
         self.held.setdefault((source, target), [])
 
     def release(self, source: str, target: str, keep: int = 0) -> None:
@@ -235,7 +238,7 @@ class Stage:
         self.deliver()
 
     def hold_disk(self, name: str) -> None:
-        """Writes of this node are not done until `write`."""
+        """Delay the writes of this node until `write` is called."""
         self.slow_disks[name] = True
 
     def write(self, name: str) -> None:
@@ -250,7 +253,7 @@ class Stage:
     # --- the operator ---
 
     def begin_era(self, name: str, base: int | None = None, above: tuple[int, int] = (0, 0)) -> str:
-        """`recover` on this node; returns the error text, or ""."""
+        """Run `recover` on this node. Return the error text, or ""."""
         reason = self.sets[name].begin_era(GROUP, self.now, base, above)
         if not reason:  # committed entries that are not in this log are dropped
             log = self.replica(name).log
@@ -263,22 +266,22 @@ class Stage:
         return reason
 
     def problem(self, name: str) -> str:
-        """The problem that `status` shows for this node."""
+        """Return the problem that `status` shows for this node."""
         return self.sets[name].status(GROUP).problem
 
     def waits(self, name: str) -> str:
-        """What the change of nodes waits for, as `status` shows it for this node."""
+        """Return what the reconfiguration is waiting for, as `status` shows it for this node."""
         return self.sets[name].status(GROUP).waits
 
     # --- the worker's side ---
 
     def attach(self, name: str, after: int = 0, state: int | None = None) -> None:
-        """A worker is ready."""
+        """Attach a worker that is ready."""
         self.sets[name].attach(GROUP, after, self.now, state)
         self._perform(name)
 
     def grant(self, name: str) -> Grant:
-        """The grant that the core considers current."""
+        """Return the grant that the core considers current."""
         return self.replica(name).grant
 
     def submit(self, name: str, *payloads: str, grant: Grant = NO_GRANT, first_op: int = 0) -> None:
@@ -295,12 +298,12 @@ class Stage:
         self._perform(name)
 
     def payloads(self, name: str) -> list[str]:
-        """The log of a node above its base."""
+        """Return the payloads in a node's log above its base."""
         log = self.replica(name).log
         return [readable(log.entry(op).payload) for op in range(log.base + 1, log.head + 1)]
 
     def effects_of(self, name: str, kind: type) -> list[Any]:
-        """Effects of one kind that this node's shell received."""
+        """Return the effects of one type that this node's shell has received."""
         return [effect for effect in self.effects[name] if isinstance(effect, kind)]
 
     # --- effects ---
@@ -352,7 +355,7 @@ class Stage:
             assert known == entry, f"{name} committed {entry} where {known} was committed before"
 
     def check_all_committed_is_there(self) -> None:
-        """No committed entry is missing from a NORMAL replica."""
+        """Check that no NORMAL replica lacks a committed entry."""
         most = max(self.truth, default=0)
         for name in self.holders:
             replica = self.replica(name)
@@ -361,7 +364,9 @@ class Stage:
 
 
 def before(data: bytes, kind: type) -> tuple[bytes, bool]:
-    """The records before the last one of a kind, with a few bytes of that one, and whether it was found."""
+    """Truncate a log a few bytes into its last record of a kind. Also return whether there was such a
+    record.
+    """
     number = {cls: number for number, cls in _KINDS.items()}[kind]
     at, found = 0, -1
     while at < len(data):
@@ -373,7 +378,7 @@ def before(data: bytes, kind: type) -> tuple[bytes, bool]:
 
 
 def readable(payload: bytes) -> str:
-    """A payload in a scenario's output."""
+    """Format a payload for a scenario's output."""
     reconfig_entry = decode_reconfig_entry(payload)
     if reconfig_entry is not None:
         return f"closing({','.join(reconfig_entry.nodes)})"
@@ -381,7 +386,7 @@ def readable(payload: bytes) -> str:
 
 
 def brief(message: ReplicaMessage) -> str:
-    """A message in a scenario's output."""
+    """Format a message for a scenario's output."""
     fields = asdict(message)
     for name in ("group", "era", "nonce", "placement", "seeded"):
         fields.pop(name, None)
@@ -400,7 +405,7 @@ def brief(message: ReplicaMessage) -> str:
 
 
 def brief_effect(effect: Any) -> str:
-    """An effect, or a message to a worker, in a scenario's output."""
+    """Format an effect or a message to a worker for a scenario's output."""
     match effect:
         case Committed(_, op):
             return f"Committed {op}"

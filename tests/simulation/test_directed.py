@@ -1,4 +1,4 @@
-"""The directed traces hold, and each bug of the mutation table that they can see is seen."""
+"""The directed traces pass, and they detect the bugs of the mutation table."""
 
 from __future__ import annotations
 
@@ -12,7 +12,6 @@ from tests.simulation.found_by import RANDOM_ONLY
 
 @pytest.mark.parametrize("trace", traces.TRACES, ids=lambda trace: trace.__name__)
 def test_trace(trace: Callable[[], None]) -> None:
-    """Without a bug the trace holds."""
     trace()
 
 
@@ -21,6 +20,5 @@ CORE = [name for name, mutation in mutations.MUTATIONS.items() if mutation.world
 
 @pytest.mark.parametrize("name", [name for name in CORE if name not in RANDOM_ONLY])
 def test_bug_is_caught(name: str) -> None:
-    """With the bug put back a trace fails."""
     with mutations.put_back(name):
         assert traces.caught_by(bug=name), f"no directed trace notices: {mutations.MUTATIONS[name].bug}"

@@ -1,4 +1,4 @@
-"""A group is divided while clients use it, without faults and with crashes, cuts and lost disks."""
+"""A group is split while clients use it, both without faults and with crashes, partitions and lost disks."""
 
 from __future__ import annotations
 

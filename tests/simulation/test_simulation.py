@@ -14,22 +14,22 @@ pytestmark = pytest.mark.slow
 
 SEEDS = 30
 MOST = 90
-"""Seeds within which everything in MINIMA has to be reached."""
+"""The number of seeds within which all of MINIMA must be covered."""
 RARE = 152
-"""This seed reaches what only one in a hundred does."""
+"""A seed that reaches a state which only one seed in a hundred does."""
 
 run_once = cache(runner.run)
 
 
 def test_seeds_hold() -> None:
-    """Despite all faults nothing acknowledged is lost or doubled, and all clients finish."""
+    """Despite all faults, nothing acknowledged is lost or duplicated, and all clients finish."""
     rare = run_once(RARE)
     assert not rare.error
     assert batches.check_seeds(batches.CORE, run_once, SEEDS, MOST, rare.coverage) > SEEDS * 50
 
 
 def test_the_printed_command_runs_the_same_trace() -> None:
-    """The same seed gives the same trace in another process, too; another seed another."""
+    """A seed determines its trace, also in another process."""
     seed, other = 3, 4  # a mixed batch runs the first in the other kind of world
     assert batches.world_of(seed, batches.BOTH) == batches.WHOLE
     assert replayed(batches.replay(seed, batches.CORE)) == run_once(seed).trace_hash
@@ -38,7 +38,7 @@ def test_the_printed_command_runs_the_same_trace() -> None:
 
 @pytest.mark.parametrize("name", [*RANDOM_ONLY, "own_log"])
 def test_the_checkers_check(name: str) -> None:
-    """Bugs that the checkers of the world must notice, and not a trace."""
+    """These bugs must be detected by the checkers in random runs, not by a directed trace."""
     seeds = (found_by.SEEDS.get(name, 1), *range(1, 60))
     with mutations.put_back(name):
         assert any(runner.run(seed).error for seed in seeds)

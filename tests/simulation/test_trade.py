@@ -12,20 +12,22 @@ from tests.simulation.whole.failpoints import in_the_source
 pytestmark = pytest.mark.slow
 
 SOON_S = 0.1
-"""Virtual seconds: a first call to another group waits for a connection, and for no interval."""
+"""In virtual seconds. The first call to another group waits for a connection, but not for a retry
+interval.
+"""
 
 EVERY = 3
-"""Only one in so many effects is tried here; `scripts/simulate --trade` tries all."""
+"""Only every nth effect is tried here; `scripts/simulate --trade` tries all."""
 
 
 @cache
 def calm() -> trade.Trade:
-    """What a trade does."""
+    """Run a trade without faults."""
     return trade.calm()
 
 
 def die(numbers: list[int], kill: trade.Kill) -> set[str]:
-    """Crash before each of these effects; returns the failpoints that were reached."""
+    """Crash before each of these effects, and return the failpoints that were reached."""
     calm_hits = calm().failpoints.hits
     reached: set[str] = set()
     for number in numbers:
@@ -39,25 +41,24 @@ reached_by_dying: set[str] = set()
 
 
 def test_a_first_call_to_another_group_does_not_wait_for_an_interval() -> None:
-    """Without a crash."""
     assert calm().took_s < SOON_S
 
 
 def test_a_worker_dies_before_its_effects() -> None:
-    """No coin and no item is lost or doubled, and nothing stays pending."""
+    """No coin or item is lost or duplicated, and nothing stays pending."""
     numbers = trade.apart(calm().failpoints.hits)
     reached_by_dying.update(die(numbers[::EVERY], trade.kill_worker))
 
 
 def test_a_node_dies_before_each_commit() -> None:
-    """The same, with the gossip process and the gateway."""
+    """The trade also survives the loss of the gossip process and the gateway."""
     hits = calm().failpoints.hits
     numbers = [at for at, (_, name) in enumerate(hits, start=1) if name.endswith((".submit", ".committed"))]
     reached_by_dying.update(die([at for at in numbers if "queue" not in hits[at - 1][1]], trade.kill_node))
 
 
 def test_no_failpoint_is_left_out() -> None:
-    """Each one in the source is reached here, or the table says what else reaches it."""
+    """Every failpoint in the source is reached here, or is listed with what else reaches it."""
     if not reached_by_dying:
         pytest.skip("the deaths were not asked for")
     reached = reached_by_dying | {name for _, name in calm().failpoints.hits}

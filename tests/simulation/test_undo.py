@@ -9,11 +9,11 @@ from tests.simulation.whole import trade, undo
 pytestmark = pytest.mark.slow
 
 EVERY = 2
-"""Only one in so many commits is tried here."""
+"""Only every nth commit is tried here."""
 
 
 def test_a_node_dies_before_each_commit_of_an_undo() -> None:
-    """Each side has again what it gave, once."""
+    """Each side gets back what it gave, exactly once."""
     hits = undo.calm().hits
     commits = [
         at

@@ -15,9 +15,9 @@ pytestmark = pytest.mark.slow
 
 SEEDS = 10
 MOST = 60
-"""Seeds within which everything in MINIMA has to be reached."""
+"""The number of seeds within which all of MINIMA must be covered."""
 ENOUGH = 5
-"""Seeds within which a bug must show."""
+"""The number of seeds within which a bug must be detected."""
 
 run_once = cache(upgrades.run)
 
@@ -36,7 +36,6 @@ def test_seeds_hold() -> None:
 
 
 def test_the_same_seed_gives_the_same_trace() -> None:
-    """Also in worlds with two releases."""
     assert upgrades.run(1).trace_hash == run_once(1).trace_hash != run_once(2).trace_hash
 
 
@@ -45,7 +44,7 @@ BUGS = [name for name in mutations.MUTATIONS if batches.worlds_of(name) == batch
 
 @pytest.mark.parametrize("name", BUGS)
 def test_bug_is_caught(name: str) -> None:
-    """With the bug put back something reaches the earlier release that it cannot read."""
+    """With the bug injected, the earlier release receives something that it cannot read."""
     with mutations.put_back(name):
         errors = [upgrades.run(seed).error for seed in range(1, ENOUGH + 1)]
     assert any("earlier release" in error or "cannot read" in error for error in errors), errors

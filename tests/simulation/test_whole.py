@@ -17,18 +17,18 @@ from tests.simulation.whole import directed, runner
 
 SEEDS = 6
 MOST = 36
-"""Seeds within which everything in MINIMA has to be reached."""
+"""The number of seeds within which all of MINIMA must be covered."""
 BY_TRACES = Counter(cursors_refused=1, bots_expired=1, primaries_moved=1)
-"""Reached by a directed trace, because not one seed in thirty does."""
+"""Counters that directed traces cover, because fewer than one seed in thirty does."""
 ENOUGH = 24
-"""Seeds within which a bug must show; all but those in DIRECTED show within three."""
+"""The number of seeds within which a bug must be detected. All but those in DIRECTED need at most three."""
 
 DIRECTED = (
     "stale_binding_accepted", "cursor_ignored", "reads_leave_at_once", "resume_replays_twice",
     "outputs_not_retained", "outputs_received_when_sent", "given_up_unnoticed",
     "heard_before_its_resume", "primaries_stay_apart",
 )  # fmt: skip
-"""Bugs that seeds rarely show."""
+"""Bugs that random seeds rarely detect."""
 
 run_once = cache(runner.run)
 
@@ -41,7 +41,7 @@ def test_seeds_hold() -> None:
 
 @pytest.mark.slow
 def test_the_printed_command_runs_the_same_trace() -> None:
-    """The same seed gives the same trace in another process, too; another seed another."""
+    """A seed determines its trace, also in another process."""
     seed, other = 1, 2  # a mixed batch runs the first in the other kind of world
     assert batches.world_of(seed, batches.BOTH) == batches.CORE
     assert replayed(batches.replay(seed, batches.WHOLE)) == run_once(seed).trace_hash
@@ -53,14 +53,13 @@ WHOLE = [name for name in mutations.MUTATIONS if batches.worlds_of(name) == batc
 
 @pytest.mark.parametrize("trace", directed.TRACES, ids=lambda trace: trace.__name__)
 def test_trace(trace: Callable[[], None]) -> None:
-    """Without a bug the trace holds."""
     trace()
 
 
 @pytest.mark.parametrize("name", DIRECTED)
 @pytest.mark.slow
 def test_rare_bug_is_caught(name: str) -> None:
-    """With the bug put back a directed trace fails."""
+    """With the bug injected, a directed trace fails."""
     with mutations.put_back(name):
         assert traces.caught_by(batches.WHOLE, name), mutations.MUTATIONS[name].bug
 
@@ -68,13 +67,13 @@ def test_rare_bug_is_caught(name: str) -> None:
 @pytest.mark.parametrize("name", [name for name in WHOLE if name not in DIRECTED])
 @pytest.mark.slow
 def test_bug_is_caught(name: str) -> None:
-    """With the bug put back a checker fails."""
+    """With the bug injected, a checker fails."""
     seeds = (found_by.SEEDS.get(name, 1), *range(1, ENOUGH + 1))
     with mutations.put_back(name):
         assert any(runner.run(seed).error for seed in seeds), mutations.MUTATIONS[name].bug
 
 
 def test_a_room_with_a_state_survives_everything() -> None:
-    """Each call of its methods counts once, and all members have its state."""
+    """Each method call takes effect once, and all members see the same state."""
     outcome = run_once(runner.BOARD_FROM)
     assert not outcome.error and outcome.coverage["marks"] > 10, outcome.error

@@ -1,4 +1,4 @@
-"""All directed traces, and which of them fails with a bug."""
+"""Collects all directed traces, and finds the one that detects a bug."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ TRACES = [trace for part in PARTS for trace in part.TRACES]
 
 
 def caught_by(worlds: str = "core", bug: str = "") -> str:
-    """The first trace of these worlds that fails; empty if all hold. Begins with the one known for `bug`."""
+    """Return the name of the first failing trace, or "". The trace known to detect `bug` runs first."""
     known = found_by.TRACES.get(bug)
     traces = {"core": TRACES, "whole": whole.TRACES}.get(worlds, [])
     for trace in sorted(traces, key=lambda trace: trace.__name__ != known):

@@ -1,7 +1,7 @@
-"""Worlds in which a cluster is upgraded: nodes of two neighbouring releases run side by side.
+"""Simulates a rolling upgrade, in which nodes of two releases run side by side.
 
-Older nodes run the real core of the release before this one. Bytes are exchanged as on real links and disks,
-and everything that reaches a node must be readable for the release that it runs.
+Nodes that are not upgraded run the real core of the earlier release. Bytes are exchanged as on real links and
+disks, and every node must be able to read everything that reaches it.
 """
 
 from __future__ import annotations
@@ -33,11 +33,11 @@ MINIMA = {
     "logs_read_by_older": 1, "reconfig_entries": 1, "recoveries": 1, "worlds_operated": 1,
     "ended_mixed": 1, "eras_begun": 1, "levels_learned_late": 1,
 }  # fmt: skip
-"""What a batch must have reached at least once."""
+"""The coverage counters that a batch must reach."""
 
 
 class UpgradeWorld(World):
-    """Begins with the release before this one on all nodes. Groups move once the upgrade is finished."""
+    """Starts with the earlier release on all nodes. Groups move only after the upgrade is finished."""
 
     def __init__(self, seed: int, trace: bool = False) -> None:
         self.older = older_core()
@@ -48,16 +48,16 @@ class UpgradeWorld(World):
 
     @staticmethod
     def draw_more_nodes(dice: Random) -> int:
-        """Groups always have another node to move to."""
+        """Always provide a spare node for groups to move to."""
         return dice.choice((1, 2, 3))
 
     @property
     def may_move(self) -> bool:
-        """Not before the owner has finished the upgrade."""
+        """Allow moves only after the operator has finished the upgrade."""
         return self.rollout.is_finished
 
     def stop_changes(self) -> None:
-        """The cluster stays as it is, maybe with two releases."""
+        """Stop the rollout, which may leave two releases running."""
         super().stop_changes()
         self.rollout.stop()
         self.coverage["ended_mixed"] += len(set(self.rollout.upgraded.values())) == 2
@@ -69,25 +69,25 @@ class UpgradeWorld(World):
     # --- the level ---
 
     def use_level(self, node: Node) -> None:
-        """The node has stored a higher level; see `gossip.wal.files.WalFiles.use`."""
+        """Store a higher feature level on a node; see `gossip.wal.files.WalFiles.use`."""
         if node.set is not None:
             node.set.level = self.rollout.levels[node.name]
             self._use_format(node)
 
     def _use_format(self, node: Node) -> None:
-        """The log has one segment here, so instead of a new one its header is replaced."""
+        """Replace the header of the log's only segment, where a real node would start a new segment."""
         header = segment_header(1, at(self.rollout.levels[node.name], LOG_FORMATS))
         node.disk.data = header + node.disk.data[SEGMENT_HEADER_BYTES:]
 
     def lose_disk(self, node: Node) -> None:
-        """The level is stored on it."""
+        """Lose the disk, and with it the stored feature level."""
         super().lose_disk(node)
         self.rollout.levels[node.name] = Level.FIRST
 
     # --- what a process reads and writes ---
 
     def read_disk(self, node: Node) -> DurableNode:
-        """Once damage has been repaired, each release can read everything."""
+        """Check that the installed release can read the whole log, after repairing any damage."""
         state = super().read_disk(node)
         self._use_format(node)
         if not self.is_older(node):
@@ -102,14 +102,14 @@ class UpgradeWorld(World):
         return found
 
     def make_replicas(self, node: Node, state: DurableNode, dice: Random, now: float) -> ReplicaHost:
-        """The core of the installed release."""
+        """Create the core of the installed release."""
         kind = self.older.replicas.ReplicaHost if self.is_older(node) else ReplicaHost
         replicas: ReplicaHost = kind(node.name, state, self.timing, dice, now)
         replicas.level = self.rollout.levels[node.name]
         return replicas
 
     def flush(self, node: Node, now: float) -> list[ReplicaEffect]:
-        """The simulated disk takes today's records."""
+        """Convert records to the current classes, which the simulated disk expects."""
         effects = super().flush(node, now)
         if self.is_older(node):
             return [self._todays(each) if isinstance(each, Write) else each for each in effects]
@@ -127,7 +127,7 @@ class UpgradeWorld(World):
     # --- the network ---
 
     def carry(self, source: Node, target: Node, effect: Publish | SendTo) -> Bundle:
-        """Each message is encoded by the release of its sender, and decoded by that of its receiver."""
+        """Encode a message with the sender's release, and decode it with the receiver's."""
         assert source.set is not None
         sent_by, read_by = (source.name, self.is_older(source)), (target.name, self.is_older(target))
         if sent_by not in self._encoders:
@@ -144,12 +144,12 @@ class UpgradeWorld(World):
         return bundle
 
     def arrive(self, target: Node, bundle: Bundle) -> None:
-        """What was on the way to a process of another release is lost with its connection."""
+        """Drop a message that was in flight to a process of another release, as its connection would."""
         if isinstance(bundle, Bundle) != self.is_older(target):
             super().arrive(target, bundle)
 
     def to_worker(self, node: Node, group: GroupId, message: Any) -> None:
-        """Workers of the earlier release know no reconfiguration entries."""
+        """Check that no reconfiguration entry reaches a worker of the earlier release."""
         delivered = message.payloads if isinstance(message, Deliver) else ()
         if self.is_older(node) and any(payload[:1] == RECONFIG_MARKER for payload in delivered):
             self.checkers.violation(

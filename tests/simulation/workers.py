@@ -38,14 +38,14 @@ if TYPE_CHECKING:
 Objects = dict[str, Any]
 KEPT = 128
 RETRY_S = 0.05
-"""Until entries that the log did not accept are submitted again."""
+"""The delay before entries that the log did not accept are submitted again."""
 SUSPECT = msgpack.packb({"images": {}, "request": None})
 NOTHING: dict[str, Any] = {"images": {}, "request": None}
 
 
 @dataclass(frozen=True, slots=True)
 class Request:
-    """What a client asks. `kind`: add (write), read, take (refused unless the value is odd)."""
+    """A client's request. `kind` is add (a write), read, or take (refused unless the value is odd)."""
 
     session: str
     number: int
@@ -55,7 +55,7 @@ class Request:
 
 @dataclass(frozen=True, slots=True)
 class Reply:
-    """The answer. `op`: where the effect is in the log, or the state that was read."""
+    """The reply to a request. `op` is the log position of its effect, or of the state that it read."""
 
     number: int
     outcome: str
@@ -65,27 +65,25 @@ class Reply:
 
 
 class SessionLogic(Protocol):
-    """Exactly once: decided from replicated objects, and stored in replicated objects."""
+    """Implements exactly-once execution, using only replicated objects."""
 
     def known(self, objects: Objects, request: Request) -> Reply | None:
-        """The reply kept for this request, if it ran."""
+        """Return the stored reply to this request, if it has run."""
 
     def keep(self, objects: Objects, request: Request, reply: Reply) -> Objects:
-        """After-images that remember the reply."""
+        """Return the after-images that store the reply."""
 
 
 class KeptReplies:
-    """The last 128 replies of a session, in the session's object."""
+    """Stores the last 128 replies in the session's object."""
 
     def known(self, objects: Objects, request: Request) -> Reply | None:
-        """See SessionLogic."""
         for number, outcome, op, value in objects.get(request.session, ()):
             if number == request.number:
                 return Reply(number, outcome, op, value)
         return None
 
     def keep(self, objects: Objects, request: Request, reply: Reply) -> Objects:
-        """See SessionLogic."""
         kept = (*objects.get(request.session, ()), (reply.number, reply.outcome, reply.op, reply.value))
         return {request.session: kept[-KEPT:]}
 
@@ -98,7 +96,7 @@ class AlwaysRun(KeptReplies):
 
 
 def contents(payload: bytes) -> dict[str, Any]:
-    """What a worker wrote into an entry. The reconfiguration entry of a configuration changes nothing."""
+    """Decode what a worker wrote into an entry. A reconfiguration entry changes no objects."""
     if payload == NO_CHANGE or payload[:1] == RECONFIG_MARKER:
         return NOTHING
     found: dict[str, Any] = msgpack.unpackb(payload, use_list=False)
@@ -106,14 +104,14 @@ def contents(payload: bytes) -> dict[str, Any]:
 
 
 def images_of(payload: bytes) -> Objects:
-    """An entry's after-images."""
+    """Return an entry's after-images."""
     images: Objects = contents(payload)["images"]
     return images
 
 
 @dataclass(slots=True)
 class Waiting:
-    """A reply that must not leave yet."""
+    """A reply that must not be sent yet."""
 
     op: int
     token: int
@@ -121,7 +119,7 @@ class Waiting:
 
 
 class Worker:
-    """The worker of one group on one node, over all its processes; `run_id` counts them."""
+    """The worker of one group on one node, across restarts. `run_id` counts its processes."""
 
     def __init__(self, world: World, node: Node, group: GroupId) -> None:
         self.world, self.node, self.group = world, node, group
@@ -158,7 +156,7 @@ class Worker:
         self._later(self.world.random.uniform(0.005, 0.04), self._load)
 
     def kill(self) -> None:
-        """The process is killed; the caller starts a new one."""
+        """Kill the process. The caller starts a new one."""
         self.run_id += 1
         self.inbox.clear()
         self.attached = False
@@ -175,7 +173,7 @@ class Worker:
         self._later(self.world.random.uniform(0.01, 0.1), self._start)
 
     def gossip_restarted(self) -> None:
-        """The gossip process is back: attach again if nothing uncommitted was executed."""
+        """Attach to the restarted gossip process, unless something uncommitted was executed."""
         self._later(self.world.random.uniform(0.001, 0.05), self._attach_again)
 
     def _attach_again(self) -> None:
@@ -213,7 +211,7 @@ class Worker:
         self._to_gossip(attach)
 
     def _attach_to(self, replicas: ReplicaHost, after: int, state: int, now: float) -> None:
-        """Like the shell of the core: the worker's era must be that of the replica."""
+        """Attach to a replica. As in the real shell, the worker's era must match the replica's."""
         replica = replicas.replicas.get(self.group)
         if replica is None:
             return
@@ -252,7 +250,7 @@ class Worker:
         )
 
     def receive(self, message: Any) -> None:
-        """From the gossip process, in order."""
+        """Handle the next message from the gossip process."""
         self.arrival = max(self.world.now + self.world.random.uniform(2e-5, 2e-4), self.arrival + 1e-6)
         self.inbox.append(message)
         self._later(self.arrival - self.world.now, self._take_next)
@@ -319,7 +317,7 @@ class Worker:
     # --- requests ---
 
     def request(self, request: Request, answer: Callable[[Reply], None]) -> None:
-        """A client's request arrives at this node."""
+        """Handle a client's request that has arrived at this node."""
         if self.node.paused_until > self.world.now:
             self._later(0.0, lambda: self.request(request, answer))
             return
@@ -379,12 +377,12 @@ class Worker:
             self._to_gossip(lambda s, now: s.request_barrier(self.group, grant, token, now))
 
     def has_lease(self) -> bool:
-        """Rule 12, asked after the reads were executed."""
+        """Check the read lease (rule 12). Call this after executing the reads."""
         lease = self.node.leases.get(self.group, NO_LEASE)
         return lease.grant == self.grant and self.world.boot_clock(self.node) < lease.until
 
     def may_leave(self, waiting: Waiting) -> bool:
-        """Rule 6."""
+        """Return whether a reply may be sent (rule 6)."""
         return waiting.op <= self.committed and (waiting.token <= self.passed)
 
     def _release(self) -> None:
@@ -403,7 +401,7 @@ class Worker:
             self._later(self.world.random.uniform(0.03, 0.08), self._archive)
 
     def archivable_op(self) -> int:
-        """Only what is committed."""
+        """Return the last op that may be archived, which must be committed."""
         return self.committed
 
     def _archive(self) -> None:
@@ -432,6 +430,6 @@ class Worker:
 
     @property
     def serving(self) -> bool:
-        """For nemeses that look for a primary."""
+        """Whether this is a serving primary, which nemeses look for."""
         replica = self.node.set.replicas.get(self.group) if self.node.set else None
         return bool(self.grant) and replica is not None and replica.status is Status.NORMAL

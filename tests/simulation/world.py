@@ -44,27 +44,28 @@ from tests.simulation.workers import SessionLogic, Worker
 
 TIMING = ReplicaTiming(tail_entries=12, chunk_bytes=600, log_bytes=1 << 20, handoff_ms=400)
 WIRE_SHARE = 16
-"""One bundle in this many is encoded and decoded."""
+"""Every nth bundle is really encoded and decoded."""
 LEASED = 0.8
-"""The share of worlds with read leases."""
+"""The fraction of worlds with read leases."""
 MAX_DRIFT = 0.024
-"""With leases, clocks differ in speed by less than a twentieth; without them, by much more."""
+"""With leases, clock rates differ by less than 5 %; without them, by much more."""
 ALONE = 0.05
-"""The share of worlds with one node."""
+"""The fraction of worlds with one node."""
 MOVING = 0.4
-"""The share of worlds in which groups move to other nodes."""
+"""The fraction of worlds in which groups move to other nodes."""
 OPERATED = 0.25
-"""The share of worlds in which more disks may be lost than the protocol survives, and an operator runs
-`recover`."""
+"""The fraction of worlds that may lose more disks than the protocol survives, with an operator who runs
+`recover`.
+"""
 
 
 NOTICED = 0.7
-"""How often the peers of a dead process notice refused connections before the suspicion timeout."""
+"""The probability that a peer notices a crash through refused connections, before the suspicion timeout."""
 REFUSED_S = (0.005, 0.05)
 """Time between a crash and a refused connection."""
 TIMER_LATE_S = 0.0005
 MACHINE_DEATHS = ("power_loss", "all")
-"""Reasons for which the whole machine goes down."""
+"""The kill reasons that take down the whole machine."""
 
 
 class World:
@@ -106,7 +107,7 @@ class World:
         self.planner = Planner(self) if self.moves else None
 
     def draw_timing(self, dice: Random) -> ReplicaTiming:
-        """With or without read leases, with old or new heartbeats, and with or without quiescence."""
+        """Choose the timing: read leases, the heartbeat format and quiescence are each random."""
         beats = dice.choice((TIMING, replace(TIMING, heartbeat_ms=60, suspicion_ms=180)))
         beats = replace(beats, read_leases=dice.random() < LEASED)
         quiesce_after_ms = dice.choice((0, 30, 200))
@@ -116,32 +117,32 @@ class World:
 
     @staticmethod
     def draw_alone(random: Random) -> bool:
-        """Whether there is one node."""
+        """Choose whether the cluster has only one node."""
         return random.random() < ALONE
 
     @staticmethod
     def draw_more_nodes(dice: Random) -> int:
-        """How many nodes there are besides those of the first placement. 0: groups stay where they are."""
+        """Choose the number of nodes beyond the initial placement. With 0, groups never move."""
         return dice.choice((1, 2, 2, 3, 4, 6)) if dice.random() < MOVING else 0
 
     def some_node(self, group: GroupId) -> str:
-        """Where a client tries its luck."""
+        """Choose a node for a client to try."""
         names = list(self.nodes)
         if self.moves:
             names = [name for name in names if group in self.nodes[name].workers] or names
         return self.random.choice(names)
 
     def config(self, group: GroupId) -> ReplicaNodes:
-        """The nodes that hold the group at present."""
+        """Return the group's current replica configuration."""
         return self.planner.config(group) if self.planner else self.placements[group]
 
     @property
     def may_move(self) -> bool:
-        """Whether groups may be wanted on other nodes now."""
+        """Return whether groups may be moved now."""
         return True
 
     def is_single(self, group: GroupId) -> bool:
-        """Whether one node alone holds the group, or may soon, or did until now."""
+        """Return whether the group has a single replica, may soon have one, or had one until now."""
         if self.planner is not None and self.planner.is_single(group):
             return True
         for node in self.nodes.values():
@@ -156,12 +157,12 @@ class World:
     # --- time ---
 
     def after(self, seconds: float, action: Callable[[], None]) -> None:
-        """Call `action` after this time."""
+        """Schedule `action` after a delay."""
         self._count += 1
         heapq.heappush(self._heap, (self.now + seconds, self._count, action))
 
     def run_until(self, end: float, done: Callable[[], bool] = lambda: False) -> None:
-        """Let virtual time pass."""
+        """Advance virtual time."""
         while self._heap and self._heap[0][0] <= end and not done():
             self.now, _, action = heapq.heappop(self._heap)
             action()
@@ -169,7 +170,7 @@ class World:
             self.now = max(self.now, end)
 
     def note(self, text: str) -> None:
-        """One line of the trace."""
+        """Add a line to the trace."""
         line = f"{self.now:9.4f} {text}"
         self._hash.update(line.encode())
         if self.lines is not None:
@@ -177,21 +178,21 @@ class World:
 
     @property
     def trace_hash(self) -> str:
-        """The same for the same seed."""
+        """A digest of the trace, which depends only on the seed."""
         return self._hash.hexdigest()
 
     # --- nodes ---
 
     def clock(self, node: Node) -> float:
-        """What this node's clock shows."""
+        """Read this node's monotonic clock."""
         return node.offset + self.now * node.rate
 
     def boot_clock(self, node: Node) -> float:
-        """The clock that leases use: it goes on while the machine is suspended."""
+        """Read the clock that leases use, which keeps running while the machine is suspended."""
         return self.clock(node) + node.slept
 
     def make_node(self, name: str) -> Node:
-        """A machine of this world."""
+        """Create a machine."""
         rate = self.random.uniform(0.7, 1.4)
         if self.timing.read_leases:
             rate = 1 + (rate - 1.05) / 0.35 * MAX_DRIFT
@@ -210,7 +211,7 @@ class World:
         self.start(node, state)
 
     def read_disk(self, node: Node) -> DurableNode:
-        """What is on disk, after a repair of the log if it is damaged."""
+        """Read the node's durable state, repairing the log if it is damaged."""
         disk = node.disk
         restored = restore([(1, disk.data)] if disk.data else [])
         state = restored.node
@@ -229,7 +230,7 @@ class World:
         return state
 
     def start(self, node: Node, state: DurableNode) -> None:
-        """The gossip process begins with what its disk says; workers without a process get one."""
+        """Start the gossip process from its durable state, and start any missing workers."""
         now = self.clock(node)
         node.set = self.make_replicas(node, state, Random(self.random.getrandbits(64)), now)
         for group, placement in self.placements.items():
@@ -248,13 +249,13 @@ class World:
         self.staff(node)
 
     def make_replicas(self, node: Node, state: DurableNode, dice: Random, now: float) -> ReplicaHost:
-        """The core of a gossip process that starts."""
+        """Create the replication core of a starting gossip process."""
         replicas = ReplicaHost(node.name, state, self.timing, dice, now)
         replicas.level = Level.RECONFIGURATION if self.moves else Level.FIRST
         return replicas
 
     def staff(self, node: Node) -> None:
-        """One worker process for each replica."""
+        """Ensure that each replica has one worker process."""
         assert node.set is not None
         for group in node.set.replicas:
             if group not in node.workers:
@@ -263,7 +264,7 @@ class World:
             node.workers.pop(group).kill()
 
     def kill(self, node: Node, why: str, workers: bool = True) -> None:
-        """SIGKILL of the gossip process, by default of the whole node."""
+        """Kill the gossip process, and by default the whole node, with SIGKILL."""
         if node.set is None:
             return
         self.note(f"{node.name} killed: {why}")
@@ -286,7 +287,7 @@ class World:
         self.after(delay, lambda: self.boot(node))
 
     def _refuse_connections(self, dead: Node, other: Node) -> None:
-        """Another node may notice that its connections are refused, while the process is down."""
+        """Let peers notice that their connections are refused while the process is down."""
 
         def tried() -> None:
             if dead.set is None and not self.is_cut(other.name, dead.name):
@@ -296,18 +297,18 @@ class World:
             self.after(self.random.uniform(*REFUSED_S), tried)
 
     def report_down(self, node: Node, by: Node) -> None:
-        """One node concludes that another's process is dead."""
+        """Make one node conclude that another's process is dead."""
         self.coverage["taken_for_dead"] += 1
         self.turn(by, by.run_id, lambda replicas, now: replicas.peer_down(node.name, now))
 
     def lose_disk(self, node: Node) -> None:
-        """The disk is replaced by an empty one."""
+        """Replace the disk with an empty one."""
         self.kill(node, "disk_loss")
         node.disk.data = b""
         node.lost_disk = node.blank = True
 
     def fill_disk(self, node: Node, seconds: float, *, has_reserve: bool) -> None:
-        """The disk has no space for a while. Without a reserve, writes then wait."""
+        """Fill the disk for a while. Without a reserve, all writes wait."""
         if self.now < node.disk.full_until:
             return
         self.note(f"{node.name} disk full for {seconds}, reserve {has_reserve}")
@@ -320,12 +321,12 @@ class World:
         self.after(seconds, lambda: self.free_disk(node))
 
     def free_disk(self, node: Node) -> None:
-        """The disk has space."""
+        """Make room on the disk again."""
         node.disk.full_until = self.now
         self.turn(node, node.run_id, lambda replicas, now: replicas.set_disk_full(False, now))
 
     def lose_power(self, node: Node) -> None:
-        """The machine loses power: in `process` mode its log is not trusted afterwards."""
+        """Cut the machine's power. With `process` durability, its log is untrusted afterwards."""
         self.kill(node, "power_loss")
         if not self.power:
             node.disk.disorderly = node.lost_disk = True
@@ -351,7 +352,7 @@ class World:
                 self._collect(node)
 
     def set_timer(self, node: Node) -> None:
-        """Tick when the gossip process wants it, and earlier if an event has changed that."""
+        """Schedule the next tick of the gossip process, or move it forward after an event."""
         due, run_id = self.due(node), node.run_id
         if due == node.tick_at:
             return
@@ -369,29 +370,29 @@ class World:
         self.after(left + self.random.uniform(1e-6, TIMER_LATE_S), end)
 
     def due(self, node: Node) -> float:
-        """When the gossip process must be called again."""
+        """Return when the gossip process needs its next tick."""
         assert node.set is not None
         return node.set.due
 
     def tick(self, node: Node, now: float) -> None:
-        """What it does then."""
+        """Run the timers of the gossip process."""
         assert node.set is not None
         node.set.tick(now)
 
     def flush(self, node: Node, now: float) -> list[ReplicaEffect]:
-        """The effects of this turn of the gossip process."""
+        """Perform the effects of this turn of the gossip process."""
         assert node.set is not None
         effects = node.set.flush(now, self.boot_clock(node))
         self.note_leases(node)
         return effects
 
     def note_leases(self, node: Node) -> None:
-        """Write into the memory that workers share, before anything is sent."""
+        """Publish leases in the workers' shared memory. This must precede sending any message."""
         assert node.set is not None
         node.leases.update(node.set.take_leases())
 
     def turn(self, node: Node, run_id: int, action: Callable[[ReplicaHost, float], None]) -> None:
-        """One event in a gossip process, and its effects. Waits while the process is stopped."""
+        """Handle one event in a gossip process and perform its effects. A paused process queues it."""
         if node.run_id != run_id or node.set is None:
             return
         if node.paused_until > self.now:
@@ -410,7 +411,7 @@ class World:
             self._perform(node, run_id, effects)
 
     def pause(self, node: Node, seconds: float) -> None:
-        """SIGSTOP and SIGCONT."""
+        """Pause the process for a while, as with SIGSTOP and SIGCONT."""
         if node.set is None or node.paused_until > self.now:
             return
         self.note(f"{node.name} stopped for {seconds:.3f}")
@@ -427,7 +428,7 @@ class World:
         self.after(seconds, wake)
 
     def suspend(self, node: Node, seconds: float) -> None:
-        """The whole machine sleeps, and its steady clock with it."""
+        """Suspend the whole machine, which also stops its monotonic clock."""
         if node.set is None or node.paused_until > self.now:
             return
         self.coverage["suspensions"] += 1
@@ -457,7 +458,7 @@ class World:
                     self.to_worker(node, group, message)
 
     def to_worker(self, node: Node, group: GroupId, message: Any) -> None:
-        """The gossip process sends its worker a message."""
+        """Send a message from the gossip process to its worker."""
         assert node.set is not None
         replica = node.set.replicas.get(group)
         if replica is None:
@@ -473,7 +474,7 @@ class World:
                 self.after(0.001, lambda: self._strike(node))
 
     def _strike(self, primary: Node) -> None:
-        """A barrier passed before the entries that a read saw had committed: prevent their commit."""
+        """Prevent the commit of entries that a read has seen, after its barrier passed early."""
         for other in self.nodes.values():
             if other is not primary:
                 self.cuts[(primary.name, other.name)] = self.cuts[(other.name, primary.name)] = True
@@ -496,7 +497,7 @@ class World:
             self.kill(node, why)
 
     def _write_at_once(self, node: Node, now: float) -> None:
-        """Every other process has a quick disk: it writes before it sends anything, unless writes wait."""
+        """Give every second process a fast disk, which completes writes before anything is sent."""
         assert node.set is not None  # so its run has an odd number
         if node.run_id % 4 == 1 and not node.disk.waiting and node.stalled_until <= self.now:
             write = node.set.take_write()
@@ -552,7 +553,7 @@ class World:
             node.blank = False
 
     def _follow_era(self, group: GroupId, replica: Replica) -> None:
-        """A replica is normal in an era that `recover` began: the archive follows, as ArchiveEras has it."""
+        """Raise the archive's era once a replica is NORMAL in a new era, as ArchiveEras does."""
         if replica.era > self.checkers.eras[group][-1].era:
             archived = self.archive.rows[group].archived_op
             lost = self.checkers.era_begun(group, replica.era, replica.log, archived)
@@ -562,7 +563,7 @@ class World:
     # --- network ---
 
     def is_cut(self, source: str, target: str) -> bool:
-        """Whether nothing that this node sends arrives at the other."""
+        """Return whether the link from one node to the other is cut."""
         return (source, target) in self.long_cuts or self.cuts.get((source, target), False)
 
     def _send(self, source: Node, target: Node, effect: Publish | SendTo) -> None:
@@ -580,7 +581,7 @@ class World:
             self.after(delay, lambda: self.arrive(target, bundle))
 
     def carry(self, source: Node, target: Node, effect: Publish | SendTo) -> Bundle:
-        """What the target reads of this message."""
+        """Return the message as the target decodes it."""
         assert source.set is not None
         bundle = read_by(target.name, source.name, source.set.generation, effect)
         if self.random.random() * WIRE_SHARE < 1:
@@ -590,7 +591,7 @@ class World:
         return bundle
 
     def arrive(self, target: Node, bundle: Bundle) -> None:
-        """A message reaches the machine of the target."""
+        """Deliver a message to the target's machine."""
         if target.set is None or self.is_cut(bundle.sender, target.name):
             return
         messages = bundle.messages + bundle.own
@@ -606,10 +607,8 @@ class World:
         from_archive: bool,
         above: tuple[int, int],
     ) -> None:
-        """The operator's `recover`.
-
-        If it uses the archive, the archive refuses older eras from now on; in reality that is a little
-        later.
+        """Run `recover`. If it starts from the archive, the archive rejects older eras from now on, which is
+        slightly earlier than in reality.
         """
 
         def begin(replicas: ReplicaHost, now: float) -> None:
@@ -627,7 +626,7 @@ class World:
         self.turn(node, node.run_id, begin)
 
     def stop_changes(self) -> None:
-        """Nobody changes the cluster any more; what has begun goes on."""
+        """Stop initiating changes to the cluster. Those in progress continue."""
         if self.planner is not None:
             self.planner.stop()
 

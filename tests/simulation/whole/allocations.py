@@ -1,6 +1,6 @@
-"""Allocations that fail in a worker: MemoryError before any line of its code.
+"""Injects a MemoryError before a random line of a worker's code.
 
-A call of a plugin is then refused, and may be repeated. Anything else may be half done, so the worker ends.
+A plugin call is then refused and can be retried. Anything else may be half done, so the worker exits.
 """
 
 from __future__ import annotations
@@ -23,18 +23,20 @@ if TYPE_CHECKING:
 FOLDER = str(Path(partition.__file__).parent)
 MESSAGES = (Primary.receive.__code__, Backup.deliver.__code__)
 SHARE = 0.5
-"""The share of worlds in which allocations fail."""
+"""The fraction of worlds in which allocations fail."""
 FAILURES_S = ((1.0, 2.0), (2.8, 3.8))
-"""When; so far apart that no request is hit twice, because it would be quarantined."""
+"""The times of the failures, far enough apart that no request fails twice and is quarantined."""
 MAX_LINES = 1_500
-"""What a worker executes for one request, from its arrival to its reply."""
+"""The number of lines that a worker executes between a request and its reply."""
 BACKUPS = 0.25
 REPEATED = ("sim.add", "sim.get")
 """Methods that clients call again after a MemoryError. Those with a `then` could be parked."""
 
 
 class FailingAllocations:
-    """Lets some allocations of a world fail. It has its own dice, so that a world is otherwise the same."""
+    """Makes some allocations fail. It has its own random generator, so that it does not change the rest of
+    the run.
+    """
 
     def __init__(self, world: WholeWorld) -> None:
         self._world = world
@@ -55,14 +57,14 @@ class FailingAllocations:
 
 
 class FailingAllocation:
-    """Raises a MemoryError when a worker has executed so many lines after the next message, or soon then."""
+    """Raises MemoryError a given number of lines after a worker's next message, or soon afterwards."""
 
     def __init__(self, process: Process, lines: int) -> None:
         self._process, self._lines = process, lines
         self._has_begun = False
 
     def trace(self, frame: FrameType, event: str, argument: object) -> Any:
-        """For `sys.settrace`."""
+        """The trace function for `sys.settrace`."""
         if not frame.f_code.co_filename.startswith(FOLDER):
             return None
         if event == "line":
@@ -79,7 +81,7 @@ class FailingAllocation:
 
 
 def _may_fail(frame: FrameType | None) -> bool:
-    """Whether the world's clients repeat what this refuses, or it ends the process."""
+    """Return whether a failure here ends the process, or refuses a call that clients retry."""
     while frame is not None:
         if frame.f_code is Dispatcher._run.__code__:
             method, transaction = frame.f_locals["method"], frame.f_locals.get("transaction")

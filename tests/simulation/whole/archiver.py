@@ -1,7 +1,8 @@
-"""PostgreSQL for the whole world: the real archive machine, over a dictionary with the same fencing rules.
+"""Simulates PostgreSQL: the real archive state machine runs on a dict with the same fencing rules.
 
-Events replace the archiver's thread. A COMMIT that is under way succeeds even if the worker is dead. What
-the archive has at an op must be the committed state at that op, and `objects` must be one consistent world.
+Events replace the archiver's thread. A COMMIT in flight succeeds even if the worker has died. The archive's
+content at an op must equal the committed state at that op, and `objects` must be a consistent snapshot of the
+world.
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ SLOW = 0.1
 SLOW_S = (0.3, 2.0)
 CHECK_S = 0.3
 ROUND_S = 0.15
-"""Both are shorter than in a real cluster, so that many rounds pass."""
+"""Both intervals are shorter than in a real cluster, so that many rounds pass."""
 ROUNDS_LATE = 2
 
 
@@ -67,7 +68,7 @@ class Archive:
         """`objects` after each round: whatever reads the archive, finds one of them."""
 
     def newest(self, group: int) -> dict[int, Image]:
-        """The objects that a worker of this group loads."""
+        """Return the objects that a worker of this group loads."""
         found = {oid: image for oid, image in self.objects.items() if self._group(oid) == group}
         for (_, oid), image in sorted(self.newer.items(), key=lambda item: item[0]):
             if self._group(oid) == group:
@@ -78,7 +79,9 @@ class Archive:
         return self.groups.of(oid)
 
     def write(self, group: int, era: int, order: Write) -> Row | int | None:
-        """One transaction. None if it committed, the row if it was fenced, an op if the row had gone back."""
+        """Run one transaction. Return None if it committed, the row if it was fenced, or an op if the row has
+        regressed.
+        """
         row = self.rows[group]
         if not (row.era == era and row.view <= order.view and row.archived_op <= order.op):
             self._world.coverage["archive_fenced"] += 1
@@ -119,11 +122,11 @@ class Archive:
             self.groups = known
 
     def raise_era(self, group: int, era: int) -> None:
-        """The operator begins another era."""
+        """Begin a new era, as the operator does."""
         self.rows[group].era = era
 
     def advance(self) -> None:
-        """As `partition.archive.rounds`: complete the last round, and begin the next one."""
+        """Complete the last round and begin the next, like `partition.archive.rounds`."""
         rows, now = self.rows.values(), self._world.now
         least = min(row.round for row in rows)
         is_changed = max(row.changed for row in rows) > self.complete
@@ -143,13 +146,13 @@ class Archive:
         self.round, self.round_at = max(row.round for row in rows) + 1, now
 
     def lacks(self) -> str:
-        """Why `objects` is outdated; "" if it is not. The plugin may change objects all the time."""
+        """Return why `objects` is outdated, or "". The plugin may keep changing objects."""
         changed = max(row.changed for row in self.rows.values())
         is_late = self.round and (not self.complete or changed > self.complete + ROUNDS_LATE)
         return f"the last change was in round {changed}, {self.complete} is complete" if is_late else ""
 
     def _check_world(self) -> None:
-        """No call between groups is half done in `objects`."""
+        """Check that no call between groups is half applied in `objects`."""
         kept = [
             (image.kind, image.oid, msgpack.unpackb(image.data or b"", strict_map_key=False))
             for image in self.objects.values()
@@ -197,53 +200,44 @@ class SimulatedArchiver:
         self._check_at = 0.0
 
     def start(self) -> None:
-        """Nothing happens before `promote`."""
+        """Do nothing: the archiver is idle until `promote`."""
 
     def add(self, op: int, images: Sequence[Image], causes: list[Cause] | None = None) -> None:
-        """See Archiver."""
         self._machine.add(op, images, self._process.clock(), causes)
         self._look()
 
     def readd_all(self, op: int, images: Sequence[Image]) -> None:
-        """See Archiver."""
         self._machine.readd_all(op, images, self._process.clock())
         self._look()
 
     def stop_deferring(self) -> None:
-        """See Archiver."""
         self._machine.stop_deferring(self._process.clock())
         self._look()
 
     def promote(self, view: int) -> None:
-        """See Archiver."""
         self._machine.promote(view, self._process.clock())
         self._look()
 
     def demote(self) -> None:
-        """See Archiver."""
         self._machine.demote()
         self._look()
 
     def archived_by_primary(self, op: int) -> None:
-        """See Archiver."""
         self._machine.archived_by_primary(op)
 
     def status(self) -> ArchiveStatus:
-        """See Archiver."""
         return self._machine.status(self._process.clock())
 
     @property
     def archived_op(self) -> int:
-        """See Archiver."""
         return self._machine.archived
 
     @property
     def lag_ops(self) -> int:
-        """See Archiver."""
         return max(0, self._machine.head - self._machine.archived)
 
     def stop(self, flush_timeout_s: float = 5.0) -> ArchiveStatus:
-        """Immediately: other replicas archive the rest."""
+        """Stop immediately. Other replicas archive the rest."""
         self._machine.stop(self._process.clock())
         self._look()
         return self.status()
@@ -285,7 +279,6 @@ class SimulatedArchiver:
             self._look(CHECK_S)
 
     def _in_round(self) -> None:
-        """See Archiver."""
         archive = self._world.archive
         self._check_at = self._process.clock() + CHECK_S
         lacks = ""
@@ -320,7 +313,7 @@ class SimulatedArchiver:
 
 
 class Snapshot:
-    """`archive_sql.Snapshot`: one moment."""
+    """Replaces `archive_sql.Snapshot` with the objects at one point in time."""
 
     lacks_split = False
     comes_from = None
@@ -331,13 +324,13 @@ class Snapshot:
         self._objects = list(objects)
 
     def batches(self, since: int = 0) -> Iterator[list[Image]]:
-        """All objects."""
+        """Yield all objects."""
         yield self._objects
 
 
 @contextmanager
 def open_snapshot(access: ArchiveAccess, group: int) -> Iterator[Snapshot]:
-    """A snapshot of the group; StorageError while PostgreSQL is down."""
+    """Return a snapshot of the group. Raise StorageError while PostgreSQL is down."""
     assert Process.current is not None
     world: Any = Process.current.world
     if world.archive.down:

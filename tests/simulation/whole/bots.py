@@ -1,7 +1,7 @@
-"""Clients of the whole world: they connect to gateways by TCP, number their requests, and retry for ever.
+"""Simulated clients, which connect to gateways over TCP, number their requests and retry forever.
 
-A bot knows only the protocol and what it received, and raises at once if that is wrong. It repeats each
-request until it is answered, and resumes its session wherever it can.
+A bot knows only the protocol and what it has received, and raises as soon as that is wrong. It repeats each
+request until it is answered, and resumes its session on any gateway that it can reach.
 """
 
 from __future__ import annotations
@@ -23,9 +23,11 @@ STALL_S = 1.5
 AGAIN_S = (0.02, 0.25)
 PAUSE_S = (0.0, 0.5)
 MARKS = 0.3
-"""The share of requests that go to the room with a state, if there is one."""
+"""The fraction of requests that go to the room with shared state, if there is one."""
 AGAIN = ("unavailable", "overloaded", "timeout", "rate_limited")
-"""Errors after which a request is repeated with the same id: it did not run, or that is unknown."""
+"""Errors after which a request is retried with the same id, because it did not run or its outcome is
+unknown.
+"""
 FINAL = ("refused", "plugin_error", "unknown_method", "not_found")
 
 Fields = dict[str, Any]
@@ -33,9 +35,10 @@ Fields = dict[str, Any]
 
 @dataclass(slots=True)
 class Asked:
-    """One request; `reply` is None until it is answered. `life`: the session. `times`: how often sent.
+    """A request, whose `reply` is None until it is answered.
 
-    `at`, `answered_at`: when it was first sent, and answered, in virtual seconds.
+    `life` identifies the session, and `times` counts the attempts. `at` and `answered_at` are the virtual
+    times of the first attempt and of the reply.
     """
 
     life: int
@@ -60,14 +63,16 @@ class Seen:
 
     last: int | None = None
     loose: bool = False
-    """The join was under way at a resume, so events may arrive before its answer and again after it."""
+    """Whether the join was in flight during a resume, so that events may arrive both before and after its
+    reply.
+    """
     first: int | None = None
-    """The first of those events."""
+    """The first event that arrived before the reply to the join."""
     events: dict[int, Fields] = field(default_factory=dict)
 
 
 class Bot:
-    """One session of a user with a list of requests; one that `watches` only reads."""
+    """A user's session with a list of requests. A bot that `watches` only reads."""
 
     def __init__(
         self,
@@ -108,7 +113,7 @@ class Bot:
 
     @property
     def done(self) -> bool:
-        """All requests are answered."""
+        """Whether all requests have been answered."""
         return self.gone or (not self.left and not self.open and self._online)
 
     @property
@@ -213,7 +218,7 @@ class Bot:
         self._work()
 
     def _calls_keep(self) -> None:
-        """The timeout of the login is over; that of requests begins."""
+        """Switch from the login timeout to the request timeout."""
         calls = self._calls
         before = len(self.asked), len(self.open)
 
@@ -303,7 +308,7 @@ class Bot:
             self.leave()
 
     def leave(self) -> None:
-        """Disconnect for ever: the session must expire."""
+        """Disconnect permanently, so that the session must expire."""
         self.gone = True
         self._online = False
         self._calls += 1
@@ -352,5 +357,5 @@ class Bot:
 
 
 def message_is_resume(reply: Fields) -> bool:
-    """Whether this answers a resume."""
+    """Return whether this message is the reply to a resume."""
     return bool(reply["msg"] == "session.resume")

@@ -1,4 +1,4 @@
-"""Checks of the whole cluster, based on its committed logs and on what left its processes.
+"""Black-box checks of the whole cluster, based on its committed logs and on what its processes sent.
 
 They know the format of entries and the names of stored kinds, and nothing of how sessions, rooms, outboxes
 or timers work.
@@ -34,11 +34,11 @@ BLOCK = 256
 LATE_S = 2.0
 """An expired session must be deleted after this time; the nodes' clocks differ."""
 APART = ("cs.suspect",)
-"""Kinds that every replica computes by itself from the entries."""
+"""Kinds that each replica derives from the entries by itself."""
 
 
 class Folded:
-    """The committed state of one group, entry by entry, and what its log says about parcels."""
+    """The committed state of one group, built entry by entry, with the outbox messages in its log."""
 
     def __init__(self) -> None:
         self.op = 0
@@ -50,7 +50,7 @@ class Folded:
         self.archived: State = {}
 
     def of_kind(self, kind: str) -> list[tuple[int, dict[str, Any]]]:
-        """Living objects of a kind: (id, fields)."""
+        """Return the id and fields of each existing object of a kind."""
         return [
             (oid, msgpack.unpackb(image.data, strict_map_key=False))
             for oid, image in self.state.items()
@@ -59,7 +59,7 @@ class Folded:
 
 
 class WholeCheckers(Checkers):
-    """See the module."""
+    """Records the history of the whole cluster, and raises Violation as soon as one is detectable."""
 
     def __init__(self, world: WholeWorld) -> None:
         super().__init__(world)
@@ -68,7 +68,7 @@ class WholeCheckers(Checkers):
         self._once: dict[tuple[Any, ...], tuple[int, Any]] = {}
 
     def begin_with(self, objects: Iterable[Image]) -> None:
-        """The cluster continues from these objects, after op 0 of each group."""
+        """Start from these objects, as the state at op 0 of each group."""
         groups = len(self.folded)
         for image in objects:
             group = int(even_groups(groups).of(image.oid))
@@ -85,7 +85,7 @@ class WholeCheckers(Checkers):
     # --- the log ---
 
     def after_turn(self, node: Node) -> None:
-        """Committed prefixes are equal; then their content is checked."""
+        """Check that the committed prefixes are equal, and then check their content."""
         super().after_turn(node)
         for group, folded in self.folded.items():
             truth = self.truth[GroupId(group)]
@@ -111,7 +111,7 @@ class WholeCheckers(Checkers):
 
     @staticmethod
     def _divided(group: int, entry: Entry) -> Groups | None:
-        """The groups, if the entry divides this one."""
+        """Return the new groups if the entry splits this one."""
         found = [groups_in(image) for image in entry.images if image.kind == GROUPS]
         return found[0] if len(found) > 1 else None
 
@@ -138,13 +138,13 @@ class WholeCheckers(Checkers):
                 folded.had[fields["source"]] = fields["number"]
 
     def _only(self, key: tuple[Any, ...], op: int, body: Any) -> None:
-        """A reply or event is always the same when it is sent again."""
+        """Check that a reply or event is identical whenever it is sent again."""
         known = self._once.setdefault(key, (op, body))
         if known[1] != body:
             self.violation(f"{key}: {unpack(known[1])} at op {known[0]}, {unpack(body)} at op {op}")
 
     def archived(self, group: int, op: int, objects: State) -> None:  # type: ignore[override]
-        """The archive equals the committed state."""
+        """Check that the archive equals the committed state."""
         folded = self.folded[group]
         if op > folded.op:
             self.violation(f"g{group}: op {op} was archived, {folded.op} is committed")
@@ -157,7 +157,7 @@ class WholeCheckers(Checkers):
             self.violation(f"g{group}: the archive at op {op} is not the committed state")
 
     def era_begun(self, group: GroupId, era: int, log: ReplicaLog, archived_op: int) -> int:
-        """A group without a log continues from the archive."""
+        """Let a group without a log continue from the archive."""
         if self.truth[group]:
             return super().era_begun(group, era, log, archived_op)
         self.eras[group].append(NewEra(era, archived_op))
@@ -167,12 +167,12 @@ class WholeCheckers(Checkers):
     # --- outputs ---
 
     def role(self, node: str, role: Role) -> None:
-        """A worker that gets a grant has applied everything that was ever committed."""
+        """Check that a worker that receives a grant has applied every committed entry."""
         if role.role == "primary":
             self.granted(GroupId(role.group), node, role, role.commit)  # type: ignore[arg-type]
 
     def sent(self, source: Process, target: Process, message: Any) -> None:
-        """Nothing leaves a worker before it has committed."""
+        """Check that a worker sends nothing before it has committed."""
         group = int(source.name.rpartition("-")[2])
         folded = self.folded.get(group)
         assert folded is not None
@@ -202,7 +202,7 @@ class WholeCheckers(Checkers):
                 self.violation(f"{node.name} g{group}: the worker's state is not that of op {folded.op}")
 
     def still_pending(self) -> str:
-        """What is under way between groups or waits for a timer; "" if nothing."""
+        """Describe what is in flight between groups or waiting for a timer, or return ""."""
         for group, folded in self.folded.items():
             for kind in ("cs.parcel", "cs.timer"):
                 if folded.of_kind(kind):
@@ -213,8 +213,7 @@ class WholeCheckers(Checkers):
         return ""
 
     def still_on_their_way(self, bots: list[Bot]) -> bool:
-        """Whether clients lack events that have committed: their gateway may be paused, or cut off until
-        now."""
+        """Return whether clients lack committed events, as after a pause or partition of their gateway."""
         for bot in bots:
             if bot.gone:
                 continue
@@ -228,13 +227,13 @@ class WholeCheckers(Checkers):
         return False
 
     def _marks(self) -> dict[str, int]:
-        """What the members of the room with a state have marked."""
+        """Return what the members have marked in the room with shared state."""
         found = [fields for folded in self.folded.values() for _, fields in folded.of_kind("board")]
         marks: dict[str, int] = found[0]["marks"] if found else {}
         return marks
 
     def _check_board(self, bot: Bot) -> None:
-        """Each mark counts once, and every member has the same."""
+        """Check that each mark took effect once, and that all members see the same state."""
         asked = [one for one in bot.asked if one.message["msg"] == "board.mark"]
         answered = [one.reply["marks"] for one in asked if one.reply]
         self._whole.coverage["marks"] += len(answered)
@@ -251,7 +250,7 @@ class WholeCheckers(Checkers):
         return max((key[2] for key in self._once if key[0] == "room" and key[1] == room), default=0)
 
     def check_whole(self, bots: list[Bot]) -> None:
-        """What clients received is what happened, once each."""
+        """Check that clients received exactly what happened, once each."""
         pending = self.still_pending()
         if pending:
             self.violation(f"after healing something is still pending: {pending}")
@@ -270,7 +269,7 @@ class WholeCheckers(Checkers):
         self._check_rooms(bots)
 
     def check_gold(self) -> dict[int, dict[str, Any]]:
-        """What changed hands neither vanished nor doubled; returns the purses."""
+        """Check that transfers neither lost nor duplicated gold, and return the purses."""
         purses = {oid: fields for folded in self.folded.values() for oid, fields in folded.of_kind("purse")}
         total = sum(fields.get("gold", GOLD) for fields in purses.values())
         if total != GOLD * len(purses):
@@ -377,17 +376,19 @@ class WholeCheckers(Checkers):
 
 
 def kept(state: State, groups: Groups, group: int) -> State:
-    """What belongs to a group."""
+    """Return the objects that belong to a group."""
     return {oid: image for oid, image in state.items() if groups.of(oid) == group}
 
 
 def _steps(folded: Folded, source: int, number: int) -> bool:
-    """Several parcels of one source in one entry leave only the last of their cursors."""
+    """Reconstruct the steps of a cursor: an entry with several messages from one source stores only the
+    last.
+    """
     return number > folded.had.get(source, 0)
 
 
 def apply(state: State, images: Iterable[Image]) -> None:
-    """After-images, absolute."""
+    """Apply after-images, which replace whole objects."""
     for image in images:
         if image.data is None:
             state.pop(image.oid, None)
@@ -396,7 +397,7 @@ def apply(state: State, images: Iterable[Image]) -> None:
 
 
 def without_apart(images: Iterable[Image]) -> dict[int, tuple[str, Any]]:
-    """Objects by id, in a form that can be compared."""
+    """Return comparable objects by id, without the kinds in APART."""
     return {
         image.oid: (image.kind, msgpack.unpackb(image.data, strict_map_key=False))
         for image in images

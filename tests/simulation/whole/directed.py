@@ -1,6 +1,6 @@
-"""Directed traces of sessions, outboxes and streams: for bugs that seeds rarely show.
+"""Directed traces of sessions, outboxes and streams, for bugs that random seeds rarely detect.
 
-Each asserts, or relies on the checkers of the whole world; with the bug put back it must fail.
+Each trace makes its own assertions or relies on the checkers, and must fail when its bug is injected.
 """
 
 from __future__ import annotations
@@ -61,7 +61,7 @@ class Scene:
             world.end()
 
     def until_done(self) -> None:
-        """All requests are answered."""
+        """Run until all requests have been answered."""
         end = self.world.now + OVER_S
         while not all(bot.done and bot.number for bot in self.bots) or self.world.judge.still_pending():
             assert self.world.now < end, "they wait for ever"
@@ -79,7 +79,7 @@ class Scene:
         self.world.gateways = gateways
 
     def kill_before_outputs(self) -> None:
-        """Kill the primary right before the next outputs leave, which have committed."""
+        """Kill the primary just before it sends its next committed outputs."""
 
         def kill(process: Process) -> None:
             assert isinstance(process.node, WholeNode)
@@ -88,7 +88,7 @@ class Scene:
         self.failpoints.kill_before("primary._release: _streams.outputs", kill)
 
     def stall(self, worker: Process, *, both_ways: bool = False) -> None:
-        """The gateways connected to a worker receive nothing more from it."""
+        """Stall the connections from a worker to its gateways."""
         for pipe in self.world.wires.pipes.values():
             if pipe.far.process is worker and pipe.near.process.name.startswith("gateway"):
                 pipe.stalled[pipe.near] = self.world.now + 60
@@ -96,7 +96,7 @@ class Scene:
                     pipe.stalled[pipe.far] = self.world.now + 60
 
     def primary(self, group: int = 0) -> Process:
-        """The worker that executes for a group."""
+        """Return the primary worker of a group."""
         for node in self.world.whole_nodes:
             seat = node.seats[group]
             if seat.serving and seat.process is not None:
@@ -152,7 +152,7 @@ def what_was_sent_and_did_not_arrive_is_sent_again() -> None:
 
 
 def who_was_cut_off_for_long_is_told_to_resume() -> None:
-    """Gateways receive nothing from the room's worker until it keeps nothing for them; then it dies."""
+    """Gateways are cut off until the room's worker drops their outputs; then the worker dies."""
 
     def acts(scene: Scene, speaker: Trader, listener: Trader) -> None:
         world = scene.world
@@ -171,7 +171,7 @@ def who_was_cut_off_for_long_is_told_to_resume() -> None:
 
 
 def who_was_cut_off_hears_nothing_before_its_resume() -> None:
-    """A room's worker is back, and drops what it kept for a gateway; its word to the sessions comes late."""
+    """A room's worker reconnects and drops a gateway's outputs, but notifies the sessions late."""
 
     def acts(scene: Scene, speaker: Trader, listener: Trader) -> None:
         scene.move(listener, 0)
@@ -224,7 +224,7 @@ def who_comes_too_late_begins_anew() -> None:
 
 
 class Twice(Shards):
-    """Every parcel arrives twice."""
+    """Delivers every outbox message twice."""
 
     def _outbox_message(self, source: int, target: int, number: int, body: bytes) -> bool:
         super()._outbox_message(source, target, number, body)
@@ -243,7 +243,7 @@ def an_outbox_message_takes_effect_once() -> None:
 
 
 def a_connection_that_lost_its_session_does_not_get_it_back() -> None:
-    """Its gateway does not know that, and rebinds it at the next worker."""
+    """The gateway is unaware of the loss, and rebinds the connection at the next worker."""
     shards = Shards(PluginTable())
     token = shards.login(1, "ann")["resume"]
     shards.home[7] = shards.home[1]
@@ -254,7 +254,7 @@ def a_connection_that_lost_its_session_does_not_get_it_back() -> None:
 
 
 def a_read_waits_for_its_barrier() -> None:
-    """A read is answered when it is certain that there was no other primary meanwhile."""
+    """A read is answered only once it is certain that no other primary has existed in the meantime."""
     queue = CommitQueue(10, 10)
     queue.submit(Turn(replies=[AdminReply(1, None, "")]))
     token = queue.next_barrier(1.0)

@@ -1,4 +1,4 @@
-"""What the real shells ask of the operating system, provided by the simulated world.
+"""Provides the operating system's services to the real shells, from the simulated world.
 
 A run depends on its seed alone, so clocks, random numbers, process ids, sockets, threads and PostgreSQL are
 simulated. Nothing else is replaced.
@@ -53,11 +53,11 @@ class Page(bytearray):
         return len(self)
 
     def close(self) -> None:
-        """The memory stays, for whoever opens the path again."""
+        """Keep the memory for the next process that opens the path."""
 
 
 class Untimed:
-    """Stands in for `partition.callbacks.deadline.Deadline`: no callback of the simulation runs for long."""
+    """Replaces `partition.callbacks.deadline.Deadline`, since no simulated callback runs for long."""
 
     def __init__(self, limit_s: float, overdue: Callable[[], bool], heartbeat: Callable[[], None]) -> None:
         pass
@@ -70,13 +70,13 @@ class Untimed:
 
 
 class Incidents:
-    """Stands in for the file of incidents."""
+    """Replaces the incident file."""
 
     def __init__(self, folder: Path, node: str) -> None:
         self._node = node
 
     def record(self, incident: str, text: str) -> None:
-        """Only counted; a defect of the server shows as one that is not the plugin's."""
+        """Count the incident. A server bug appears as an incident that the plugin did not cause."""
         process = Process.current
         assert process is not None
         process.world.note(f"{process.name} incident {text.strip().splitlines()[-1]}")
@@ -84,20 +84,20 @@ class Incidents:
             process.world.checkers.violation(f"an incident that no plugin made:\n{text}")
 
     def report(self, text: str) -> str:
-        """Quarantines are counted: the workers of this world are killed whatever they run."""
+        """Count a quarantine, which is expected because workers are killed regardless of what they run."""
         process = Process.current
         assert process is not None
         process.world.note(f"{process.name} incident {text.strip().splitlines()[0]}")
         return "x"
 
     def report_exception(self, what: str, failure: BaseException) -> str:
-        """As above."""
+        """Treat an exception like any other report."""
         self.record("x", f"{what}\n{failure!r}")
         return "x"
 
 
 class Lines(logging.Handler):
-    """Log lines of the processes become lines of the trace."""
+    """Copies the log lines of processes into the trace."""
 
     def emit(self, record: logging.LogRecord) -> None:
         process = Process.current
@@ -124,7 +124,7 @@ def _staged(data: bytes, source: str) -> StagedPlugin:
 
 
 class SharedPlugins(PluginLoader):
-    """Stands in for a worker's copies of plugins: loaded once, because the table never changes."""
+    """Replaces a worker's plugin copies. Plugins are loaded once, because the table never changes."""
 
     def stage(self, data: bytes, source: str) -> StagedPlugin:
         return _staged(data, source)
@@ -132,7 +132,7 @@ class SharedPlugins(PluginLoader):
     def load(
         self, plugin_set: PluginSet, code: Mapping[str, bytes], *, running: bool = True
     ) -> LoadedPlugins:
-        """As the state says, so that a lost or mixed-up choice is noticed."""
+        """Load what the state names, so that a lost or wrong plugin set is detected."""
         table = _table(tuple(Path(row.chosen.folder) for row in plugin_set.plugins))
         return LoadedPlugins(plugin_set, table, time_limits_of(plugin_set, {}))
 
@@ -141,7 +141,7 @@ class SharedPlugins(PluginLoader):
 
 
 def version_manager_of(config: ClusterConfig, node_dir: Path, group: int) -> VersionManager:
-    """A worker's desk with such a shelf."""
+    """Create a worker's version manager on `SharedPlugins`."""
     configured = [(one.path, one.handler_timeout_ms) for one in config.plugins if one.in_group(group)]
     return VersionManager(group, config.groups, SharedPlugins(StagingFolder(node_dir), {}), configured)
 
@@ -155,7 +155,7 @@ def _now(read: Callable[[Process], float], otherwise: Callable[[], float]) -> Ca
 
 
 def clocked(owner: Any, clocks: dict[Any, Any]) -> tuple[Any, ...]:
-    """The defaults of a constructor, with the world's clocks."""
+    """Return a constructor's defaults with the world's clocks substituted."""
     defaults = owner.__init__.__defaults__
     assert any(default in clocks for default in defaults if callable(default)), owner
     return tuple(clocks.get(value, value) if callable(value) else value for value in defaults)
@@ -163,7 +163,7 @@ def clocked(owner: Any, clocks: dict[Any, Any]) -> tuple[Any, ...]:
 
 @contextmanager
 def surroundings(world: WholeWorld) -> Iterator[None]:
-    """While this lasts, all code uses this world."""
+    """Make all code use this world for the duration of the block."""
     monotonic = _now(lambda process: process.clock(), time.monotonic)
     wall = _now(lambda process: process.wall(), time.time)
     boot_clock = _now(lambda process: process.clock() + process.node.slept, time.monotonic)

@@ -1,4 +1,5 @@
-"""Where a worker can crash between two effects; found in the source, so that none is missing.
+"""The points between two effects at which a worker can crash. They are found in the source, so none is
+missed.
 
 A failpoint is a call in `partition/` that commits, sends, confirms, applies or stores something.
 `Failpoints` sees each of them just before it happens, and can kill the process there. One that is in the
@@ -42,7 +43,7 @@ CALLS = (
     ("primary", "barrier_passed"), ("delivery", "send"), ("stream", "send"), ("duplex", "send"),
     ("_duplex", "send"), ("self", "_on_confirmed"), ("backup", "deliver"),
 )  # fmt: skip
-"""Which methods on which receivers count, as they appear in the source."""
+"""The receivers and methods that count as effects, as they are written in the source."""
 
 EFFECTS: tuple[tuple[type, str], ...] = (
     (GrantedLog, "submit"), (GrantedLog, "request_barrier"), (CommitQueue, "submit"),
@@ -54,7 +55,7 @@ EFFECTS: tuple[tuple[type, str], ...] = (
     (Primary, "committed"), (Primary, "barrier_passed"), (OutboxDelivery, "send"), (OutboxStream, "send"),
     (Duplex, "send"), (Primary, "outbox_acked"), (Primary, "cursor_received"), (Backup, "deliver"),
 )  # fmt: skip
-"""The classes that implement those methods."""
+"""The classes that implement the methods in CALLS."""
 
 
 class Killed(BaseException):
@@ -63,7 +64,7 @@ class Killed(BaseException):
 
 @cache
 def in_the_source() -> dict[tuple[str, int], str]:
-    """Every failpoint: (file, line) and its name, "module.function: receiver.method"."""
+    """Map the (file, line) of each failpoint to its name, "module.function: receiver.method"."""
     found: dict[tuple[str, int], str] = {}
     for file in sorted(FOLDER.rglob("*.py")):
         tree = ast.parse(file.read_text(encoding="utf-8"))
@@ -92,7 +93,7 @@ def _last_name(node: ast.expr) -> str:
 
 
 class Failpoints:
-    """Records effects in their order. `kill_at`: the number of the one before which its process is killed."""
+    """Records effects in order, and kills the process before effect number `kill_at`."""
 
     def __init__(self, kill_at: int = 0, kill: Callable[[Process], None] = lambda process: None) -> None:
         self.hits: list[tuple[str, str]] = []
@@ -109,7 +110,7 @@ class Failpoints:
 
     @contextmanager
     def watching(self) -> Iterator[None]:
-        """While this lasts."""
+        """Record effects for the duration of the block."""
         with ExitStack() as stack:
             for owner, name in EFFECTS:
                 stack.enter_context(patch.object(owner, name, self._watched(getattr(owner, name))))

@@ -46,7 +46,7 @@ LINK_S = (0.0002, 0.003)
 
 
 class Gossip:
-    """One gossip process. `boot`: its number."""
+    """A gossip process. `boot` counts the starts of its node."""
 
     def __init__(self, world: WholeWorld, node: WholeNode, boot: int) -> None:
         self._world, self._node = world, node
@@ -114,11 +114,11 @@ class Gossip:
             self._perform(self.machine.receive_local(identity, message, self.process.clock()))
 
     def groups_changed(self, change: GroupsChanged) -> None:
-        """Replicas or workers of this node have changed."""
+        """Handle a change of this node's replicas or workers."""
         self._later(lambda now: self.machine.groups_changed(change, now))
 
     def refuses_connections(self, peer: str) -> None:
-        """The host of another node refuses connections."""
+        """Report that another node's host refuses connections."""
         self.machine.refuses_connections(peer)
 
     def _later(self, event: Callable[[float], list[NodeEffect]]) -> None:
@@ -158,7 +158,7 @@ class Gossip:
             self._waker = self.process.loop.call_at(self.machine.due, self._wake)
 
     def _send(self, other: WholeNode, message: Any, *, published: bool) -> None:
-        """To another gossip process, unless the link is cut."""
+        """Send to another gossip process, unless the link is cut."""
         world, sender = self._world, self._node.name
 
         def arrive() -> None:

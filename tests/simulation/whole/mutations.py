@@ -1,4 +1,4 @@
-"""Bugs of sessions, outboxes, rooms, timers and streams put back, one at a time; see the table of the core.
+"""Known bugs of sessions, outboxes, rooms, timers and streams.
 
 Importing this enters them into `tests.simulation.mutation_table.MUTATIONS`.
 """
@@ -31,7 +31,7 @@ WHOLE = "whole"
 
 
 class Unwritten:
-    """A store that loses what is written of some kinds."""
+    """A store that loses writes to some kinds."""
 
     def __init__(self, objects: Any, *kinds: str) -> None:
         self._objects, self._kinds = objects, kinds
@@ -40,23 +40,20 @@ class Unwritten:
         return getattr(self._objects, name)
 
     def write(self, oid: Any, kind: str, fields: Any) -> None:
-        """Only other kinds are written."""
         if kind not in self._kinds:
             self._objects.write(oid, kind, fields)
 
     def put(self, oid: Any, record: Any) -> None:
-        """The same."""
         if record.KIND not in self._kinds:
             self._objects.put(oid, record)
 
     def delete(self, oid: Any, kind: str) -> None:
-        """The same."""
         if kind not in self._kinds:
             self._objects.delete(oid, kind)
 
 
 def forgetting(owner: type, method: str, *kinds: str) -> list[Patch]:
-    """While this method runs, objects of these kinds are not written."""
+    """Patch a method so that objects of these kinds are not written while it runs."""
     original = getattr(owner, method)
 
     def patched(self: Any, *arguments: Any, **named: Any) -> Any:

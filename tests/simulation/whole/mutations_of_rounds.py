@@ -1,4 +1,4 @@
-"""Bugs put back with which the archive would not hold one consistent world; see the table of the core."""
+"""Known bugs with which the archive would not hold a consistent snapshot of the world."""
 
 from __future__ import annotations
 

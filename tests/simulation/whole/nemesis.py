@@ -1,4 +1,4 @@
-"""Faults of the whole world, in addition to those of the core's."""
+"""Faults of the whole cluster, in addition to those of the replication core."""
 
 from __future__ import annotations
 

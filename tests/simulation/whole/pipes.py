@@ -29,11 +29,9 @@ class SimulatedPipe:
         self._port = Port(loop, socket, lambda frames: on_message(frames[0]))
 
     def send(self, payload: bytes) -> Sent:
-        """See Pipe."""
         return self._port.send([payload])
 
     def close(self) -> None:
-        """See Pipe."""
         self._port.close()
 
 
@@ -48,5 +46,4 @@ class SimulatedPipeServer:
         self._port = Port(loop, socket, lambda frames: on_message(frames[0], frames[1]))
 
     def send(self, name: bytes, payload: bytes) -> Sent:
-        """See PipeServer."""
         return self._port.send([name, payload])

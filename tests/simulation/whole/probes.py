@@ -78,7 +78,7 @@ def _probes(count: Counter[str]) -> list[tuple[type, str, Probe]]:
 
 @contextmanager
 def counting(coverage: Counter[str]) -> Iterator[None]:
-    """While this lasts, everything is counted here."""
+    """Count into `coverage` for the duration of the block."""
     with ExitStack() as stack:
         for owner, name, probe in _probes(coverage):
             stack.enter_context(patch.object(owner, name, _watched(getattr(owner, name), probe)))

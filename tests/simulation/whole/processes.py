@@ -27,7 +27,7 @@ TURN_S = (1e-5, 1e-4)
 THREAD_S = (0.0005, 0.01)
 """Duration of a job in a thread."""
 WALL_S = 1_750_000_000.0
-"""Start of the world, in Unix seconds."""
+"""The Unix time at which the simulation starts."""
 
 
 class Process:
@@ -48,7 +48,7 @@ class Process:
 
     @property
     def stopped_until(self) -> float:
-        """It, or its machine, is paused until then."""
+        """The time until which the process or its machine is paused."""
         return max(self.paused_until, self.node.paused_until)
 
     def clock(self) -> float:
@@ -82,11 +82,11 @@ class Process:
             asyncio._set_running_loop(before.loop if before is not None else None)
 
     def pause(self, seconds: float) -> None:
-        """SIGSTOP, and SIGCONT after that."""
+        """Pause the process for a while, as with SIGSTOP and SIGCONT."""
         self.paused_until = max(self.paused_until, self.world.now + seconds)
 
     def die(self) -> None:
-        """SIGKILL, or the end of its main function."""
+        """End the process, after SIGKILL or when its main function returns."""
         if self.alive:
             self.alive = False
             for socket in list(self.sockets):
@@ -182,7 +182,7 @@ class Loop(asyncio.AbstractEventLoop):
         self._new_task = factory
 
     def run_in_executor(self, executor: Any, func: Callable[..., Any], *args: Any) -> asyncio.Future[Any]:
-        """The whole job is done at one moment, a little later."""
+        """Run the whole job at one instant, after a short delay."""
         future = self.create_future()
 
         def done() -> None:
@@ -211,12 +211,12 @@ class Loop(asyncio.AbstractEventLoop):
         return self._readers.pop(fd, None) is not None
 
     def readable(self, fd: int) -> asyncio.Handle | None:
-        """A descriptor has an edge: its reader is called in the next turn."""
+        """Signal an edge on a descriptor, whose reader is called in the next turn."""
         reader = self._readers.get(fd)
         return self.call_soon(reader) if reader is not None else None
 
     def add_signal_handler(self, sig: int, callback: Callable[..., object], *args: Any) -> None:
-        """Not needed: the simulation asks for orderly ends directly."""
+        """Do nothing: the simulation requests graceful shutdowns directly."""
 
     def remove_signal_handler(self, sig: int) -> bool:
         return True
@@ -225,7 +225,7 @@ class Loop(asyncio.AbstractEventLoop):
         return self._handler
 
     def set_exception_handler(self, handler: Any) -> None:
-        """It gets MemoryErrors; any other error in a callback ends the run."""
+        """Set the handler for MemoryError. Any other error in a callback ends the run."""
         self._handler = handler
 
     def default_exception_handler(self, context: dict[str, Any]) -> None:

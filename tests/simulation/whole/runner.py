@@ -1,4 +1,4 @@
-"""Runs one seed of the whole world."""
+"""Runs one seed of the whole cluster."""
 
 from __future__ import annotations
 
@@ -18,11 +18,13 @@ FAULTS_S = 4.0
 HEALED_S = 25.0
 QUIET_S = 1.5
 RESTORED_S = 60.0
-"""Timers and sessions of a restored world go by the time at which it was stored."""
+"""How long a restored world may take. Its timers and sessions are based on the time at which it was
+stored.
+"""
 USERS = 2
-"""Per group."""
+"""The number of users per group."""
 BOARD_FROM = 25
-"""From this seed on there is a room with a state. Known bugs are found by the seeds before."""
+"""The first seed whose world has a room with shared state. Known bugs are detected by the seeds before it."""
 
 MINIMA = {
     "worlds_whole": 1, "worlds_expiring": 1, "resumes": 1, "resumes_with_replay": 1, "rooms_resumed": 1,
@@ -34,7 +36,7 @@ MINIMA = {
     "long_cuts": 1, "primaries_moved": 1, "allocations_failed": 1, "rounds_complete": 1,
     "worlds_restored": 1,
 }  # fmt: skip
-"""What a batch must have reached at least once. A zero means that something was not tested."""
+"""The coverage counters that a batch must reach. A counter at zero is a situation that was not tested."""
 
 
 def run(seed: int, trace: bool = False) -> Outcome:
@@ -87,7 +89,7 @@ def _live(world: WholeWorld, bots: list[Bot]) -> None:
 
 
 def _restore(world: WholeWorld) -> None:
-    """Continue from what the archive had at some moment: calls that were under way then are carried out."""
+    """Restore a random snapshot of the archive, and check that the calls in flight at that time complete."""
     if not world.archive.worlds:
         return
     objects = world.random.choice(world.archive.worlds)
@@ -108,7 +110,7 @@ def _restore(world: WholeWorld) -> None:
 
 
 def arrive(world: WholeWorld, bots: list[Bot], plan: int) -> None:
-    """The clients come."""
+    """Create the clients."""
     settings = world.settings
     users = [user for group in world.placements for user in settings.names("user", group, USERS)]
     rooms = [name for group in world.placements for name in settings.names("room", group, 1)]
@@ -120,7 +122,7 @@ def arrive(world: WholeWorld, bots: list[Bot], plan: int) -> None:
 
 
 def settle(world: WholeWorld, bots: list[Bot]) -> None:
-    """Wait until nothing is under way and all replicas are equal."""
+    """Wait until nothing is in flight and all replicas are equal."""
     for _ in range(int(HEALED_S / QUIET_S)):
         world.run_until(world.now + QUIET_S)
         if world.judge.still_pending() or not all(bot.done for bot in bots):

@@ -27,7 +27,7 @@ STARTED_S = (0.01, 0.1)
 
 
 class ProcessSeat(ABC):
-    """One process of a node, started again when it has ended."""
+    """A slot for one process of a node, which is restarted when it exits."""
 
     def __init__(self, world: WholeWorld, node: WholeNode, name: str) -> None:
         self._world, self._node = world, node
@@ -36,7 +36,7 @@ class ProcessSeat(ABC):
         self._run_id = 0
 
     def start_if_empty(self) -> None:
-        """As the supervisor does."""
+        """Start the process unless it is running, as the supervisor does."""
         if self.process is None or not self.process.alive:
             self._run_id += 1
             run_id = self._run_id
@@ -50,7 +50,7 @@ class ProcessSeat(ABC):
 
     @abstractmethod
     def _run(self, process: Process) -> None:
-        """What the process does when it begins."""
+        """Run the startup code of the process."""
 
 
 class Seat(ProcessSeat):
@@ -63,7 +63,7 @@ class Seat(ProcessSeat):
 
     @property
     def page(self) -> NoteReader:
-        """What the process shares with its gossip process."""
+        """The memory that the worker shares with its gossip process."""
         options = self._world.settings.options("worker", self._node.name, "")
         return NoteReader(note_path(options.locations.node_dir(self._node.name), self._group))
 
@@ -73,12 +73,12 @@ class Seat(ProcessSeat):
         return self.page.source
 
     def is_this(self, pid: int) -> bool:
-        """Whether this is the present process."""
+        """Return whether this is the current process."""
         return self.process is not None and self.process.alive and self.process.pid == pid
 
     @property
     def serving(self) -> bool:
-        """For nemeses that look for a primary."""
+        """Whether this is a serving primary, which nemeses look for."""
         return self._world.serves(self._node, GroupId(self._group))
 
     def _run(self, process: Process) -> None:
@@ -115,13 +115,13 @@ class Seat(ProcessSeat):
         self._world.after(self._world.random.uniform(*REAPED_S), reaped)
 
     def kill(self) -> None:
-        """Killed with the whole node, whose start begins another."""
+        """Kill the worker with its node. It restarts when the node does."""
         self._run_id += 1
         if self.process is not None:
             self.process.die()
 
     def gossip_restarted(self) -> None:
-        """The worker notices by itself."""
+        """Do nothing: the real worker detects the restart itself."""
 
 
 class GatewaySeat(ProcessSeat):
@@ -137,7 +137,7 @@ class GatewaySeat(ProcessSeat):
         self.gateway = Gateway(process.loop, options)
 
     def kill(self, why: str) -> None:
-        """SIGKILL; its clients' connections are reset."""
+        """Kill the gateway with SIGKILL, which resets its clients' connections."""
         if self.process is None or not self.process.alive:
             return
         self._world.note(f"{self.name} killed: {why}")
@@ -156,7 +156,7 @@ class GatewaySeat(ProcessSeat):
             self.start_if_empty()
 
     def dial(self, received: Callable[[bytes], None], lost: Callable[[], None]) -> Connection | None:
-        """A client connects; None: refused."""
+        """Connect a client. Return None if the connection is refused."""
         process, gateway = self.process, self.gateway
         if process is None or not process.alive or gateway is None:
             return None

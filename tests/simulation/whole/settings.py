@@ -26,32 +26,28 @@ LONG_WINDOW_S = 120
 SHORT_WINDOW_S = 1
 IDLE_S = 0.5
 SHORT = 0.25
-"""The share of worlds where a session expires a second after its client disconnected."""
+"""The fraction of worlds in which a session expires one second after its client disconnects."""
 
 
 class SimulatedPlaces:
-    """Endpoints by name; no folder is made."""
+    """Replaces `Locations` with named endpoints, and creates no folders."""
 
     log_dir = storage_dir = cluster_dir = Path("/nowhere")
 
     def node_dir(self, node: str) -> Path:
-        """Where a node's notes lie."""
         return Path("/nowhere") / node
 
     def gossip_endpoint(self, node: str) -> str:
-        """See Locations."""
         return f"ipc://gossip/{node}"
 
     def gossip_pipe(self, node: str) -> str:
-        """See Locations."""
         return f"ipc://pipe/{node}"
 
     def publish_endpoint(self, node: str) -> str:
-        """See Locations."""
         return f"ipc://publish/{node}"
 
     def worker_endpoint(self, node: str, group: int) -> str:
-        """See Locations; a new one for each process, as with a wildcard port."""
+        """Return a new endpoint for each process, as a wildcard port would."""
         return f"ipc://worker/{node}/{group}/*"
 
 

@@ -1,7 +1,7 @@
-"""A group is divided while clients use it, by the real workers and gateways.
+"""Splits a group while clients use it, with the real workers and gateways.
 
-The world begins with one group. The logs and workers of a second one are there from the start, and wait until
-the archive has it.
+The world starts with one group. The logs and workers of the second exist from the start, and wait until the
+archive has that group.
 """
 
 from __future__ import annotations
@@ -22,12 +22,12 @@ OLD, NEW = GroupId(0), GroupId(1)
 USERS = 6
 REQUESTS = 60
 DIVIDED_S = 1.0
-"""When the operator asks for it."""
+"""The time at which the operator requests the split."""
 ASK_S = 0.3
 
 
 class SplitWorld(WholeWorld):
-    """See the module."""
+    """A world with one group and an operator who splits it."""
 
     def __init__(self, seed: int) -> None:
         super().__init__(seed, groups=len(HALVES))
@@ -50,7 +50,7 @@ class SplitWorld(WholeWorld):
         return any(self.serves(node, NEW) for node in self.nodes.values())
 
     def _ask(self) -> None:
-        """What the operator does, again and again until clients can use both groups."""
+        """Repeat the operator's requests until clients can use both groups."""
         if self._is_served:
             self.served_at = self.now
             return
@@ -64,7 +64,9 @@ class SplitWorld(WholeWorld):
 
 
 def run(seed: int, *, faults: bool) -> SplitWorld:
-    """Divide the group of a busy world; Violation or AssertionError if clients notice more than a pause."""
+    """Split the group of a busy world. Raise Violation or AssertionError if clients notice more than a
+    pause.
+    """
     world, bots = SplitWorld(seed), list[Bot]()
     with surroundings(world):
         for node in world.nodes.values():

@@ -14,7 +14,7 @@ RESET_S = (0.001, 0.1)
 
 
 class Connection(asyncio.Transport):
-    """For the gateway an asyncio transport; for the client `send`, `drop` and callbacks."""
+    """An asyncio transport for the gateway, with `send`, `drop` and callbacks for the client."""
 
     def __init__(self, process: Process, received: Callable[[bytes], None], lost: Callable[[], None]) -> None:
         super().__init__({"peername": ("10.0.0.1", 1)})
@@ -27,25 +27,25 @@ class Connection(asyncio.Transport):
         self._to_client = self._to_gateway = 0.0
 
     def open(self, protocol: Any) -> None:
-        """The gateway accepts it."""
+        """Let the gateway accept the connection."""
         self._protocol = protocol
         self._enter(lambda: protocol.connection_made(self))
 
     # --- the client's side ---
 
     def send(self, data: bytes) -> None:
-        """Bytes of the client."""
+        """Send bytes from the client."""
         self._to_gateway = max(self._to_gateway, self._world.now + self._world.random.uniform(*DELAY_S))
         self._enter(lambda: self._feed(data), self._to_gateway - self._world.now)
 
     def drop(self) -> None:
-        """The client disconnects."""
+        """Disconnect the client."""
         if not self._dropped:
             self._dropped = True
             self._enter(self._over, self._world.random.uniform(*RESET_S))
 
     def reset(self) -> None:
-        """The gateway has crashed."""
+        """Reset the connection, because the gateway has crashed."""
         self._reset = True
         self._world.after(self._world.random.uniform(*RESET_S), self._tell_lost)
 
@@ -127,4 +127,4 @@ class Connection(asyncio.Transport):
         return 0
 
     def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:
-        """The kernel takes everything."""
+        """Do nothing: the simulated kernel accepts every write."""

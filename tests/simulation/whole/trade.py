@@ -37,7 +37,7 @@ THINGS = ("sword", "shield")
 DONE_S = 20.0
 """Virtual seconds within which the trade must be over, despite the crash."""
 AFTER_S = 0.25
-"""For this long after its answer a trade still confirms and deletes its parcels."""
+"""How long after its reply a trade is still acknowledging and deleting its outbox messages."""
 
 NOT_OF_A_TRADE = {
     "primary.receive: _streams.outputs": "the log takes nothing for a long time, and clients are refused",
@@ -49,7 +49,7 @@ NOT_OF_A_TRADE = {
 
 
 class Trader(Bot):
-    """A user who sends certain requests, one after the other."""
+    """A user who sends a script of requests, one at a time."""
 
     def __init__(
         self, world: WholeWorld, user: str, script: list[Fields], rooms: tuple[str, ...] = ()
@@ -61,21 +61,21 @@ class Trader(Bot):
         return self.script.pop(0)
 
     def ask(self, message: Fields) -> None:
-        """One more request."""
+        """Append a request to the script."""
         self.script.append(message)
         self.left += 1
         self._work()
 
 
 class TradeWorld(WholeWorld):
-    """Without read leases, so that barriers are among the effects."""
+    """A world without read leases, so that barriers are among the effects."""
 
     def draw_timing(self, dice: Random) -> ReplicaTiming:
         return replace(super().draw_timing(dice), read_leases=False)
 
 
 class Trade:
-    """One run."""
+    """One run of the trade."""
 
     def __init__(self, failpoints: Failpoints) -> None:
         self.failpoints = failpoints
@@ -96,7 +96,7 @@ class Trade:
         """From the request to the answer, in virtual seconds."""
 
     def run(self) -> None:
-        """From the first start to the end of the trade; Violation, AssertionError."""
+        """Run from bootstrap to the end of the trade. Raise Violation or AssertionError if a check fails."""
         world = self.world
         with surroundings(world), self.failpoints.watching():
             for node in world.nodes.values():
@@ -125,7 +125,7 @@ class Trade:
             world.end()
 
     def _afterwards(self) -> None:
-        """What else happens in this run."""
+        """Let a subclass continue the run after the trade."""
 
     def _until(self, done: Callable[[], bool]) -> None:
         end = self.world.now + DONE_S
@@ -151,9 +151,9 @@ class Trade:
         return {oid: image for oid, image in objects.items() if not image.kind.startswith(SYSTEM)}
 
     def changes(self) -> list[Change]:
-        """The history, as soon as the archive has everything; each action with its changes in order.
+        """Wait until everything is archived, and return each action in the history with its changes in order.
 
-        It has each change once: taking all of them back leads to the state of the beginning.
+        Each change must appear once: reverting all of them must restore the initial state.
         """
         archive, folded = self.world.archive, self.world.judge.folded
         self._until(
@@ -205,13 +205,14 @@ def kill_node(trade: Trade, process: Process) -> None:
 
 
 LEAVES = ("_log.submit", "duplex.send", "_duplex.send", "primary.committed", "backup.deliver")
-"""Between two of these a process changes only its memory, so a crash anywhere between them is the same."""
+"""The externally visible effects. Between two of them a process changes only its memory, so all crashes there
+are equivalent.
+"""
 
 
 def apart(hits: list[tuple[str, str]]) -> list[int]:
-    """The numbers (from 1) of effects before which a crash makes a difference.
-
-    Also the first effect of each other failpoint.
+    """Return the numbers, from 1, of the effects before which a crash makes a difference, and of the first
+    effect of every other failpoint.
     """
     seen: set[tuple[str, str]] = set()
     found = []
@@ -223,14 +224,14 @@ def apart(hits: list[tuple[str, str]]) -> list[int]:
 
 
 def calm() -> Trade:
-    """A trade without a crash; its failpoints show its effects."""
+    """Run a trade without a crash. Its failpoints record its effects."""
     trade = Trade(Failpoints())
     trade.run()
     return trade
 
 
 def deadly(number: int, kill: Kill) -> Failpoints:
-    """A trade with a crash before the effect of this number (from 1)."""
+    """Run a trade with a crash before the effect with this number, counted from 1."""
     found: list[Trade] = []
     failpoints = Failpoints(number, lambda process: kill(found[0], process))
     trade = Trade(failpoints)

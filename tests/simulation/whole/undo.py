@@ -1,4 +1,6 @@
-"""An operator undoes the trade of `trade`, and a worker or its node is killed before an effect of that."""
+"""An operator undoes the trade of `trade`, and a worker or its node is killed before one of the undo's
+effects.
+"""
 
 from __future__ import annotations
 
@@ -25,7 +27,7 @@ UNTIL = 2e9
 
 
 class UndoneTrade(Trade):
-    """A trade without faults. Then it is undone, and `failpoints` sees the effects of that."""
+    """A trade without faults, followed by its undo, whose effects `failpoints` records."""
 
     def __init__(self, failpoints: Failpoints) -> None:
         self._undoing = failpoints
@@ -86,14 +88,14 @@ class UndoneTrade(Trade):
 
 
 def calm() -> Failpoints:
-    """The effects of an undo without a crash."""
+    """Run an undo without a crash, and return its effects."""
     failpoints = Failpoints()
     UndoneTrade(failpoints).run()
     return failpoints
 
 
 def deadly(number: int, kill: Kill) -> None:
-    """An undo with a crash before the effect of this number (from 1)."""
+    """Run an undo with a crash before the effect with this number, counted from 1."""
     found: list[UndoneTrade] = []
     failpoints = Failpoints(number, lambda process: kill(found[0], process))
     found.append(UndoneTrade(failpoints))

@@ -29,17 +29,17 @@ if TYPE_CHECKING:
 DELAY_S = (5e-5, 6e-4)
 CONNECT_S = (0.0005, 0.004)
 AGAIN_S = (0.005, 0.03)
-"""Time between two attempts to connect."""
+"""The interval between connection attempts."""
 CLOSED_S = 0.02
 """Time until the other end notices that a connection was closed."""
 RESENT_S = Backoff(0.02, 2.0)
-"""When TCP repeats what a cut link has dropped: a connection continues some time after its link does."""
+"""The TCP retransmission delay: a connection recovers this long after its link does."""
 
 Frames = list[bytes]
 
 
 class Wires:
-    """All bound endpoints, and the faults on the way."""
+    """All bound endpoints, and the faults of the connections between them."""
 
     def __init__(self, world: World) -> None:
         self.world = world
@@ -56,7 +56,7 @@ class Wires:
         self._numbers = count(1)
 
     def number(self) -> int:
-        """A new number."""
+        """Return a new unique number."""
         return next(self._numbers)
 
     def is_cut(self, one: Process, other: Process) -> bool:
@@ -65,7 +65,7 @@ class Wires:
         return cut or frozenset((one.name, other.name)) in self.apart
 
     def stall_some(self, share: float, seconds: float) -> None:
-        """Connections stand still for a while; their messages come later, unless they break."""
+        """Stall some connections for a while. Their messages arrive late, unless they break."""
         for pipe in list(self.pipes.values()):
             if self.world.random.random() < share:
                 self.world.coverage["connections_stalled"] += 1
@@ -73,7 +73,7 @@ class Wires:
                 pipe.stalled = {pipe.near: until, pipe.far: until}
 
     def break_some(self, share: float) -> None:
-        """Connections between processes break; what is in flight is lost."""
+        """Break some connections, losing what is in flight."""
         for pipe in list(self.pipes.values()):
             if self.world.random.random() < share:
                 self.world.coverage["connections_broken"] += 1
@@ -88,7 +88,7 @@ class Context:
         self.links = SimpleNamespace()  # no host names are looked up here
 
     def socket(self, kind: int, socket_class: type[object] = object) -> Socket:
-        """A socket of a kind; how the binding wraps it is no matter here."""
+        """Create a socket of a type, ignoring the options of the Python binding."""
         return Socket(self._wires, self._process, kind)
 
     def destroy(self, linger: int = 0) -> None:
@@ -97,7 +97,7 @@ class Context:
             socket.close()
 
     def term(self) -> None:
-        """-"""
+        """Do nothing: `destroy` closes the sockets."""
 
 
 class Pipe:
@@ -155,7 +155,7 @@ class Pipe:
         self._pump(target)
 
     def snap(self) -> None:
-        """The connection breaks: both ends notice, and what was in flight is lost."""
+        """Break the connection. Both ends notice, and what was in flight is lost."""
         if not self.broken:
             self.broken = True
             self._wires.pipes.pop(self.number, None)
@@ -165,7 +165,7 @@ class Pipe:
             self.far.disconnected(self)
 
     def end(self, closing: Socket) -> None:
-        """One end was closed: a part of what it sent still arrives, then the other end notices."""
+        """Close one end. Part of what it sent still arrives before the other end notices."""
         world = self._wires.world
         other = self.far if closing is self.near else self.near
         self._flying[closing].clear()

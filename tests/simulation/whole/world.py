@@ -49,10 +49,9 @@ WHOLE_TIMING = ReplicaTiming(
 entry_encoding.PATCHED_BYTES = 32
 """Objects are small here, and are to be written as patches nevertheless."""
 RATES = (0.98, 1.02)
-"""How fast clocks run. Larger differences are tested in the world of the core; here timers must be on time.
-"""
+"""The clock rates. Timers must be on time here; the simulation of the core tests larger drift."""
 MACHINE_OF_ALL = ("node", "all", "power_loss", "disk_loss", "bit_flip", "after_early_barrier")
-"""Reasons for which the gateways of a node are killed, too."""
+"""The kill reasons that also take down the node's gateways."""
 
 
 @dataclass(slots=True)
@@ -64,7 +63,7 @@ class WholeNode(Node):
     gateway: GatewaySeat | None = None
     seats: dict[int, Seat] = field(default_factory=dict)
     incarnation: int = 0
-    """The last one that its gossip process has stored."""
+    """The last incarnation that the gossip process has stored."""
 
 
 class WholeWorld(World):
@@ -88,24 +87,24 @@ class WholeWorld(World):
         self.wires.heard = self._heard
 
     def draw_timing(self, dice: Random) -> ReplicaTiming:
-        """As cluster.toml has it by default, but heartbeats become rare earlier."""
+        """Use the defaults of cluster.toml, but become quiescent sooner."""
         return replace(WHOLE_TIMING, quiesce_after_ms=dice.choice((0, 150)), wake_submits=10)
 
     def note_leases(self, node: Node) -> None:
-        """Write into the memory that workers share, before anything is sent."""
+        """Publish leases in the workers' shared memory. This must precede sending any message."""
         assert node.set is not None
         for group, lease in node.set.take_leases().items():
             self.whole_node(node.name).seats[int(group)].page.set_lease(lease.grant, lease.until)
 
     @staticmethod
     def draw_alone(random: Random) -> bool:
-        """There are always three nodes."""
+        """Always use three nodes."""
         random.random()
         return False
 
     @staticmethod
     def draw_more_nodes(dice: Random) -> int:
-        """Groups stay where they are."""
+        """Add no nodes, so that groups never move."""
         return 0
 
     @property
@@ -113,24 +112,23 @@ class WholeWorld(World):
         return cast(list[WholeNode], list(self.nodes.values()))
 
     def whole_node(self, name: str) -> WholeNode:
-        """A machine by its name."""
+        """Return the machine with this name."""
         return cast(WholeNode, self.nodes[name])
 
     def make_node(self, name: str) -> WholeNode:
-        """A machine of this world."""
         node = WholeNode(name, self.random.uniform(*RATES), self.random.uniform(0, 1000))
         node.gateway = GatewaySeat(self, node)
         return node
 
     def pid(self) -> int:
-        """A new process id."""
+        """Return a new process id."""
         self._pids += 1
         return self._pids
 
     # --- gossip processes ---
 
     def start(self, node: Node, state: DurableNode) -> None:
-        """The gossip process starts, and the workers and gateway that are not running."""
+        """Start the gossip process, and the workers and gateway if they are not running."""
         assert isinstance(node, WholeNode)
         now, boot = self.clock(node), self.random.getrandbits(62)
         dice = Random(self.random.getrandbits(64))
@@ -159,7 +157,6 @@ class WholeWorld(World):
         node.gateway.start_if_empty()
 
     def kill(self, node: Node, why: str, workers: bool = True) -> None:
-        """SIGKILL of the gossip process, by default of the whole node."""
         assert isinstance(node, WholeNode)
         if node.set is None:
             return
@@ -171,29 +168,27 @@ class WholeWorld(World):
             node.gateway.kill("with_its_node")
 
     def report_down(self, node: Node, by: Node) -> None:
-        """One node finds that another's host refuses connections."""
+        """Make one node find that another's host refuses connections."""
         super().report_down(node, by)
         gossip = self.whole_node(by.name).gossip
         if gossip is not None:
             gossip.refuses_connections(node.name)
 
     def lose_disk(self, node: Node) -> None:
-        """The disk is replaced by an empty one."""
         super().lose_disk(node)
         self.whole_node(node.name).incarnation = 0
 
     def due(self, node: Node) -> float:
-        """Workers are sent messages between the heartbeats of the logs."""
+        """Include the messages to workers, which are due between the heartbeats of the logs."""
         assert isinstance(node, WholeNode) and node.replication is not None
         return node.replication.due(self.clock(node))[1]
 
     def tick(self, node: Node, now: float) -> None:
-        """What happens in the gossip process then."""
         assert isinstance(node, WholeNode) and node.replication is not None
         node.replication.tick(now)
 
     def flush(self, node: Node, now: float) -> list[ReplicaEffect]:
-        """The effects of this turn; those for workers and routes are done here."""
+        """Perform the effects of this turn, including those for workers and routes."""
         assert isinstance(node, WholeNode) and node.replication is not None and node.gossip is not None
         effects: list[ReplicaEffect] = []
         drained = node.replication.drain(now, self.boot_clock(node))
@@ -242,7 +237,7 @@ class WholeWorld(World):
         super().heal()
 
     def until_equal(self, within_s: float) -> None:
-        """Let time pass until all replicas and workers are equal; Violation if they are not by then."""
+        """Run until all replicas and workers are equal. Raise Violation if that takes too long."""
         end = self.now + within_s
         while self.now < end:
             if all(node.set is not None for node in self.nodes.values()):
