@@ -15,7 +15,7 @@ from tests.simulation.whole import runner as whole
 from tests.support.source_tree import ROOT
 
 CORE, WHOLE, BOTH, UPGRADE = "core", "whole", "both", "upgrade"
-EVERY = 3
+WHOLE_STRIDE = 3
 """In a mixed batch, every nth seed runs the whole cluster, which costs five times as much as the core."""
 
 
@@ -23,7 +23,7 @@ def world_of(seed: int, worlds: str) -> str:
     """Return the kind of world in which a seed runs."""
     if worlds != BOTH:
         return worlds
-    return WHOLE if seed % EVERY == 0 else CORE
+    return WHOLE if seed % WHOLE_STRIDE == 0 else CORE
 
 
 def run(seed: int, worlds: str, trace: bool = False) -> Outcome:
@@ -47,11 +47,11 @@ def missing(coverage: Counter[str], worlds: str) -> list[str]:
         **(whole.MINIMA if worlds in (WHOLE, BOTH) else {}),
         **(upgrades.MINIMA if worlds == UPGRADE else {}),
     }
-    return [name for name, least in minima.items() if coverage[name] < least]
+    return [name for name, min_seeds in minima.items() if coverage[name] < min_seeds]
 
 
 def check_seeds(
-    worlds: str, run_one: Callable[[int], Outcome], least: int, most: int, reached: Counter[str]
+    worlds: str, run_one: Callable[[int], Outcome], min_seeds: int, max_seeds: int, reached: Counter[str]
 ) -> int:
     """Run at least `min_seeds` seeds, and more until all of MINIMA is covered. Return the number of answered
     requests.
@@ -60,14 +60,14 @@ def check_seeds(
     uncovered.
     """
     coverage, answered = reached.copy(), 0
-    for seed in range(1, most + 1):
+    for seed in range(1, max_seeds + 1):
         outcome = run_one(seed)
         assert not outcome.error, f"{outcome.error}\n{replay(seed, worlds)}"
         coverage.update(outcome.coverage)
         answered += outcome.acked
-        if seed >= least and not missing(coverage, worlds):
+        if seed >= min_seeds and not missing(coverage, worlds):
             return answered
-    raise AssertionError(f"never reached in {most} seeds: {missing(coverage, worlds)}")
+    raise AssertionError(f"never reached in {max_seeds} seeds: {missing(coverage, worlds)}")
 
 
 def worlds_of(mutation: str) -> str:

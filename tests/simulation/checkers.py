@@ -47,13 +47,13 @@ class NewEra:
     kept: int
 
 
-def has_on_disk(node: Node, group: GroupId, op: int, said: tuple[int, int, bytes]) -> bool:
+def has_on_disk(node: Node, group: GroupId, op: int, content: tuple[int, int, bytes]) -> bool:
     """Return whether the log on a node's disk contains this entry, or has truncated it as archived."""
     stored = restore([(1, node.disk.data)]).node.groups.get(group) if node.disk.data else None
     if stored is None or op <= stored.base:
         return stored is not None and stored.base > 0
     entry = stored.entries.get(op)
-    return entry is not None and (entry.view, entry.crc, entry.payload) == said
+    return entry is not None and (entry.view, entry.crc, entry.payload) == content
 
 
 class Checkers:
@@ -87,9 +87,9 @@ class Checkers:
             truth = self.truth[group]
             for op in range(seen + 1, replica.commit + 1):
                 entry = replica.log.entry(op)
-                said = (entry.view, entry.crc, entry.payload)
-                before = truth.setdefault(op, said)
-                if before != said:
+                content = (entry.view, entry.crc, entry.payload)
+                before = truth.setdefault(op, content)
+                if before != content:
                     self.violation(
                         f"g{group} op {op}: {node.name} committed that of view {entry.view}, "
                         f"before it was that of view {before[0]}"
@@ -163,8 +163,8 @@ class Checkers:
                 continue
             ops = [op for op, (_, _, payload) in truth.items() if payload[:1] != RECONFIG_MARKER]
             for op in sorted(ops)[-3:]:
-                said = truth[op]
-                copies = [node.name for node in world.nodes.values() if has_on_disk(node, group, op, said)]
+                content = truth[op]
+                copies = [node.name for node in world.nodes.values() if has_on_disk(node, group, op, content)]
                 if len(copies) < 2:
                     self.violation(f"g{group} op {op} of {max(truth)} is only on the disk of {copies}")
 
@@ -191,9 +191,9 @@ class Checkers:
         return places
 
     def _check_reply(self, item: Finished, places: dict[tuple[str, int], list[int]]) -> None:
-        found = places.get((item.session, item.number), [])
-        if item.outcome == "done" and found != [item.op]:
-            self.violation(f"{item}: acked at op {item.op}, in the log at {found}")
+        positions = places.get((item.session, item.number), [])
+        if item.outcome == "done" and positions != [item.op]:
+            self.violation(f"{item}: acked at op {item.op}, in the log at {positions}")
         if item.outcome in ("read", "refused") and item.op not in self.truth[item.group] and item.op:
             self.violation(f"{item}: read a state that never was")
         if self.state_at(item.group, item.op).get(item.key, 0) != item.value:
@@ -211,19 +211,19 @@ class Checkers:
 
     def check_converged(self) -> None:
         """Check that after healing the target nodes have equal, fully committed, NORMAL replicas."""
-        for group, wanted in self._world.placements.items():
+        for group, target in self._world.placements.items():
             logs = []
             for node in self._world.nodes.values():
                 assert node.set is not None
-                if node.name not in wanted and group in node.set.replicas:
-                    self.violation(f"{node.name} still has a replica of g{group}, which is to be on {wanted}")
-                if node.name not in wanted:
+                if node.name not in target and group in node.set.replicas:
+                    self.violation(f"{node.name} still has a replica of g{group}, which is to be on {target}")
+                if node.name not in target:
                     continue
                 if group not in node.set.replicas:
                     self.violation(f"{node.name} has no replica of g{group}")
                 replica = node.set.replicas[group]
-                if replica.placement != wanted:
-                    self.violation(f"{node.name} has g{group} on {replica.placement}, and not on {wanted}")
+                if replica.placement != target:
+                    self.violation(f"{node.name} has g{group} on {replica.placement}, and not on {target}")
                 if replica.status is not Status.NORMAL:
                     self.violation(f"{node.name} g{group} is {replica.status.value} after healing")
                 logs.append((replica.view, replica.log.head, replica.commit, replica.log.head_view))

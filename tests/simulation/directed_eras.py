@@ -25,7 +25,7 @@ def two_disks_lost(survivor: str = "n1") -> Stage:
     return stage
 
 
-def an_era_goes_on_from_the_surviving_log() -> None:
+def an_era_continues_from_the_surviving_log() -> None:
     """`recover` on a running node: its log is the history of the new era, and the others join."""
     stage = two_disks_lost()
     stage.attach("n1", 1)
@@ -167,7 +167,7 @@ def three_disks_that_are_not_trusted() -> None:
         assert stage.replica(name).log.base == 1
 
 
-def one_that_was_away_learns_its_generation() -> None:
+def an_absent_node_learns_its_generation() -> None:
     """n2 and n3 lost their disks while n1 was down; n1 has recorded a higher generation of n2 than n3."""
     stage = formed()
     for _ in range(3):
@@ -237,8 +237,8 @@ def a_grant_waits_for_the_commit_of_the_snapshot() -> None:
     stage.attach("n2", 1, 2)
     stage.crash("n1")
     stage.run(600)
-    told = [role.role for role in stage.effects_of("n2", Role)]
-    assert told == [BACKUP, PRIMARY]
+    roles = [role.role for role in stage.effects_of("n2", Role)]
+    assert roles == [BACKUP, PRIMARY]
     assert [type(e).__name__ for e in stage.effects["n2"]] == ["Role", "Deliver", "Role"]
 
 
@@ -292,18 +292,20 @@ def an_unfinished_upgrade_tells_no_config() -> None:
         stage.run(200)
         stage.sets["n1"].level = level
         stage.receive("n2", "n1", stage.sets["n2"].generation, (question,))
-        told = [type(message) for _, bundle in stage.in_flight for message in bundle.own]
-        assert answer in told and not {Higher, CurrentConfig} - {answer} & set(told), told
+        message_types = [type(message) for _, bundle in stage.in_flight for message in bundle.own]
+        assert answer in message_types and not {Higher, CurrentConfig} - {answer} & set(message_types), (
+            message_types
+        )
 
 
 TRACES = [
-    an_era_goes_on_from_the_surviving_log,
+    an_era_continues_from_the_surviving_log,
     an_era_is_not_announced_before_it_is_on_disk,
     acks_of_the_era_before_do_not_count,
     an_era_is_opened_once,
     an_era_that_was_begun_is_remembered,
     three_disks_that_are_not_trusted,
-    one_that_was_away_learns_its_generation,
+    an_absent_node_learns_its_generation,
     the_worker_of_a_void_log_loads_again,
     a_snapshot_newer_than_the_log_gets_no_grant,
     a_grant_waits_for_the_commit_of_the_snapshot,

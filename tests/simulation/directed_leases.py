@@ -53,8 +53,8 @@ def wait_for_a_successor(stage: Stage) -> str:
                 stage.submit(name, f"by {name}")
                 stage.barrier(name, 1)
             stage.deliver()
-            told = stage.effects_of(name, Committed) + stage.effects_of(name, BarrierPassed)
-            if told or has_lease(stage, name):
+            confirmations = stage.effects_of(name, Committed) + stage.effects_of(name, BarrierPassed)
+            if confirmations or has_lease(stage, name):
                 assert not has_lease(stage, "n1"), "there is another primary, and n1 still answers reads"
                 return name
     raise AssertionError("no successor")
@@ -209,10 +209,10 @@ def write_at_another(stop: Callable[[World, Node], None]) -> None:
     """A worker is stopped and cut off while it has a lease. Another one commits; then the first is asked."""
     world = steady_world(leases=True)
     (first,) = serving(world)
-    told: list[Reply] = []
-    ask(first, "read", told)
+    replies: list[Reply] = []
+    ask(first, "read", replies)
     world.run_until(world.now + 0.1)
-    assert [reply.value for reply in told] == [0], "it has no lease"
+    assert [reply.value for reply in replies] == [0], "it has no lease"
     end = world.now + 1.0
     stop(world, first)
     for other in world.nodes.values():
@@ -229,12 +229,14 @@ def write_at_another(stop: Callable[[World, Node], None]) -> None:
     assert not any(reply.outcome == "read" and reply.value == 0 for reply in late), "an outdated value"
 
 
-def ask(node: Node, kind: str, told: list[Reply]) -> None:
+def ask(node: Node, kind: str, replies: list[Reply]) -> None:
     """Send a client's request."""
-    node.workers[GroupId(0)].request(Request(f"s{kind}{len(told)}{node.name}", 1, kind, "k"), told.append)
+    node.workers[GroupId(0)].request(
+        Request(f"s{kind}{len(replies)}{node.name}", 1, kind, "k"), replies.append
+    )
 
 
-def a_stopped_worker_looks_at_the_clock_when_it_has_executed() -> None:
+def a_paused_worker_checks_its_lease_after_executing() -> None:
     """The worker is paused between two turns, while its lease expires."""
     write_at_another(lambda world, node: world.pause(node, 1.0))
 
@@ -256,6 +258,6 @@ TRACES = [
     a_lease_begins_when_the_heartbeat_was_sent,
     only_answers_to_this_process_count,
     the_only_replica_has_a_lease_for_ever,
-    a_stopped_worker_looks_at_the_clock_when_it_has_executed,
+    a_paused_worker_checks_its_lease_after_executing,
     a_lease_ends_while_the_machine_sleeps,
 ]

@@ -42,9 +42,9 @@ def attach_all(stage: Stage) -> None:
             stage.attach(name, replica.commit)
 
 
-def draining(stage: Stage, *wanted: str) -> str:
+def draining(stage: Stage, *target: str) -> str:
     """Run until the primary is waiting only for its worker to drain, and return the primary."""
-    stage.want(*wanted)
+    stage.want(*target)
     for _ in range(MAX_STEPS):
         name = stage.primary
         if name and stage.replica(name).handoff is not None:
@@ -60,14 +60,14 @@ def drained(stage: Stage, name: str) -> None:
     stage._perform(name)
 
 
-def moved(stage: Stage, *wanted: str) -> None:
+def moved(stage: Stage, *target: str) -> None:
     """Run a complete reconfiguration."""
-    drained(stage, draining(stage, *wanted))
+    drained(stage, draining(stage, *target))
     stage.run(400)
     attach_all(stage)
     stage.run(60)
-    assert sorted(stage.holders) == sorted(wanted), stage.holders
-    assert all(stage.replica(name).placement == wanted for name in wanted)
+    assert sorted(stage.holders) == sorted(target), stage.holders
+    assert all(stage.replica(name).placement == target for name in target)
 
 
 def granted(stage: Stage) -> list[str]:
@@ -78,7 +78,7 @@ def granted(stage: Stage) -> list[str]:
 # --- what it does ---
 
 
-def a_group_moves_and_goes_on() -> None:
+def a_group_moves_and_keeps_serving() -> None:
     """One node is replaced, then three become one and one becomes three."""
     stage = serving()
     moved(stage, "n1", "n2", "n4")
@@ -100,7 +100,7 @@ def a_group_moves_and_goes_on() -> None:
     stage.check_all_committed_is_there()
 
 
-def another_wish_calls_a_change_off() -> None:
+def a_new_target_cancels_a_reconfiguration() -> None:
     """The target changes before the reconfiguration entry, and the worker resumes immediately."""
     stage = serving()
     name = draining(stage, "n1", "n2", "n4")
@@ -197,7 +197,7 @@ def a_reconfig_entry_counts_on_no_node_that_is_gone() -> None:
     assert stage.payloads("n5")[0] == "a"
 
 
-def who_was_away_copies_the_log_first() -> None:
+def an_absent_node_copies_the_log_first() -> None:
     """Neither n2 nor n5 has the reconfiguration entry; those that have are not in the next configuration."""
     stage = serving()
     stage.isolate("n2")
@@ -227,9 +227,9 @@ def reconfig_entry_for_n4(held: tuple[str, ...]) -> Stage:
     return stage
 
 
-def want_elsewhere(stage: Stage, name: str, *wanted: str) -> None:
+def want_elsewhere(stage: Stage, name: str, *target: str) -> None:
     """Tell one node a new target configuration before the others."""
-    stage.sets[name].set_target_config(GROUP, wanted, stage.now)
+    stage.sets[name].set_target_config(GROUP, target, stage.now)
     stage._perform(name)
 
 
@@ -270,16 +270,16 @@ def a_config_and_its_log_arrive_together() -> None:
     assert stage.replica("n3").log_view >= VIEWS_PER_CONFIG
 
 
-def moved_without(stage: Stage, away: str, *wanted: str) -> None:
+def moved_without(stage: Stage, away: str, *target: str) -> None:
     """Run a reconfiguration while one of the target nodes is down."""
-    drained(stage, draining(stage, *wanted))
+    drained(stage, draining(stage, *target))
     stage.run(400)
     attach_all(stage)
     stage.run(60)
     assert stage.replica(away).view < VIEWS_PER_CONFIG <= stage.replica(stage.primary).view
 
 
-def a_learner_goes_on_while_it_copies() -> None:
+def a_learner_keeps_up_while_it_copies() -> None:
     """n4 copies the log of view 1 in parts. Meanwhile what n1 sent in view 0 arrives, with later commits."""
     stage = serving(chunk_bytes=1)
     for name in ("n2", "n3"):
@@ -425,7 +425,7 @@ def a_learner_keeps_what_a_reconfig_entry_counts_on() -> None:
         assert all(stage.payloads(name)[-1] == "c" for name in ("n1", "n4", "n5"))
 
 
-def who_has_left_does_not_begin_again() -> None:
+def former_replicas_do_not_bootstrap_again() -> None:
     """Three nodes restart, reach only each other, and believe that they hold the group."""
     stage = serving((*FIVE, "n6"))
     moved(stage, "n4", "n5", "n6")
@@ -441,7 +441,7 @@ def who_has_left_does_not_begin_again() -> None:
     assert leading == [stage.primary] and leading[0] not in HELD, leading
 
 
-def who_has_left_tells_those_who_were_away() -> None:
+def former_replicas_inform_absent_nodes() -> None:
     """n3 missed the change, and n4 and n5 have lost their disks: only n1 and n2 know of the configuration."""
     stage = serving()
     stage.isolate("n3")
@@ -527,7 +527,7 @@ def a_reconfigured_log_restores_no_disk() -> None:
     assert answers and all("status=view_change" in line for line in answers), answers
 
 
-def who_lost_its_disk_recovers_in_the_next_config() -> None:
+def a_wiped_node_recovers_in_the_next_config() -> None:
     """n4 was a member of the next configuration, and may have made a promise there."""
     stage = serving()
     moved(stage, "n1", "n2", "n4")
@@ -598,7 +598,7 @@ def a_lost_log_leaves_its_config() -> None:
         assert status.view == VIEWS_PER_CONFIG, "it reports a configuration in which others had the group"
 
 
-def who_is_left_behind_asks_for_recover() -> None:
+def a_stranded_learner_asks_for_recover() -> None:
     """n1 and n2 had the reconfiguration entry, and are lost. n5, a target node, has the log up to it."""
     stage = serving()
     name = draining(stage, "n5")
@@ -669,7 +669,7 @@ def a_lost_era_leaves_no_replica() -> None:
     assert stage.holders == ["n3"], "n1 waits for ever for the log of its era"
 
 
-def a_group_goes_on_where_it_is_wanted() -> None:
+def a_group_recovers_on_its_target_node() -> None:
     """The group moved from n1 to n2, and both are lost. The next target, n3, has only an older log."""
     stage = serving(("n1", "n2", "n3"), ("n1",))
     stage.isolate("n3")
@@ -687,33 +687,33 @@ def a_group_goes_on_where_it_is_wanted() -> None:
 
 
 TRACES = [
-    a_group_moves_and_goes_on,
-    another_wish_calls_a_change_off,
+    a_group_moves_and_keeps_serving,
+    a_new_target_cancels_a_reconfiguration,
     the_next_primary_continues_a_change,
     a_reconfig_entry_counts_when_it_has_committed,
     a_reconfig_entry_waits_for_earlier_leases,
     a_reconfig_entry_counts_on_no_node_that_is_gone,
-    who_was_away_copies_the_log_first,
+    an_absent_node_copies_the_log_first,
     a_reconfig_entry_counts_on_no_log_that_is_dropped,
     a_config_and_its_log_arrive_together,
-    a_learner_goes_on_while_it_copies,
+    a_learner_keeps_up_while_it_copies,
     a_learner_copies_a_log_over_a_slow_network,
     learners_commit_nothing,
     learners_extend_no_lease,
     learners_have_no_vote,
     a_released_node_keeps_its_log_until_the_next_config_has_begun,
     a_learner_keeps_what_a_reconfig_entry_counts_on,
-    who_has_left_does_not_begin_again,
-    who_has_left_tells_those_who_were_away,
+    former_replicas_do_not_bootstrap_again,
+    former_replicas_inform_absent_nodes,
     a_group_that_has_moved_never_begins_again,
     a_lost_disk_is_told_which_config_was_the_last,
     the_only_node_of_a_group_does_not_begin_it_again,
     a_reconfigured_log_restores_no_disk,
-    who_lost_its_disk_recovers_in_the_next_config,
+    a_wiped_node_recovers_in_the_next_config,
     a_lost_era_leaves_no_replica,
     a_learner_finds_out_that_it_is_not_wanted,
     two_operators_recover_a_group_at_the_same_time,
     a_lost_log_leaves_its_config,
-    who_is_left_behind_asks_for_recover,
-    a_group_goes_on_where_it_is_wanted,
+    a_stranded_learner_asks_for_recover,
+    a_group_recovers_on_its_target_node,
 ]

@@ -66,12 +66,12 @@ def reads_wait_for_what_they_saw() -> None:
     world = steady_world()
     (first,) = serving(world)
     world.faults.slow = 1.0
-    told: list[Reply] = []
+    replies: list[Reply] = []
     for number in range(1, 60, 2):
         world.after(number * 0.02, lambda number=number: ask(number))  # type: ignore[misc]
 
     def hear(reply: Reply) -> None:
-        told.append(reply)
+        replies.append(reply)
         committed = max(world.checkers.truth[GROUP], default=0)
         assert reply.op <= committed, f"told of op {reply.op}, {committed} is committed"
 
@@ -80,10 +80,10 @@ def reads_wait_for_what_they_saw() -> None:
         first.workers[GROUP].request(Request("s", number + 1, "read", "k"), hear)
 
     world.run_until(4.0)
-    assert len(told) == 60
+    assert len(replies) == 60
 
 
-def an_archive_of_a_later_era_takes_nothing_of_an_older() -> None:
+def the_archive_rejects_writes_from_older_eras() -> None:
     """`recover` raises the archive's era first."""
     world = steady_world()
     assert world.archive.fence(world.archive.rows[GROUP], 1, 1, 1)
@@ -108,6 +108,6 @@ def a_log_says_what_of_the_archive_it_holds() -> None:
 TRACES = [
     reads_end_with_their_grant,
     reads_wait_for_what_they_saw,
-    an_archive_of_a_later_era_takes_nothing_of_an_older,
+    the_archive_rejects_writes_from_older_eras,
     a_log_says_what_of_the_archive_it_holds,
 ]

@@ -41,7 +41,7 @@ def mutation(
 
 
 @contextmanager
-def put_back(name: str | None) -> Iterator[None]:
+def inject_bug(name: str | None) -> Iterator[None]:
     """Inject the named bug for the duration of the block. None injects nothing."""
     with ExitStack() as stack:
         for target, attribute, value in MUTATIONS[name].patches() if name else []:

@@ -8,7 +8,7 @@ from tests.simulation import (
     mutations_of_upgrades,
     mutations_of_workers,
 )
-from tests.simulation.mutation_table import MUTATIONS, Mutation, put_back
+from tests.simulation.mutation_table import MUTATIONS, Mutation, inject_bug
 
 ENTERED = (
     mutations_of_leases,
@@ -20,4 +20,4 @@ ENTERED = (
 )
 """The modules that fill the table when they are imported."""
 
-__all__ = ["ENTERED", "MUTATIONS", "Mutation", "put_back"]
+__all__ = ["ENTERED", "MUTATIONS", "Mutation", "inject_bug"]

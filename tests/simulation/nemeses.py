@@ -36,15 +36,15 @@ class LongCut:
     def __init__(self, world: World) -> None:
         self._world = world
         self._ended = False
-        dice = Random(f"long cut {world.seed}")
-        if dice.random() >= LONG_CUTS or len(world.nodes) < 3:
+        rng = Random(f"long cut {world.seed}")
+        if rng.random() >= LONG_CUTS or len(world.nodes) < 3:
             return
-        one, other = dice.sample(list(world.nodes), 2)
-        ways = [(one, other), (other, one)][: dice.choice((1, 2, 2))]
-        begin = dice.uniform(0, LATEST_S)
+        one, other = rng.sample(list(world.nodes), 2)
+        ways = [(one, other), (other, one)][: rng.choice((1, 2, 2))]
+        begin = rng.uniform(0, LATEST_S)
         world.after(begin, lambda: self._begin(ways))
-        if dice.random() < 0.3:
-            world.after(begin + dice.uniform(1, 9), self.end)
+        if rng.random() < 0.3:
+            world.after(begin + rng.uniform(1, 9), self.end)
 
     def _begin(self, ways: list[tuple[str, str]]) -> None:
         if self._ended:
@@ -75,14 +75,14 @@ class FullDisks:
     """
 
     def __init__(self, world: World) -> None:
-        dice = Random(f"full disks {world.seed}")
-        if dice.random() >= FULL_DISKS:
+        rng = Random(f"full disks {world.seed}")
+        if rng.random() >= FULL_DISKS:
             return
-        for _ in range(dice.choice((1, 2, 4))):
-            node = dice.choice(list(world.nodes.values()))
-            seconds, has_reserve = dice.choice((0.1, 0.5, 2.0)), dice.random() < 0.5
+        for _ in range(rng.choice((1, 2, 4))):
+            node = rng.choice(list(world.nodes.values()))
+            seconds, has_reserve = rng.choice((0.1, 0.5, 2.0)), rng.random() < 0.5
             begin = partial(world.fill_disk, node, seconds, has_reserve=has_reserve)
-            world.after(dice.uniform(0.3, LATEST_S), begin)
+            world.after(rng.uniform(0.3, LATEST_S), begin)
 
 
 class Nemesis:
@@ -225,7 +225,7 @@ class Nemesis:
         self._isolate_node(node)
         self.world.after(1.5, self._heal_network)
 
-    def _one_disk_may_go(self) -> bool:
+    def _may_lose_disk(self) -> bool:
         """Return whether a disk may be lost now.
 
         The protocol survives one lost disk while the other two are intact. With an operator, any number may
@@ -243,7 +243,7 @@ class Nemesis:
         ) and not (self.world.moves and any(self.world.is_single(group) for group in self.world.placements))
 
     def _lose_disk(self) -> None:
-        if not self._one_disk_may_go():
+        if not self._may_lose_disk():
             return
         node = self._any()
         if any(self._is_last_of(group, node) for group in self.world.placements):
@@ -257,15 +257,15 @@ class Nemesis:
         return all(self.world.nodes[name].blank for name in others)
 
     def _flip_bit(self) -> None:
-        if self._one_disk_may_go():
+        if self._may_lose_disk():
             self.world.damage_disk(self._any())
 
     def _lose_power(self) -> None:
-        if self.world.power or self._one_disk_may_go():
+        if self.world.power or self._may_lose_disk():
             self.world.lose_power(self._any())
 
     def _lose_power_of_all(self) -> None:
-        if self.world.power or self._one_disk_may_go():
+        if self.world.power or self._may_lose_disk():
             for node in self.world.nodes.values():
                 self.world.lose_power(node)
 

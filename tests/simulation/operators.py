@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from tests.simulation.world import World
 
 PERIOD_S = 0.25
-GIVE_UP = 0.15
+GIVE_UP_PROBABILITY = 0.15
 """The probability that the operator does not wait for an unresponsive node, which may have the better log."""
 
 
@@ -47,17 +47,19 @@ class Operator:
 
     def _look_at(self, group: GroupId) -> None:
         world = self.world
-        found = self._statuses(group)
+        statuses = self._statuses(group)
         row = world.archive.rows[group]
-        unfinished = bool(found) and row.era > max(status.era for status in found.values())
-        if not unfinished and not any(ASKS_FOR_RECOVER in status.problem for status in found.values()):
+        unfinished = bool(statuses) and row.era > max(status.era for status in statuses.values())
+        if not unfinished and not any(ASKS_FOR_RECOVER in status.problem for status in statuses.values()):
             return
         replicas = world.config(group)
-        members = {name: status for name, status in found.items() if name in replicas}
+        members = {name: status for name, status in statuses.items() if name in replicas}
         if not members and all(self._answers(name) for name in replicas):
-            members = {name: status for name, status in found.items() if ASKS_FOR_RECOVER in status.problem}
+            members = {
+                name: status for name, status in statuses.items() if ASKS_FOR_RECOVER in status.problem
+            }
             replicas = tuple(members)
-        if not members or (len(members) < len(replicas) and world.random.random() > GIVE_UP):
+        if not members or (len(members) < len(replicas) and world.random.random() > GIVE_UP_PROBABILITY):
             return
         holdings = [holding(name, status) for name, status in members.items()]
         archive = Archive(row.era, row.view, row.archived_op)

@@ -28,15 +28,15 @@ class Planner:
 
     def __init__(self, world: World) -> None:
         self._world = world
-        self._dice = dice = Random(f"plans {world.seed}")
+        self._rng = rng = Random(f"plans {world.seed}")
         self._configs: dict[GroupId, Position] = {g: (0, 0, at) for g, at in world.placements.items()}
         self._seen: dict[str, dict[GroupId, tuple[Position, ReplicaNodes]]] = {}
-        self._period = dice.choice((0.2, 0.5, 1.0))
+        self._period = rng.choice((0.2, 0.5, 1.0))
         self._stopped = False
         for name in world.nodes:
             self._forget(name)
-            world.after(dice.uniform(0, 0.1), lambda name=name: self._visit(name))  # type: ignore[misc]
-        world.after(dice.uniform(0.3, 1.0), self._plan)
+            world.after(rng.uniform(0, 0.1), lambda name=name: self._visit(name))  # type: ignore[misc]
+        world.after(rng.uniform(0.3, 1.0), self._plan)
 
     def stop(self) -> None:
         """Keep the current target configurations from now on."""
@@ -63,20 +63,20 @@ class Planner:
             self._world.after(self._period, self._plan)
             return
         self._world.checkers.check_copies()
-        group = self._dice.choice(list(self._world.placements))
-        count = min(self._dice.choice((1, 3, 3, 3)), len(self._world.nodes) // 3 * 2 + 1)
-        nodes = tuple(self._dice.sample(list(self._world.nodes), count))
-        if self._dice.random() < 0.5:  # only one node changes
+        group = self._rng.choice(list(self._world.placements))
+        count = min(self._rng.choice((1, 3, 3, 3)), len(self._world.nodes) // 3 * 2 + 1)
+        nodes = tuple(self._rng.sample(list(self._world.nodes), count))
+        if self._rng.random() < 0.5:  # only one node changes
             nodes = self._with_one_replaced(self._world.placements[group])
         self._world.placements[group] = nodes
         self._world.note(f"g{group} is wanted on {','.join(nodes)}")
         self._world.coverage["configs_wanted"] += 1
-        self._world.after(self._dice.expovariate(1 / self._period), self._plan)
+        self._world.after(self._rng.expovariate(1 / self._period), self._plan)
 
     def _with_one_replaced(self, nodes: ReplicaNodes) -> ReplicaNodes:
         others = [name for name in self._world.nodes if name not in nodes]
-        at = self._dice.randrange(len(nodes))
-        return (*nodes[:at], self._dice.choice(others), *nodes[at + 1 :]) if others else nodes
+        at = self._rng.randrange(len(nodes))
+        return (*nodes[:at], self._rng.choice(others), *nodes[at + 1 :]) if others else nodes
 
     def _forget(self, name: str) -> None:
         """Reset a replaced machine to what the other nodes know."""
@@ -91,12 +91,12 @@ class Planner:
             if node.lost_disk and node.blank:
                 self._forget(name)
             for group, (config, wanted) in self._seen[name].items():
-                if self._dice.random() < 0.5 or self._stopped:
+                if self._rng.random() < 0.5 or self._stopped:
                     config, wanted = self._configs[group], self._world.placements[group]
                 self._seen[name][group] = config, wanted
             self._world.turn(node, node.run_id, lambda replicas, now: self._tell(node, replicas, now))
             self._world.staff(node)
-        self._world.after(self._dice.uniform(0.03, 0.1), lambda: self._visit(name))
+        self._world.after(self._rng.uniform(0.03, 0.1), lambda: self._visit(name))
 
     def tell(self, node: Node) -> None:
         """Inform a gossip process that is starting."""

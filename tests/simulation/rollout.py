@@ -15,7 +15,7 @@ from connserver.cluster.feature_levels import KNOWN
 if TYPE_CHECKING:
     from tests.simulation.upgrades import UpgradeWorld
 
-GOES_BACK = 0.3
+ROLLBACK_PROBABILITY = 0.3
 """The probability that the operator rolls a node back instead of upgrading the next one."""
 
 
@@ -24,18 +24,18 @@ class Rollout:
 
     def __init__(self, world: UpgradeWorld) -> None:
         self._world = world
-        self._dice = dice = Random(f"upgrade {world.seed}")
+        self._rng = rng = Random(f"upgrade {world.seed}")
         self.upgraded: dict[str, bool] = dict.fromkeys(world.nodes, False)
         """Whether each machine has the next release. Its process has it since its last start."""
         self.levels: dict[str, int] = dict.fromkeys(world.nodes, world.older.level)
         """What each node has stored."""
         self.is_finished = False
-        self._wavers_until = dice.choice((0.5, 1.0, 2.0, inf))
-        self._period = dice.choice((0.05, 0.1, 0.2))
+        self._wavers_until = rng.choice((0.5, 1.0, 2.0, inf))
+        self._period = rng.choice((0.05, 0.1, 0.2))
         self._stopped = False
         for name in world.nodes:
-            world.after(dice.uniform(0, 0.1), lambda name=name: self._listen(name))  # type: ignore[misc]
-        world.after(dice.uniform(0, 0.6), self._step)
+            world.after(rng.uniform(0, 0.1), lambda name=name: self._listen(name))  # type: ignore[misc]
+        world.after(rng.uniform(0, 0.6), self._step)
 
     def stop(self) -> None:
         """Stop changing releases. A finished upgrade stays finished."""
@@ -51,11 +51,11 @@ class Rollout:
         if not older and not down and not wavers:
             self._finish()
         elif not self.is_finished and len(down) <= 1:  # a node that is down can be changed, too
-            back = wavers and (not older or self._dice.random() < GOES_BACK)
+            back = wavers and (not older or self._rng.random() < ROLLBACK_PROBABILITY)
             names = [name for name in down or nodes if self.upgraded[name] is back]
             if names:
-                self._install(self._dice.choice(names), upgraded=not back)
-        self._world.after(self._dice.expovariate(1 / self._period), self._step)
+                self._install(self._rng.choice(names), upgraded=not back)
+        self._world.after(self._rng.expovariate(1 / self._period), self._step)
 
     def _install(self, name: str, *, upgraded: bool) -> None:
         self.upgraded[name] = upgraded
@@ -70,7 +70,7 @@ class Rollout:
         self.is_finished = True
         if max(self.levels.values()) < KNOWN:
             self._world.coverage["upgrades_finished"] += 1
-            self._raise(self._dice.choice(list(self.levels)), KNOWN)
+            self._raise(self._rng.choice(list(self.levels)), KNOWN)
 
     def _listen(self, name: str) -> None:
         """Adopt the highest feature level that heartbeats announce."""
@@ -80,7 +80,7 @@ class Rollout:
             heard = max(self.levels[each] for each in running if not world.is_cut(each, name))
             if heard > self.levels[name]:
                 self._raise(name, heard)
-        world.after(self._dice.uniform(0.03, 0.1), lambda: self._listen(name))
+        world.after(self._rng.uniform(0.03, 0.1), lambda: self._listen(name))
 
     def _raise(self, name: str, level: int) -> None:
         self.levels[name] = level

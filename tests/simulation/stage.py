@@ -122,9 +122,9 @@ class Stage:
         """SIGKILL. Unwritten records are lost; with `torn_at`, those from the last record of that kind on."""
         for _, data in self.unwritten[name]:
             if torn_at is not None:
-                kept, found = before(data, torn_at)
-                self.disks[name] += kept
-                if found:
+                surviving, is_torn = before(data, torn_at)
+                self.disks[name] += surviving
+                if is_torn:
                     break
         self.unwritten[name].clear()
         self.slow_disks[name] = False
@@ -331,9 +331,9 @@ class Stage:
                 case SendTo(other):
                     self._send(name, other, read_by(other, name, node.generation, effect))
                 case _:
-                    told = effect.message if isinstance(effect, SendToWorker) else effect
-                    self.effects[name].append(told)
-                    self.lines.append(f"{name}: {brief_effect(told)}")
+                    output = effect.message if isinstance(effect, SendToWorker) else effect
+                    self.effects[name].append(output)
+                    self.lines.append(f"{name}: {brief_effect(output)}")
         node.check_invariants()
         self._check_commit(name)
         if self.unwritten[name] and not self.slow_disks[name]:
@@ -368,13 +368,13 @@ def before(data: bytes, kind: type) -> tuple[bytes, bool]:
     record.
     """
     number = {cls: number for number, cls in _KINDS.items()}[kind]
-    at, found = 0, -1
+    at, last_offset = 0, -1
     while at < len(data):
         length, _, _, _, this, _ = _HEADER.unpack_from(data, at)
         if this == number:
-            found = at
+            last_offset = at
         at += _HEADER.size + length
-    return (data[: found + 5], True) if found >= 0 else (data, False)
+    return (data[: last_offset + 5], True) if last_offset >= 0 else (data, False)
 
 
 def readable(payload: bytes) -> str:

@@ -20,5 +20,5 @@ CORE = [name for name, mutation in mutations.MUTATIONS.items() if mutation.world
 
 @pytest.mark.parametrize("name", [name for name in CORE if name not in RANDOM_ONLY])
 def test_bug_is_caught(name: str) -> None:
-    with mutations.put_back(name):
+    with mutations.inject_bug(name):
         assert traces.caught_by(bug=name), f"no directed trace notices: {mutations.MUTATIONS[name].bug}"

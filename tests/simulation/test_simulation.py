@@ -13,7 +13,7 @@ from tests.simulation.found_by import RANDOM_ONLY
 pytestmark = pytest.mark.slow
 
 SEEDS = 30
-MOST = 90
+MAX_SEEDS = 90
 """The number of seeds within which all of MINIMA must be covered."""
 RARE = 152
 """A seed that reaches a state which only one seed in a hundred does."""
@@ -25,7 +25,7 @@ def test_seeds_hold() -> None:
     """Despite all faults, nothing acknowledged is lost or duplicated, and all clients finish."""
     rare = run_once(RARE)
     assert not rare.error
-    assert batches.check_seeds(batches.CORE, run_once, SEEDS, MOST, rare.coverage) > SEEDS * 50
+    assert batches.check_seeds(batches.CORE, run_once, SEEDS, MAX_SEEDS, rare.coverage) > SEEDS * 50
 
 
 def test_the_printed_command_runs_the_same_trace() -> None:
@@ -37,8 +37,8 @@ def test_the_printed_command_runs_the_same_trace() -> None:
 
 
 @pytest.mark.parametrize("name", [*RANDOM_ONLY, "own_log"])
-def test_the_checkers_check(name: str) -> None:
+def test_random_runs_detect_the_bug(name: str) -> None:
     """These bugs must be detected by the checkers in random runs, not by a directed trace."""
     seeds = (found_by.SEEDS.get(name, 1), *range(1, 60))
-    with mutations.put_back(name):
+    with mutations.inject_bug(name):
         assert any(runner.run(seed).error for seed in seeds)

@@ -16,23 +16,23 @@ SOON_S = 0.1
 interval.
 """
 
-EVERY = 3
+STRIDE = 3
 """Only every nth effect is tried here; `scripts/simulate --trade` tries all."""
 
 
 @cache
-def calm() -> trade.Trade:
+def run_without_crash() -> trade.Trade:
     """Run a trade without faults."""
-    return trade.calm()
+    return trade.run_without_crash()
 
 
 def die(numbers: list[int], kill: trade.Kill) -> set[str]:
     """Crash before each of these effects, and return the failpoints that were reached."""
-    calm_hits = calm().failpoints.hits
+    baseline_hits = run_without_crash().failpoints.hits
     reached: set[str] = set()
     for number in numbers:
-        hits = trade.deadly(number, kill).hits
-        assert hits[:number] == calm_hits[:number], "the same trade, up to the death"
+        hits = trade.run_with_crash(number, kill).hits
+        assert hits[:number] == baseline_hits[:number], "the same trade, up to the death"
         reached |= {name for _, name in hits}
     return reached
 
@@ -41,18 +41,18 @@ reached_by_dying: set[str] = set()
 
 
 def test_a_first_call_to_another_group_does_not_wait_for_an_interval() -> None:
-    assert calm().took_s < SOON_S
+    assert run_without_crash().took_s < SOON_S
 
 
 def test_a_worker_dies_before_its_effects() -> None:
     """No coin or item is lost or duplicated, and nothing stays pending."""
-    numbers = trade.apart(calm().failpoints.hits)
-    reached_by_dying.update(die(numbers[::EVERY], trade.kill_worker))
+    numbers = trade.apart(run_without_crash().failpoints.hits)
+    reached_by_dying.update(die(numbers[::STRIDE], trade.kill_worker))
 
 
 def test_a_node_dies_before_each_commit() -> None:
     """The trade also survives the loss of the gossip process and the gateway."""
-    hits = calm().failpoints.hits
+    hits = run_without_crash().failpoints.hits
     numbers = [at for at, (_, name) in enumerate(hits, start=1) if name.endswith((".submit", ".committed"))]
     reached_by_dying.update(die([at for at in numbers if "queue" not in hits[at - 1][1]], trade.kill_node))
 
@@ -61,5 +61,5 @@ def test_no_failpoint_is_left_out() -> None:
     """Every failpoint in the source is reached here, or is listed with what else reaches it."""
     if not reached_by_dying:
         pytest.skip("the deaths were not asked for")
-    reached = reached_by_dying | {name for _, name in calm().failpoints.hits}
+    reached = reached_by_dying | {name for _, name in run_without_crash().failpoints.hits}
     assert set(in_the_source().values()) - reached == set(trade.NOT_OF_A_TRADE)

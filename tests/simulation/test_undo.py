@@ -8,18 +8,18 @@ from tests.simulation.whole import trade, undo
 
 pytestmark = pytest.mark.slow
 
-EVERY = 2
+STRIDE = 2
 """Only every nth commit is tried here."""
 
 
 def test_a_node_dies_before_each_commit_of_an_undo() -> None:
     """Each side gets back what it gave, exactly once."""
-    hits = undo.calm().hits
+    hits = undo.run_without_crash().hits
     commits = [
         at
         for at, (_, name) in enumerate(hits, start=1)
         if name.endswith(("_log.submit", "primary.committed"))
     ]
     assert len(commits) >= 10
-    for number in commits[::EVERY]:
-        undo.deadly(number, trade.kill_node)
+    for number in commits[::STRIDE]:
+        undo.run_with_crash(number, trade.kill_node)

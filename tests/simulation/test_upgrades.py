@@ -14,9 +14,9 @@ from tests.support.commits import CommitMissing, skip_without
 pytestmark = pytest.mark.slow
 
 SEEDS = 10
-MOST = 60
+MAX_SEEDS = 60
 """The number of seeds within which all of MINIMA must be covered."""
-ENOUGH = 5
+DETECTION_SEEDS = 5
 """The number of seeds within which a bug must be detected."""
 
 run_once = cache(upgrades.run)
@@ -32,7 +32,7 @@ def _has_older_release() -> None:
 
 def test_seeds_hold() -> None:
     """Despite all faults each release can read what reaches it, and all other checks hold."""
-    assert batches.check_seeds(batches.UPGRADE, run_once, SEEDS, MOST, Counter()) > SEEDS * 50
+    assert batches.check_seeds(batches.UPGRADE, run_once, SEEDS, MAX_SEEDS, Counter()) > SEEDS * 50
 
 
 def test_the_same_seed_gives_the_same_trace() -> None:
@@ -45,6 +45,6 @@ BUGS = [name for name in mutations.MUTATIONS if batches.worlds_of(name) == batch
 @pytest.mark.parametrize("name", BUGS)
 def test_bug_is_caught(name: str) -> None:
     """With the bug injected, the earlier release receives something that it cannot read."""
-    with mutations.put_back(name):
-        errors = [upgrades.run(seed).error for seed in range(1, ENOUGH + 1)]
+    with mutations.inject_bug(name):
+        errors = [upgrades.run(seed).error for seed in range(1, DETECTION_SEEDS + 1)]
     assert any("earlier release" in error or "cannot read" in error for error in errors), errors

@@ -16,11 +16,11 @@ from tests.simulation.batches import replayed
 from tests.simulation.whole import directed, runner
 
 SEEDS = 6
-MOST = 36
+MAX_SEEDS = 36
 """The number of seeds within which all of MINIMA must be covered."""
 BY_TRACES = Counter(cursors_refused=1, bots_expired=1, primaries_moved=1)
 """Counters that directed traces cover, because fewer than one seed in thirty does."""
-ENOUGH = 24
+DETECTION_SEEDS = 24
 """The number of seeds within which a bug must be detected. All but those in DIRECTED need at most three."""
 
 DIRECTED = (
@@ -36,7 +36,7 @@ run_once = cache(runner.run)
 @pytest.mark.slow
 def test_seeds_hold() -> None:
     """Despite all crashes every request is answered once, and all members see the same events."""
-    assert batches.check_seeds(batches.WHOLE, run_once, SEEDS, MOST, BY_TRACES) > SEEDS * 40
+    assert batches.check_seeds(batches.WHOLE, run_once, SEEDS, MAX_SEEDS, BY_TRACES) > SEEDS * 40
 
 
 @pytest.mark.slow
@@ -60,7 +60,7 @@ def test_trace(trace: Callable[[], None]) -> None:
 @pytest.mark.slow
 def test_rare_bug_is_caught(name: str) -> None:
     """With the bug injected, a directed trace fails."""
-    with mutations.put_back(name):
+    with mutations.inject_bug(name):
         assert traces.caught_by(batches.WHOLE, name), mutations.MUTATIONS[name].bug
 
 
@@ -68,8 +68,8 @@ def test_rare_bug_is_caught(name: str) -> None:
 @pytest.mark.slow
 def test_bug_is_caught(name: str) -> None:
     """With the bug injected, a checker fails."""
-    seeds = (found_by.SEEDS.get(name, 1), *range(1, ENOUGH + 1))
-    with mutations.put_back(name):
+    seeds = (found_by.SEEDS.get(name, 1), *range(1, DETECTION_SEEDS + 1))
+    with mutations.inject_bug(name):
         assert any(runner.run(seed).error for seed in seeds), mutations.MUTATIONS[name].bug
 
 

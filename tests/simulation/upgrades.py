@@ -47,9 +47,9 @@ class UpgradeWorld(World):
         self._decoders: dict[tuple[str, bool], Any] = {}
 
     @staticmethod
-    def draw_more_nodes(dice: Random) -> int:
+    def draw_more_nodes(rng: Random) -> int:
         """Always provide a spare node for groups to move to."""
-        return dice.choice((1, 2, 3))
+        return rng.choice((1, 2, 3))
 
     @property
     def may_move(self) -> bool:
@@ -101,10 +101,10 @@ class UpgradeWorld(World):
         found: DurableNode = restored.node
         return found
 
-    def make_replicas(self, node: Node, state: DurableNode, dice: Random, now: float) -> ReplicaHost:
+    def make_replicas(self, node: Node, state: DurableNode, rng: Random, now: float) -> ReplicaHost:
         """Create the core of the installed release."""
         kind = self.older.replicas.ReplicaHost if self.is_older(node) else ReplicaHost
-        replicas: ReplicaHost = kind(node.name, state, self.timing, dice, now)
+        replicas: ReplicaHost = kind(node.name, state, self.timing, rng, now)
         replicas.level = self.rollout.levels[node.name]
         return replicas
 

@@ -84,8 +84,8 @@ class KeptReplies:
         return None
 
     def keep(self, objects: Objects, request: Request, reply: Reply) -> Objects:
-        kept = (*objects.get(request.session, ()), (reply.number, reply.outcome, reply.op, reply.value))
-        return {request.session: kept[-KEPT:]}
+        replies = (*objects.get(request.session, ()), (reply.number, reply.outcome, reply.op, reply.value))
+        return {request.session: replies[-KEPT:]}
 
 
 class AlwaysRun(KeptReplies):
@@ -99,8 +99,8 @@ def contents(payload: bytes) -> dict[str, Any]:
     """Decode what a worker wrote into an entry. A reconfiguration entry changes no objects."""
     if payload == NO_CHANGE or payload[:1] == RECONFIG_MARKER:
         return NOTHING
-    found: dict[str, Any] = msgpack.unpackb(payload, use_list=False)
-    return found
+    decoded: dict[str, Any] = msgpack.unpackb(payload, use_list=False)
+    return decoded
 
 
 def images_of(payload: bytes) -> Objects:

@@ -83,8 +83,8 @@ class World:
         self.faults = Faults()
         self.coverage: Counter[str] = Counter()
         self.logic = logic
-        dice = Random(f"leases {seed}")
-        self.timing = self.draw_timing(dice)
+        rng = Random(f"leases {seed}")
+        self.timing = self.draw_timing(rng)
         names = ("n1",) if self.alone else ("n1", "n2", "n3")
         self.placements = {
             GroupId(g): tuple(names[(g + at) % len(names)] for at in range(len(names))) for g in range(groups)
@@ -106,11 +106,11 @@ class World:
         self._hash = blake2b(digest_size=8)
         self.planner = Planner(self) if self.moves else None
 
-    def draw_timing(self, dice: Random) -> ReplicaTiming:
+    def draw_timing(self, rng: Random) -> ReplicaTiming:
         """Choose the timing: read leases, the heartbeat format and quiescence are each random."""
-        beats = dice.choice((TIMING, replace(TIMING, heartbeat_ms=60, suspicion_ms=180)))
-        beats = replace(beats, read_leases=dice.random() < LEASED)
-        quiesce_after_ms = dice.choice((0, 30, 200))
+        beats = rng.choice((TIMING, replace(TIMING, heartbeat_ms=60, suspicion_ms=180)))
+        beats = replace(beats, read_leases=rng.random() < LEASED)
+        quiesce_after_ms = rng.choice((0, 30, 200))
         return replace(
             beats, quiesce_after_ms=quiesce_after_ms, wake_submits=10 if quiesce_after_ms == 30 else 1
         )
@@ -121,9 +121,9 @@ class World:
         return random.random() < ALONE
 
     @staticmethod
-    def draw_more_nodes(dice: Random) -> int:
+    def draw_more_nodes(rng: Random) -> int:
         """Choose the number of nodes beyond the initial placement. With 0, groups never move."""
-        return dice.choice((1, 2, 2, 3, 4, 6)) if dice.random() < MOVING else 0
+        return rng.choice((1, 2, 2, 3, 4, 6)) if rng.random() < MOVING else 0
 
     def some_node(self, group: GroupId) -> str:
         """Choose a node for a client to try."""
@@ -248,9 +248,9 @@ class World:
             worker.gossip_restarted()
         self.staff(node)
 
-    def make_replicas(self, node: Node, state: DurableNode, dice: Random, now: float) -> ReplicaHost:
+    def make_replicas(self, node: Node, state: DurableNode, rng: Random, now: float) -> ReplicaHost:
         """Create the replication core of a starting gossip process."""
-        replicas = ReplicaHost(node.name, state, self.timing, dice, now)
+        replicas = ReplicaHost(node.name, state, self.timing, rng, now)
         replicas.level = Level.RECONFIGURATION if self.moves else Level.FIRST
         return replicas
 

@@ -40,15 +40,15 @@ class FailingAllocations:
 
     def __init__(self, world: WholeWorld) -> None:
         self._world = world
-        self._dice = Random(f"allocations {world.seed}")
-        if self._dice.random() < SHARE:
+        self._rng = Random(f"allocations {world.seed}")
+        if self._rng.random() < SHARE:
             for between in FAILURES_S:
-                world.after(self._dice.uniform(*between), self._choose)
+                world.after(self._rng.uniform(*between), self._choose)
 
     def _choose(self) -> None:
-        dice = self._dice
-        group, lines = dice.randrange(self._world.settings.groups), dice.randint(1, MAX_LINES)
-        on_backup = dice.random() < BACKUPS
+        rng = self._rng
+        group, lines = rng.randrange(self._world.settings.groups), rng.randint(1, MAX_LINES)
+        on_backup = rng.random() < BACKUPS
         for node in self._world.whole_nodes:
             seat = node.seats.get(group)
             if seat is not None and seat.process is not None and seat.serving is not on_backup:

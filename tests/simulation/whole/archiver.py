@@ -69,11 +69,11 @@ class Archive:
 
     def newest(self, group: int) -> dict[int, Image]:
         """Return the objects that a worker of this group loads."""
-        found = {oid: image for oid, image in self.objects.items() if self._group(oid) == group}
+        images = {oid: image for oid, image in self.objects.items() if self._group(oid) == group}
         for (_, oid), image in sorted(self.newer.items(), key=lambda item: item[0]):
             if self._group(oid) == group:
-                found[oid] = image
-        return {oid: image for oid, image in found.items() if image.data is not None}
+                images[oid] = image
+        return {oid: image for oid, image in images.items() if image.data is not None}
 
     def _group(self, oid: int) -> int:
         return self.groups.of(oid)
@@ -90,9 +90,9 @@ class Archive:
             return row.archived_op
         images = list(order.images)
         if order.whole:
-            kept = {image.oid for image in images}
+            present = {image.oid for image in images}
             self.newer = {key: image for key, image in self.newer.items() if self._group(key[1]) != group}
-            gone = [oid for oid in self.objects if self._group(oid) == group and oid not in kept]
+            gone = [oid for oid in self.objects if self._group(oid) == group and oid not in present]
             images = [image for image in images if self.objects.get(image.oid) != image]
             images += [Image(oid, "", 0, None) for oid in gone]
             row.exact = order.round
@@ -105,7 +105,7 @@ class Archive:
                 self.objects[image.oid] = image
         if order.whole or any(image.kind != ROUND for image in images):
             row.changed = order.round
-        self.history[group] += [one for one in order.causes or () if one[0] > row.archived_op]
+        self.history[group] += [cause for cause in order.causes or () if cause[0] > row.archived_op]
         row.view, row.archived_op, row.round = order.view, order.op, order.round
         self._enter_new_groups(row, images)
         self._world.coverage["archived"] += 1

@@ -249,7 +249,7 @@ class Bot:
         number = reply.get("id")
         asked = self.open.get(number) if isinstance(number, int) else None
         if asked is None:
-            if not any(one.number == number and one.life == self.life for one in self.asked):
+            if not any(other.number == number and other.life == self.life for other in self.asked):
                 self.world.judge.violation(f"{self.user}: an answer to nothing: {reply}")
             return
         again = (*AGAIN, "unauthorized") if self.world.settings.expires else AGAIN
@@ -325,7 +325,8 @@ class Bot:
         if self.watches:
             return {"msg": "sim.get"}
         joined = any(
-            one.done and one.life == self.life and one.message.get("room") == "board" for one in self.asked
+            request.done and request.life == self.life and request.message.get("room") == "board"
+            for request in self.asked
         )
         if self.marks and joined and random.random() < MARKS:
             return {"msg": "board.mark", "room": "board"}

@@ -102,7 +102,7 @@ class WholeCheckers(Checkers):
             if image.data is not None:
                 fields = msgpack.unpackb(image.data, strict_map_key=False)
                 self._written(group, folded, image, fields, before)
-        if divided := self._divided(group, entry):
+        if divided := self._split_groups(group, entry):
             for new, part in self.folded.items():
                 if new != group and not part.state:
                     part.state = kept(folded.state, divided, new)
@@ -110,10 +110,10 @@ class WholeCheckers(Checkers):
             folded.state = kept(folded.state, divided, group)
 
     @staticmethod
-    def _divided(group: int, entry: Entry) -> Groups | None:
+    def _split_groups(group: int, entry: Entry) -> Groups | None:
         """Return the new groups if the entry splits this one."""
-        found = [groups_in(image) for image in entry.images if image.kind == GROUPS]
-        return found[0] if len(found) > 1 else None
+        layouts = [groups_in(image) for image in entry.images if image.kind == GROUPS]
+        return layouts[0] if len(layouts) > 1 else None
 
     def _written(
         self, group: int, folded: Folded, image: Image, fields: dict[str, Any], before: Image | None
@@ -150,7 +150,7 @@ class WholeCheckers(Checkers):
             self.violation(f"g{group}: op {op} was archived, {folded.op} is committed")
         for at in range(folded.archived_op + 1, op + 1):
             apply(folded.archived, folded.entries[at].images)
-            if divided := self._divided(group, folded.entries[at]):
+            if divided := self._split_groups(group, folded.entries[at]):
                 folded.archived = kept(folded.archived, divided, group)
         folded.archived_op = op
         if without_apart(objects.values()) != without_apart(folded.archived.values()):
@@ -207,12 +207,12 @@ class WholeCheckers(Checkers):
             for kind in ("cs.parcel", "cs.timer"):
                 if folded.of_kind(kind):
                     return f"g{group}: {folded.of_kind(kind)[:3]}"
-            waiting = [kept for _, kept in folded.of_kind("cs.call") if not kept.get("parked")]
+            waiting = [call for _, call in folded.of_kind("cs.call") if not call.get("parked")]
             if waiting:
                 return f"g{group}: calls wait: {waiting[:3]}"
         return ""
 
-    def still_on_their_way(self, bots: list[Bot]) -> bool:
+    def events_in_flight(self, bots: list[Bot]) -> bool:
         """Return whether clients lack committed events, as after a pause or partition of their gateway."""
         for bot in bots:
             if bot.gone:
@@ -228,14 +228,14 @@ class WholeCheckers(Checkers):
 
     def _marks(self) -> dict[str, int]:
         """Return what the members have marked in the room with shared state."""
-        found = [fields for folded in self.folded.values() for _, fields in folded.of_kind("board")]
-        marks: dict[str, int] = found[0]["marks"] if found else {}
+        boards = [fields for folded in self.folded.values() for _, fields in folded.of_kind("board")]
+        marks: dict[str, int] = boards[0]["marks"] if boards else {}
         return marks
 
     def _check_board(self, bot: Bot) -> None:
         """Check that each mark took effect once, and that all members see the same state."""
-        asked = [one for one in bot.asked if one.message["msg"] == "board.mark"]
-        answered = [one.reply["marks"] for one in asked if one.reply]
+        asked = [request for request in bot.asked if request.message["msg"] == "board.mark"]
+        answered = [request.reply["marks"] for request in asked if request.reply]
         self._whole.coverage["marks"] += len(answered)
         marked = self._marks().get(bot.user, 0)
         if answered != sorted(set(answered)) or not len(answered) <= marked <= len(asked):
@@ -277,10 +277,10 @@ class WholeCheckers(Checkers):
         return purses
 
     def _check_purse(self, bot: Bot, purse: dict[str, Any]) -> None:
-        answered = [one for one in bot.asked if one.message["msg"] == "sim.add" and one.reply]
-        in_order = [one.reply["value"] for one in answered if one.reply and not one.is_late]
-        values = sorted(one.reply["value"] for one in answered if one.reply)
-        unknown = sum(1 for one in bot.asked if one.message["msg"] == "sim.add" and not one.reply)
+        answered = [request for request in bot.asked if request.message["msg"] == "sim.add" and request.reply]
+        in_order = [request.reply["value"] for request in answered if request.reply and not request.is_late]
+        values = sorted(request.reply["value"] for request in answered if request.reply)
+        unknown = sum(1 for request in bot.asked if request.message["msg"] == "sim.add" and not request.reply)
         value = purse.get("value", 0)
         if in_order != sorted(in_order) or len(set(values)) < len(values):
             self.violation(f"{bot.user}: additions were answered {values}")
@@ -288,8 +288,8 @@ class WholeCheckers(Checkers):
             self.violation(f"{bot.user}: additions were answered {values}")
         if not len(values) <= value <= len(values) + unknown:
             self.violation(f"{bot.user}: counter {value}, {len(values)} answered and {unknown} unknown")
-        bells = [one for one in bot.asked if one.message["msg"] == "sim.bell"]
-        rung, set_ = purse.get("rung", 0), sum(1 for one in bells if one.done)
+        bells = [request for request in bot.asked if request.message["msg"] == "sim.bell"]
+        rung, set_ = purse.get("rung", 0), sum(1 for request in bells if request.done)
         if not set_ <= rung <= len(bells):
             self.violation(f"{bot.user}: {set_} timers set, {rung} have fired")
         rings = [(event["life"], event["item"]) for event in bot.direct if event["msg"] == "sim.rang"]
@@ -299,16 +299,16 @@ class WholeCheckers(Checkers):
     def _check_reads(self, bot: Bot, of_user: list[Bot]) -> None:
         """A read includes every addition that was acknowledged before the read was sent."""
         adds = sorted(
-            one.answered_at
+            request.answered_at
             for other in of_user
-            for one in other.asked
-            if one.message["msg"] == "sim.add" and one.reply
+            for request in other.asked
+            if request.message["msg"] == "sim.add" and request.reply
         )
-        for one in bot.asked:
-            if one.message["msg"] == "sim.get" and one.reply:
-                known = bisect_left(adds, one.at)
-                if one.reply["value"] < known:
-                    self.violation(f"{bot.user}: {one} read a state before the addition {known}")
+        for request in bot.asked:
+            if request.message["msg"] == "sim.get" and request.reply:
+                known = bisect_left(adds, request.at)
+                if request.reply["value"] < known:
+                    self.violation(f"{bot.user}: {request} read a state before the addition {known}")
 
     def _check_replies(self, bot: Bot) -> None:
         """A client received the reply that the log entry stores for its request."""
@@ -316,13 +316,13 @@ class WholeCheckers(Checkers):
             return
         session = int(bot.token.partition(".")[0], 16)
         for asked in bot.asked:
-            kept = self._once.get(("reply", session, asked.number))
+            stored = self._once.get(("reply", session, asked.number))
             name = asked.message["msg"]
-            if kept is None:
+            if stored is None:
                 if asked.done and name in ("sim.add", "sim.give", "room.send", "room.join", "sim.bell"):
                     self.violation(f"{bot.user}: {asked.message} was answered, and its log does not know it")
-            elif asked.reply is not None and dict(unpack(kept[1])) != asked.reply:
-                self.violation(f"{bot.user}: answered {asked.reply}, kept {unpack(kept[1])}")
+            elif asked.reply is not None and dict(unpack(stored[1])) != asked.reply:
+                self.violation(f"{bot.user}: answered {asked.reply}, kept {unpack(stored[1])}")
 
     def _check_session(self, bot: Bot) -> None:
         session = int(bot.token.partition(".")[0], 16)
@@ -339,21 +339,23 @@ class WholeCheckers(Checkers):
         """Every session without a client ends."""
         wall = WALL_S + self._whole.now
         for group, folded in self.folded.items():
-            for _, kept in folded.of_kind("cs.session"):
-                if kept["place"] is None and kept["expires"] < wall - LATE_S:
-                    self.violation(f"g{group}: the session of {kept['name']} is over since {kept['expires']}")
+            for _, stored in folded.of_kind("cs.session"):
+                if stored["place"] is None and stored["expires"] < wall - LATE_S:
+                    self.violation(
+                        f"g{group}: the session of {stored['name']} is over since {stored['expires']}"
+                    )
 
     def _check_parked(self, bots: list[Bot]) -> None:
         parked = sum(len(folded.of_kind("cs.call")) for folded in self.folded.values())
-        spilt = [one for bot in bots for one in bot.asked if one.message["msg"] == "sim.spill"]
-        told = sum(1 for one in spilt if one.reply)
-        if not told <= parked <= len(spilt):
-            self.violation(f"{told} of {len(spilt)} failing calls were answered, {parked} are parked")
+        spilt = [request for bot in bots for request in bot.asked if request.message["msg"] == "sim.spill"]
+        answered = sum(1 for request in spilt if request.reply)
+        if not answered <= parked <= len(spilt):
+            self.violation(f"{answered} of {len(spilt)} failing calls were answered, {parked} are parked")
         self._whole.coverage["parked"] += parked
 
     def _check_rooms(self, bots: list[Bot]) -> None:
         bodies = {
-            (key[1], key[2]): dict(unpack(said[1])) for key, said in self._once.items() if key[0] == "room"
+            (key[1], key[2]): dict(unpack(body[1])) for key, body in self._once.items() if key[0] == "room"
         }
         for bot in bots:
             for name, seen in bot.rooms.items():
@@ -367,10 +369,10 @@ class WholeCheckers(Checkers):
             for asked in bot.asked:
                 if asked.message["msg"] == "room.send" and asked.done:
                     assert asked.reply is not None
-                    said = bodies[named_id("room", asked.message["room"]), asked.reply["seq"]]
-                    if (said["from"], said["item"]) != (bot.user, asked.message["item"]):
-                        self.violation(f"{bot.user}: {asked.message} has the seq of {said}")
-        said_items = [(said["room"], said["from"], said["item"]) for said in bodies.values()]
+                    body = bodies[named_id("room", asked.message["room"]), asked.reply["seq"]]
+                    if (body["from"], body["item"]) != (bot.user, asked.message["item"]):
+                        self.violation(f"{bot.user}: {asked.message} has the seq of {body}")
+        said_items = [(body["room"], body["from"], body["item"]) for body in bodies.values()]
         if len(set(said_items)) != len(said_items):
             self.violation("something was said twice in a room")
 

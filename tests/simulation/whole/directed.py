@@ -151,7 +151,7 @@ def what_was_sent_and_did_not_arrive_is_sent_again() -> None:
         Scene(seed).play(acts)
 
 
-def who_was_cut_off_for_long_is_told_to_resume() -> None:
+def a_client_cut_off_for_long_is_told_to_resume() -> None:
     """Gateways are cut off until the room's worker drops their outputs; then the worker dies."""
 
     def acts(scene: Scene, speaker: Trader, listener: Trader) -> None:
@@ -170,7 +170,7 @@ def who_was_cut_off_for_long_is_told_to_resume() -> None:
         Scene(seed, room_home=1).play(acts)
 
 
-def who_was_cut_off_hears_nothing_before_its_resume() -> None:
+def a_cut_off_client_receives_nothing_before_its_resume() -> None:
     """A room's worker reconnects and drops a gateway's outputs, but notifies the sessions late."""
 
     def acts(scene: Scene, speaker: Trader, listener: Trader) -> None:
@@ -207,7 +207,7 @@ def groups_reach_each_other_while_a_link_is_cut() -> None:
     Scene(4, room_home=1).play(acts)
 
 
-def who_comes_too_late_begins_anew() -> None:
+def a_client_with_an_expired_session_starts_over() -> None:
     """A session expires; its client is told, logs in and joins again."""
 
     def acts(scene: Scene, speaker: Trader, listener: Trader) -> None:
@@ -269,8 +269,8 @@ TRACES = [
     what_has_committed_is_sent_by_the_next,
     what_was_sent_and_did_not_arrive_is_sent_again,
     a_resume_replays_once,
-    who_was_cut_off_for_long_is_told_to_resume,
-    who_was_cut_off_hears_nothing_before_its_resume,
+    a_client_cut_off_for_long_is_told_to_resume,
+    a_cut_off_client_receives_nothing_before_its_resume,
     groups_reach_each_other_while_a_link_is_cut,
-    who_comes_too_late_begins_anew,
+    a_client_with_an_expired_session_starts_over,
 ]

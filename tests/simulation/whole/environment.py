@@ -142,7 +142,9 @@ class SharedPlugins(PluginLoader):
 
 def version_manager_of(config: ClusterConfig, node_dir: Path, group: int) -> VersionManager:
     """Create a worker's version manager on `SharedPlugins`."""
-    configured = [(one.path, one.handler_timeout_ms) for one in config.plugins if one.in_group(group)]
+    configured = [
+        (plugin.path, plugin.handler_timeout_ms) for plugin in config.plugins if plugin.in_group(group)
+    ]
     return VersionManager(group, config.groups, SharedPlugins(StagingFolder(node_dir), {}), configured)
 
 
@@ -168,10 +170,10 @@ def surroundings(world: WholeWorld) -> Iterator[None]:
     wall = _now(lambda process: process.wall(), time.time)
     boot_clock = _now(lambda process: process.clock() + process.node.slept, time.monotonic)
     pages: dict[Path, Page] = {}
-    dice = world.random
+    rng = world.random
 
     def bits(count: int) -> int:
-        return dice.getrandbits(count)
+        return rng.getrandbits(count)
 
     def process_id() -> int:
         assert Process.current is not None
@@ -186,7 +188,7 @@ def surroundings(world: WholeWorld) -> Iterator[None]:
         return Context(world.wires, Process.current)
 
     def fresh_random() -> random.Random:
-        return random.Random(dice.getrandbits(64))
+        return random.Random(rng.getrandbits(64))
 
     clocks = {time.time: wall, time.monotonic: monotonic}
     patches: list[tuple[Any, str, Any]] = [
@@ -197,8 +199,8 @@ def surroundings(world: WholeWorld) -> Iterator[None]:
         (driver.Flush.__init__, "__defaults__", clocked(driver.Flush, clocks)),
         (SteadyClock.__init__, "__defaults__", clocked(SteadyClock, clocks)),
         (secrets, "randbits", bits),
-        (secrets, "token_hex", lambda size: dice.getrandbits(8 * size).to_bytes(size, "big").hex()),
-        (os, "urandom", lambda size: dice.getrandbits(8 * size).to_bytes(size, "big")),
+        (secrets, "token_hex", lambda size: rng.getrandbits(8 * size).to_bytes(size, "big").hex()),
+        (os, "urandom", lambda size: rng.getrandbits(8 * size).to_bytes(size, "big")),
         (os, "getpid", process_id),
         (gc, "freeze", lambda: None),
         (gc, "set_threshold", lambda *numbers: None),

@@ -65,7 +65,7 @@ class Killed(BaseException):
 @cache
 def in_the_source() -> dict[tuple[str, int], str]:
     """Map the (file, line) of each failpoint to its name, "module.function: receiver.method"."""
-    found: dict[tuple[str, int], str] = {}
+    failpoints: dict[tuple[str, int], str] = {}
     for file in sorted(FOLDER.rglob("*.py")):
         tree = ast.parse(file.read_text(encoding="utf-8"))
         for function, call in _calls(tree, ""):
@@ -74,8 +74,8 @@ def in_the_source() -> dict[tuple[str, int], str]:
             if (receiver, call.func.attr) in CALLS:
                 name = f"{file.stem}.{function}: {receiver}.{call.func.attr}"
                 for line in range(call.lineno, call.func.end_lineno + 1 if call.func.end_lineno else 0):
-                    found[str(file), line] = name
-    return found
+                    failpoints[str(file), line] = name
+    return failpoints
 
 
 def _calls(node: ast.AST, function: str) -> Iterator[tuple[str, ast.Call]]:

@@ -127,7 +127,7 @@ def settle(world: WholeWorld, bots: list[Bot]) -> None:
         world.run_until(world.now + QUIET_S)
         if world.judge.still_pending() or not all(bot.done for bot in bots):
             continue
-        if world.judge.still_on_their_way(bots) or world.archive.lacks():
+        if world.judge.events_in_flight(bots) or world.archive.lacks():
             continue
         with suppress(Violation):
             world.judge.check_converged()

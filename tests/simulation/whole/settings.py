@@ -85,11 +85,11 @@ class Settings:
 
     def names(self, kind: str, group: int, amount: int) -> list[str]:
         """Names of users or rooms whose home is in a group."""
-        found: list[str] = []
+        matches: list[str] = []
         for number in count():
             name = f"{kind[0]}{group}{number}"
             if even_groups(self.groups).of(named_id(kind, name)) == group:
-                found.append(name)
-                if len(found) == amount:
+                matches.append(name)
+                if len(matches) == amount:
                     break
-        return found
+        return matches

@@ -21,7 +21,7 @@ HALVES = Groups((0, 32_768))
 OLD, NEW = GroupId(0), GroupId(1)
 USERS = 6
 REQUESTS = 60
-DIVIDED_S = 1.0
+SPLIT_AT_S = 1.0
 """The time at which the operator requests the split."""
 ASK_S = 0.3
 
@@ -36,7 +36,7 @@ class SplitWorld(WholeWorld):
         self.archive.history.pop(NEW)
         self.archive.groups, self.archive.round = even_groups(1), 0
         self.served_at = 0.0
-        self.after(DIVIDED_S, self._ask)
+        self.after(SPLIT_AT_S, self._ask)
 
     def _follow_era(self, group: GroupId, replica: Replica) -> None:
         """The log of the new group begins before the archive has the group."""
@@ -74,7 +74,9 @@ def run(seed: int, *, faults: bool) -> SplitWorld:
         world.run_until(0.5)
         users = world.settings.names("user", OLD, USERS)
         rooms = world.settings.names("room", OLD, 3)
-        bots += [Bot(world, user, [one for one in users if one != user], rooms, REQUESTS) for user in users]
+        bots += [
+            Bot(world, user, [other for other in users if other != user], rooms, REQUESTS) for user in users
+        ]
         if faults:
             nemesis = WholeNemesis(world, bots)
             world.run_until(4.0)

@@ -70,8 +70,8 @@ class Trader(Bot):
 class TradeWorld(WholeWorld):
     """A world without read leases, so that barriers are among the effects."""
 
-    def draw_timing(self, dice: Random) -> ReplicaTiming:
-        return replace(super().draw_timing(dice), read_leases=False)
+    def draw_timing(self, rng: Random) -> ReplicaTiming:
+        return replace(super().draw_timing(rng), read_leases=False)
 
 
 class Trade:
@@ -112,7 +112,7 @@ class Trade:
             for thing, price in ((THINGS[0], PRICE), (THINGS[1], PRICE + 1)):  # the second is refused
                 buyer.ask({"msg": "trade.buy", "seller": oid, "thing": thing, "price": price})
             self._until(lambda: buyer.done)
-            self.took_s = max(one.answered_at - one.at for one in buyer.asked[-2:])
+            self.took_s = max(request.answered_at - request.at for request in buyer.asked[-2:])
             buyer.ask({"msg": "world.inventory"})
             self._until(lambda: seller.done and buyer.done)
             world.run_until(world.now + AFTER_S)
@@ -134,8 +134,8 @@ class Trade:
             self.world.run_until(self.world.now + 0.05)
 
     def _check(self, buyer: Trader) -> None:
-        said = [one.reply["status"] for one in buyer.asked[-3:] if one.reply is not None]
-        assert said == [0, 1, 0], [one.reply for one in buyer.asked]
+        statuses = [request.reply["status"] for request in buyer.asked[-3:] if request.reply is not None]
+        assert statuses == [0, 1, 0], [request.reply for request in buyer.asked]
         players: dict[int, dict[str, Any]] = {
             oid: fields
             for folded in self.world.judge.folded.values()
@@ -162,7 +162,7 @@ class Trade:
                 for group, one in folded.items()
             )
         )
-        found = []
+        actions = []
         for group, history in archive.history.items():
             state: dict[int, Image | None] = {**self._players(archive.newest(group))}
             for op, causes in reversed(history):
@@ -174,10 +174,10 @@ class Trade:
                         state[image.oid] = before
                         action, at = UUID(bytes=cause.action), datetime.fromtimestamp(cause.at, UTC)
                         who = action, cause.depth, at, cause.name, cause.called
-                        found.append(Change(image.oid, (op, number), *who, before, after))
+                        actions.append(Change(image.oid, (op, number), *who, before, after))
             first = {oid: image for oid, image in state.items() if image is not None}
             assert first == {oid: self._before[oid] for oid in first}, (first, self._before)
-        return sorted(found, key=lambda change: (change.action, change.depth, change.position))
+        return sorted(actions, key=lambda change: (change.action, change.depth, change.position))
 
     def _check_history(self) -> None:
         actions: dict[UUID, list[str]] = {}
@@ -215,26 +215,26 @@ def apart(hits: list[tuple[str, str]]) -> list[int]:
     effect of every other failpoint.
     """
     seen: set[tuple[str, str]] = set()
-    found = []
+    numbers = []
     for number, hit in enumerate(hits, start=1):
         if hit[1].rpartition(" ")[2] in LEAVES or hit not in seen:
-            found.append(number)
+            numbers.append(number)
         seen.add(hit)
-    return found
+    return numbers
 
 
-def calm() -> Trade:
+def run_without_crash() -> Trade:
     """Run a trade without a crash. Its failpoints record its effects."""
     trade = Trade(Failpoints())
     trade.run()
     return trade
 
 
-def deadly(number: int, kill: Kill) -> Failpoints:
+def run_with_crash(number: int, kill: Kill) -> Failpoints:
     """Run a trade with a crash before the effect with this number, counted from 1."""
-    found: list[Trade] = []
-    failpoints = Failpoints(number, lambda process: kill(found[0], process))
+    trades: list[Trade] = []
+    failpoints = Failpoints(number, lambda process: kill(trades[0], process))
     trade = Trade(failpoints)
-    found.append(trade)
+    trades.append(trade)
     trade.run()
     return failpoints

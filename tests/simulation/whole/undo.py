@@ -51,7 +51,7 @@ class UndoneTrade(Trade):
             "action": new_action(world.now, Random(1)).to_bytes(16, "big"),
             "until": UNTIL,
             "actions": [rows[0].action.bytes for rows in plan.undone],
-            "reversals": [asdict(reversal_of(one)) for one in plan.objects],
+            "reversals": [asdict(reversal_of(state)) for state in plan.objects],
         }
         group = GroupId(archive.groups.of(arguments["reversals"][0]["oid"]))
         with self._undoing.watching():
@@ -63,15 +63,15 @@ class UndoneTrade(Trade):
                 if world.now >= asked_at + ASK_S:
                     asked_at = world.now
                     self._ask(group, arguments)
-                return [one["state"] for _, one in world.judge.folded[group].of_kind(UndoRecord.KIND)] == [
-                    "done"
-                ]
+                return [
+                    state["state"] for _, state in world.judge.folded[group].of_kind(UndoRecord.KIND)
+                ] == ["done"]
 
             self._until(is_done)
             self._undoing.armed = False
         self._until(lambda: not world.judge.still_pending())
         players = {
-            oid: fields for one in world.judge.folded.values() for oid, fields in one.of_kind("player")
+            oid: fields for state in world.judge.folded.values() for oid, fields in state.of_kind("player")
         }
         buys, sells = (players[named_id("user", self.names[who])] for who in ("buyer", "seller"))
         assert (buys["gold"], sells["gold"]) == (GOLD, GOLD), (buys, sells)
@@ -87,16 +87,16 @@ class UndoneTrade(Trade):
                 seat.process.run(partial(worker._on_admin, request))
 
 
-def calm() -> Failpoints:
+def run_without_crash() -> Failpoints:
     """Run an undo without a crash, and return its effects."""
     failpoints = Failpoints()
     UndoneTrade(failpoints).run()
     return failpoints
 
 
-def deadly(number: int, kill: Kill) -> None:
+def run_with_crash(number: int, kill: Kill) -> None:
     """Run an undo with a crash before the effect with this number, counted from 1."""
-    found: list[UndoneTrade] = []
-    failpoints = Failpoints(number, lambda process: kill(found[0], process))
-    found.append(UndoneTrade(failpoints))
-    found[0].run()
+    trades: list[UndoneTrade] = []
+    failpoints = Failpoints(number, lambda process: kill(trades[0], process))
+    trades.append(UndoneTrade(failpoints))
+    trades[0].run()

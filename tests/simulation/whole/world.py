@@ -86,9 +86,9 @@ class WholeWorld(World):
         self.gateways = [node.gateway for node in self.whole_nodes if node.gateway is not None]
         self.wires.heard = self._heard
 
-    def draw_timing(self, dice: Random) -> ReplicaTiming:
+    def draw_timing(self, rng: Random) -> ReplicaTiming:
         """Use the defaults of cluster.toml, but become quiescent sooner."""
-        return replace(WHOLE_TIMING, quiesce_after_ms=dice.choice((0, 150)), wake_submits=10)
+        return replace(WHOLE_TIMING, quiesce_after_ms=rng.choice((0, 150)), wake_submits=10)
 
     def note_leases(self, node: Node) -> None:
         """Publish leases in the workers' shared memory. This must precede sending any message."""
@@ -103,7 +103,7 @@ class WholeWorld(World):
         return False
 
     @staticmethod
-    def draw_more_nodes(dice: Random) -> int:
+    def draw_more_nodes(rng: Random) -> int:
         """Add no nodes, so that groups never move."""
         return 0
 
@@ -131,14 +131,14 @@ class WholeWorld(World):
         """Start the gossip process, and the workers and gateway if they are not running."""
         assert isinstance(node, WholeNode)
         now, boot = self.clock(node), self.random.getrandbits(62)
-        dice = Random(self.random.getrandbits(64))
+        rng = Random(self.random.getrandbits(64))
         node.replication = Replication(
             node.name,
             self.settings.groups,
             boot,
             state,
             self.timing,
-            dice,
+            rng,
             lambda group: node.seats[group].source,
             now,
         )

@@ -10,5 +10,5 @@ pytestmark = pytest.mark.slow
 
 
 @pytest.mark.parametrize(("seed", "faults"), [(1, False), (4, True), (7, True)])
-def test_nothing_is_lost_or_doubled(seed: int, faults: bool) -> None:
+def test_nothing_is_lost_or_duplicated(seed: int, faults: bool) -> None:
     assert dividing.run(seed, faults=faults).served_at
