@@ -38,7 +38,7 @@ class Level(IntEnum):
     RECONFIGURATION = 3
     """The nodes that hold a partition group can change."""
     SPLIT = 4
-    """A partition group can be divided."""
+    """A partition group can be split."""
     PRIVACY = 5
     """Plugin secrets, erasure and export of users, salted password hashes, and the calls between parts that
     these need."""

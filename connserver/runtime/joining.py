@@ -111,7 +111,7 @@ def update_files(config: ClusterConfig, configuration: Configuration) -> None:
 def options(
     configuration: Configuration, secrets: SecretFiles, listen: Endpoint, name: str
 ) -> Iterator[ProcessOptions]:
-    """The options of a gateway process. `secrets`: files of this machine, which replace those of the node."""
+    """Yield the options of a gateway process. Files in `secrets` take precedence over the node's."""
     with tempfile.TemporaryDirectory(prefix="connserver-gateway-") as folder:
         secret_files = {
             "tls_certificate_file": secrets.tls_certificate_file,

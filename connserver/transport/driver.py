@@ -67,8 +67,8 @@ def new_loop() -> asyncio.AbstractEventLoop:
 def open_context(loop: asyncio.AbstractEventLoop, secret_file: Path | None) -> Context:
     """Create the ZeroMQ context of a process that connects to other machines.
 
-    Connections are encrypted with the cluster's secret in `secret_file` (None: not encrypted), and follow its
-    changes and those of the hosts' addresses. ConfigError if the file cannot be used.
+    Connections are encrypted with the cluster secret in `secret_file`, unless it is None. They adapt to
+    changes of the secret and of host addresses. Raises ConfigError if the file is unusable.
     """
     keyring = Keyring(secret_file) if secret_file is not None else None
     context = sockets.context(keyring)

@@ -188,7 +188,7 @@ class Turns:
         self.later.append((self.now + delay, callback))
 
     def turn(self, marks: int = 0, passes: float = 0.00001) -> None:
-        """What was to be done soon, then so many marks, as a loop reads after it has called."""
+        """Run the pending callbacks and then add marks, in the order of a real event loop."""
         soon, self.soon = self.soon, []
         due = [callback for when, callback in self.later if when <= self.now]
         self.later = [(when, callback) for when, callback in self.later if when > self.now]
