@@ -26,7 +26,7 @@ SECTIONS: Final = {
         "test": ("connserver.cli.game_tests", "Run the game's tests with pytest."),
         "types": ("connserver.cli.types", "Generate client types for TypeScript, Python, Godot and Unity."),
         "check": ("connserver.cli.check", "Validate a cluster.toml and report every error."),
-        "docs": ("connserver.cli.docs", "Open the documentation in a browser (works offline)."),
+        "docs": ("connserver.cli.manual", "Open the documentation in a browser (works offline)."),
     },
     "Run": {
         "up": ("connserver.cli.host.up", "Start and supervise this host's processes."),
@@ -41,7 +41,7 @@ SECTIONS: Final = {
     "Inspect": {
         "status": ("connserver.cli.status", "Show nodes, processes, gateways, groups, storage and alerts."),
         "console": (
-            "connserver.cli.console.command",
+            "connserver.cli.web_console",
             "Open the web console to monitor and manage the cluster.",
         ),
         "logs": ("connserver.cli.logs", "Show process logs, or the traceback of an incident."),
@@ -89,7 +89,7 @@ SECTIONS: Final = {
         ),
     },
     "Test under load": {
-        "bench": ("connserver.cli.bench.command", "Benchmark the cluster's throughput and latency."),
+        "bench": ("connserver.cli.benchmark", "Benchmark the cluster's throughput and latency."),
         "drill": ("connserver.cli.drill.command", "Kill a process under load and count lost operations."),
     },
 }

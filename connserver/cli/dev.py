@@ -24,11 +24,11 @@ from connserver.cli.host.progress import progress
 from connserver.cli.host.reporters import TerminalReporter
 from connserver.cli.host.watch import run_supervisor
 from connserver.cli.output import console, echo, json_option, print_json, words
-from connserver.cli.plugin_output import Note, PageNotes, PluginOutput, Sources
 from connserver.cli.plugins.change import UNCHANGED, Change, Followed, apply, follow_files, groups_of
-from connserver.cli.saved_files import SavedFiles, written
 from connserver.cli.typed_lines import can_answer, typed_lines
 from connserver.cluster.messages import ProcessRecord
+from connserver.devtools.plugin_output import Note, PageNotes, PluginOutput, Sources
+from connserver.devtools.saved_files import SavedFiles, written
 from connserver.errors import ClusterError
 from connserver.limits import COMPILER_S
 from connserver.native.build import sources_of
@@ -37,8 +37,8 @@ from connserver.supervisor.events import LAST_LINE
 
 if TYPE_CHECKING:
     from connserver.admin.client import Admin
-    from connserver.cli.pages import PageServer
     from connserver.config import ClusterConfig
+    from connserver.devtools.pages import PageServer
     from connserver.supervisor.shell import Supervisor
 
 CHECK: Final = "plugin-check"
@@ -105,9 +105,9 @@ def dev_command(context: click.Context, host: str, port: int, lag: int, yes: boo
       cs-cluster dev --host 192.168.1.5     # for phones on the same network
       cs-cluster dev --lag 100              # feel what a distant player feels
     """
-    from connserver.cli.pages import PageServer, page_urls
     from connserver.config import Locations, is_one_machine
     from connserver.config.developer import Developer
+    from connserver.devtools.pages import PageServer, page_urls
     from connserver.util.addresses import is_loopback
 
     origins = [url.rstrip("/") for url in (*page_urls(host, port), f"http://localhost:{port}/")]

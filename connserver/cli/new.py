@@ -11,8 +11,8 @@ import click
 
 from connserver.cli.output import echo, json_option, print_json
 from connserver.cli.screen import program
+from connserver.devtools.scaffold import GAMES, RESERVED, Game, is_game_name, scaffold
 from connserver.errors import ClusterError
-from connserver.scaffold import GAMES, RESERVED, Game, is_game_name, scaffold
 
 
 @click.command("new")

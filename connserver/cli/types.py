@@ -30,11 +30,11 @@ def types_command(context: click.Context, files: tuple[Path, ...]) -> None:
     Example:
       cs-cluster types web/types.d.ts game_types.py
     """
-    from connserver.cli.game_types.csharp import write_csharp
-    from connserver.cli.game_types.description import read_game
-    from connserver.cli.game_types.gdscript import write_gdscript
-    from connserver.cli.game_types.python import write_python
-    from connserver.cli.game_types.typescript import write_typescript
+    from connserver.devtools.game_types.csharp import write_csharp
+    from connserver.devtools.game_types.description import read_game
+    from connserver.devtools.game_types.gdscript import write_gdscript
+    from connserver.devtools.game_types.python import write_python
+    from connserver.devtools.game_types.typescript import write_typescript
 
     for file in files:
         if not file.name.endswith((".d.ts", ".py", ".gd", ".cs")):

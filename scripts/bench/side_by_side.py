@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-from connserver.cli.bench.cost import ServerProcesses, of_cluster
+from connserver.devtools.bench.cost import ServerProcesses, of_cluster
 
 PACKAGES = (
     "@colyseus/core@0.18.17",

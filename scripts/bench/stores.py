@@ -11,10 +11,10 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 
-from connserver.cli.bench.cost import ServerProcesses
-from connserver.cli.bench.histogram import counted
-from connserver.cli.bench.job import Job
-from connserver.cli.bench.result import Result
+from connserver.devtools.bench.cost import ServerProcesses
+from connserver.devtools.bench.histogram import counted
+from connserver.devtools.bench.job import Job
+from connserver.devtools.bench.result import Result
 
 NODES = 3
 PROGRAMS = {"etcd": "etcd", "nats": "nats-server"}

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from connserver.client import Client, RoomMessage, SharedChange
-from connserver.scaffold import Game, scaffold
+from connserver.devtools.scaffold import Game, scaffold
 from tests.integration.client_drivers import HERE
 from tests.integration.client_languages import START_S
 from tests.integration.client_story import GROUPS

@@ -15,7 +15,7 @@ from websockets.asyncio.server import serve
 from websockets.frames import Frame, Opcode
 from websockets.typing import Subprotocol
 
-from connserver.scaffold import Game, scaffold
+from connserver.devtools.scaffold import Game, scaffold
 from tests.clients.gems import program_in_readme
 from tests.clients.netcode_vectors import check_vectors
 from tests.integration.client_drivers import HERE, InJavaScript, javascript

@@ -16,9 +16,9 @@ from random import Random
 import brotli
 import pytest
 
-from connserver.cli.game_types.description import read_game
-from connserver.cli.game_types.gdscript import write_gdscript
-from connserver.scaffold import Game, scaffold
+from connserver.devtools.game_types.description import read_game
+from connserver.devtools.game_types.gdscript import write_gdscript
+from connserver.devtools.scaffold import Game, scaffold
 from tests.clients import netcode_vectors
 from tests.clients.gems import addresses, cluster_with_gems, meet, program_in_readme, said_in_lobby
 from tests.clients.godot import engine

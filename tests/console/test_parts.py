@@ -10,10 +10,10 @@ from pathlib import Path
 import pytest
 
 from connserver.admin.roles import OPERATOR, Operator
-from connserver.cli.console.jobs import Job, Jobs
-from connserver.cli.console.live import Rates
-from connserver.cli.console.measures import BOUNDS, methods_of
 from connserver.cli.drill.judge import Judge
+from connserver.console.jobs import Job, Jobs
+from connserver.console.live import Rates
+from connserver.console.measures import BOUNDS, methods_of
 from connserver.errors import ClusterError
 from connserver.supervisor.wanted_console import IDLE_S, FollowedConsole, end, keep, read_wanted, want
 

@@ -13,11 +13,11 @@ from typing import Any
 import pytest
 
 from connserver.admin.roles import MODERATOR, OPERATOR, ROLES, VIEWER, Operator
-from connserver.cli.console.access import PASS_S, TOKEN_S, Access
-from connserver.cli.console.caller import Console
-from connserver.cli.console.operations import OPERATIONS
-from connserver.cli.console.server import ConsoleServer
 from connserver.config import ClusterConfig, Endpoint, GatewayConfig, Locations
+from connserver.console.access import PASS_S, TOKEN_S, Access
+from connserver.console.caller import Console
+from connserver.console.operations import OPERATIONS
+from connserver.console.server import ConsoleServer
 from gateway.certificate import server_context
 from tests.support.certificates import issue
 

@@ -14,8 +14,8 @@ from psycopg import sql
 from connserver.auth.player_keys import player_of
 from connserver.client import SyncClient
 from connserver.client.keeping import Kept
+from connserver.devtools.scaffold import Game, scaffold
 from connserver.protocol.ids import format_oid, named_id
-from connserver.scaffold import Game, scaffold
 from connserver.storage.embedded import embedded_dsn
 from tests.integration.cluster import PATIENT, Cluster, new_cluster, wait_for
 

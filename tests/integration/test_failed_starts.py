@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from connserver.scaffold import Game, scaffold
+from connserver.devtools.scaffold import Game, scaffold
 from tests.integration.cluster import START_S
 from tests.support.ports import free_ports
 from tests.support.shared import give_database, public_directory
@@ -48,7 +48,7 @@ def start(sitecustomize: str, *command: str) -> tuple[subprocess.CompletedProces
         ("connserver.system", "anonymous_file", "dev --port=0"),
         ("connserver.system", "anonymous_file", "up --detach"),
         ("connserver.supervisor.launcher", "ForkLauncher._request", "up"),  # in a callback of the loop
-        ("connserver.cli.saved_files", "SavedFiles.__init__", "dev --port=0"),  # in a task
+        ("connserver.devtools.saved_files", "SavedFiles.__init__", "dev --port=0"),  # in a task
     ],
 )
 def test_an_exception_in_the_supervisor_is_shown(module: str, name: str, command: str) -> None:

@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from connserver.scaffold import Game, scaffold
+from connserver.devtools.scaffold import Game, scaffold
 from tests.integration.browser import CHROMIUM, PAGE_S, Browser
 from tests.integration.cluster import Cluster, new_cluster
 from tests.integration.folder_site import FolderSite

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from connserver.scaffold import Game, scaffold
+from connserver.devtools.scaffold import Game, scaffold
 from tests.integration.browser import CHROMIUM, PAGE_S, Browser
 from tests.integration.cluster import new_cluster, wait_for
 from tests.integration.folder_site import FolderSite

@@ -11,9 +11,9 @@ from pathlib import Path
 
 import pytest
 
-from connserver.cli.game_types.description import read_game
-from connserver.cli.game_types.typescript import write_typescript
-from connserver.scaffold import Game, scaffold
+from connserver.devtools.game_types.description import read_game
+from connserver.devtools.game_types.typescript import write_typescript
+from connserver.devtools.scaffold import Game, scaffold
 from tests.integration.browser import CHROMIUM, PAGE_S, Browser
 from tests.integration.client_drivers import HERE
 from tests.integration.client_languages import play

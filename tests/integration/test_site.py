@@ -1,6 +1,6 @@
 """The search of `cs-cluster docs` works in a browser, from a `file://` URL.
 
-The checks that need no browser are in tests/unit/connserver/cli/test_docs.py.
+The checks that need no browser are in tests/unit/connserver/devtools/test_docs.py.
 """
 
 from __future__ import annotations

@@ -12,12 +12,12 @@ import pytest
 from click.testing import CliRunner
 
 from connserver.cli import group
-from connserver.cli.game_types.csharp import write_csharp
-from connserver.cli.game_types.description import read_game
-from connserver.cli.game_types.python import write_python
-from connserver.cli.game_types.shapes import ANY
-from connserver.cli.game_types.typescript import write_typescript
-from connserver.scaffold import COPIES, Game, scaffold
+from connserver.devtools.game_types.csharp import write_csharp
+from connserver.devtools.game_types.description import read_game
+from connserver.devtools.game_types.python import write_python
+from connserver.devtools.game_types.shapes import ANY
+from connserver.devtools.game_types.typescript import write_typescript
+from connserver.devtools.scaffold import COPIES, Game, scaffold
 from tests.integration.client_drivers import HERE, LIBRARY
 
 pytestmark = pytest.mark.integration

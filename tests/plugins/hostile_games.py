@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from connserver import Context, Member, Object, Plugin, parts, shared
 from connserver.auth.player_keys import player_of
-from connserver.scaffold import GAMES, Game, scaffold, scaffold_plugin
+from connserver.devtools.scaffold import GAMES, Game, scaffold, scaffold_plugin
 from partition.testing import Client, TestWorld
 from tests.support.identity_provider import IdentityProvider
 

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from connserver.scaffold import Game, scaffold
+from connserver.devtools.scaffold import Game, scaffold
 from partition.testing import TestWorld
 
 NODE = shutil.which("node")

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
     Companion = Callable[[Supervisor], Coroutine[Any, Any, None]]
 
-CONSOLE_MODULE: Final = "connserver.cli.console.process"
+CONSOLE_MODULE: Final = "connserver.console.process"
 """The entry module of the console process, which is a layer above the supervisor."""
 UPDATE_DELAY_S: Final = 0.02
 """Changes of the table within this time are shown together."""

@@ -271,7 +271,7 @@ def new_command(path: str, as_json: bool) -> None:
       cs-cluster plugin attach fishing
     """
     from connserver.cli.new import write_folder
-    from connserver.scaffold import scaffold_plugin
+    from connserver.devtools.scaffold import scaffold_plugin
 
     folder, written = write_folder(path, "NAME", lambda folder: scaffold_plugin(folder.name, folder))
     if as_json:

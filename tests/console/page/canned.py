@@ -7,10 +7,10 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from threading import Thread
 
-import connserver.cli
+import connserver.console
 from tests.console.page.answers import ANSWERS, Json, status
 
-PAGE = Path(connserver.cli.__file__).parent / "console" / "page"
+PAGE = Path(connserver.console.__file__).parent / "page"
 POLICY = (
     "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; font-src 'self'; "
     "connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'"

@@ -11,9 +11,9 @@ import pytest
 from connserver.admin.client import Admin
 from connserver.admin.operations import Effect, Name, Operation, Progress, operation
 from connserver.admin.roles import OPERATOR, VIEWER, Operator
-from connserver.cli.console.caller import Caller, Console
-from connserver.cli.console.operations import console_operation
 from connserver.config import ClusterConfig, Locations
+from connserver.console.caller import Caller, Console
+from connserver.console.operations import console_operation
 from connserver.errors import ClusterError
 from tests.support.admin import FakeAdmin
 

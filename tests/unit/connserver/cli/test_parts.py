@@ -14,16 +14,16 @@ from connserver.admin.log_files import LogFile, lines, parse
 from connserver.cli import main
 from connserver.cli.host.progress import progress, shown_endpoint
 from connserver.cli.output import console, echo, print_json, table
-from connserver.cli.saved_files import written
 from connserver.cli.screen import SLOW_S, Screen, as_typed, show_table
 from connserver.cli.short_form import argument_types, looks_typed, short_form, with_types
 from connserver.cli.talk import one_message
 from connserver.client.blocking import encoding_of
 from connserver.cluster.messages import ProcessRecord
+from connserver.devtools.saved_files import written
+from connserver.devtools.scaffold import GAMES, Game, is_game_name, scaffold
 from connserver.protocol.encodings import Encoding
 from connserver.runtime.process import describe_exit
 from connserver.runtime.web_files import find
-from connserver.scaffold import GAMES, Game, is_game_name, scaffold
 from connserver.storage.lock import StateLock
 from connserver.supervisor.events import BecameReady, Waiting
 from connserver.supervisor.forkserver import Lines

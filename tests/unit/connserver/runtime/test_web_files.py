@@ -18,10 +18,10 @@ import brotli
 import pytest
 
 from connserver.cli.check import examine
-from connserver.cli.pages import PageServer
-from connserver.cli.plugin_output import PageNotes
 from connserver.config import ClusterConfig, GatewayConfig, load_cluster
 from connserver.config.shared import shared_text, with_shared
+from connserver.devtools.pages import PageServer
+from connserver.devtools.plugin_output import PageNotes
 from connserver.errors import ConfigError
 from connserver.runtime.web_files import SCRIPT, content, variants
 from connserver.runtime.web_files.content import CHUNK_BYTES, SMALL_BYTES

@@ -1,0 +1,322 @@
+"""`cs-cluster bench`: finds the gateways and the login of a cluster, and runs the loads in turn."""
+
+from __future__ import annotations
+
+import json
+import secrets
+import sys
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
+
+import click
+
+from connserver.admin.client import Admin
+from connserver.cli.find import load
+from connserver.cli.output import console, json_option, print_json, table
+from connserver.cli.output_files import refuse_foreign_file, save
+from connserver.errors import ClusterError
+
+if TYPE_CHECKING:
+    from connserver.config import ClusterConfig, Endpoint
+    from connserver.devtools.bench.cost import ServerProcesses
+    from connserver.devtools.bench.job import Job
+    from connserver.devtools.bench.result import Result
+
+BUILT_IN: Final = ("echo", "rooms", "commits", "logins")
+CHARTS: Final = (".svg", ".html")
+EVERYWHERE: Final = ("0.0.0.0", "::")
+INTERRUPTED: Final = 130
+HELLO_S: Final = 5.0
+
+
+def parsed(context: click.Context, parameter: click.Parameter, given: Any) -> Any:
+    """The JSON objects of an option, which may be given several times."""
+    if given is None or isinstance(given, tuple):
+        return given and tuple(parsed(context, parameter, text) for text in given)
+    try:
+        found = json.loads(given)
+    except ValueError as error:
+        raise click.BadParameter(f"{given!r} is not JSON: {error}") from None
+    if not isinstance(found, dict):
+        raise click.BadParameter(f'{given!r} must be an object, such as {{"room":"lobby"}}')
+    return found
+
+
+@click.command("bench")
+@click.option(
+    "--load",
+    "loads",
+    type=click.Choice(BUILT_IN),
+    multiple=True,
+    help="Built-in workload to run. Repeatable. Default: all of them, or none if --method is given.",
+)
+@click.option("--method", metavar="NAME", help="Benchmark this plugin method.")
+@click.option(
+    "--args", "arguments", metavar="JSON", default="{}", callback=parsed, help="Arguments for --method."
+)
+@click.option(
+    "--before",
+    metavar="JSON",
+    multiple=True,
+    callback=parsed,
+    help="A setup message, such as a join, that each client sends before calling --method. Repeatable.",
+)
+@click.option(
+    "--clients",
+    type=click.IntRange(1, 20_000),
+    default=200,
+    show_default=True,
+    metavar="N",
+    help="Number of simulated clients.",
+)
+@click.option(
+    "--members",
+    type=click.IntRange(1, 20_000),
+    default=10,
+    show_default=True,
+    metavar="N",
+    help="Clients per room.",
+)
+@click.option(
+    "--rate",
+    type=click.FloatRange(1, 1_000_000),
+    metavar="N",
+    help="Total requests per second across all clients. Default: each client sends its next request as soon "
+    "as it gets a reply.",
+)
+@click.option(
+    "--seconds",
+    type=click.FloatRange(1, 3_600),
+    default=5.0,
+    show_default=True,
+    metavar="S",
+    help="Measurement time per workload.",
+)
+@click.option(
+    "--address",
+    "addresses",
+    metavar="HOST:PORT",
+    multiple=True,
+    help="Gateway to connect to. Repeatable. Default: all gateways of the running cluster.",
+)
+@click.option(
+    "--login",
+    metavar="JSON",
+    callback=parsed,
+    help="Login fields, for clusters that authenticate with a plugin or third-party tokens.",
+)
+@click.option(
+    "--processes",
+    type=click.IntRange(1, 64),
+    default=1,
+    show_default=True,
+    metavar="N",
+    help="Number of load generator processes to spread the clients over.",
+)
+@click.option(
+    "--chart",
+    type=click.Path(dir_okay=False, path_type=Path),
+    metavar="FILE",
+    help="Write a latency and throughput chart: an .svg file, or an .html page that includes the table.",
+)
+@json_option
+@click.pass_context
+def bench_command(
+    context: click.Context,
+    loads: tuple[str, ...],
+    method: str | None,
+    arguments: dict[str, Any],
+    before: tuple[dict[str, Any], ...],
+    clients: int,
+    members: int,
+    rate: float | None,
+    seconds: float,
+    addresses: tuple[str, ...],
+    login: dict[str, Any] | None,
+    processes: int,
+    chart: Path | None,
+    as_json: bool,
+) -> int:
+    """Benchmark the throughput and latency of the running cluster.
+
+    The clients connect over WebSocket, log in as guests, and log out at the end. Ctrl-C ends the benchmark
+    early. The rooms it creates are deleted once they have been empty for a while.
+
+    In --args, --before and --login, %n is replaced by the client's number. CPU usage is that of the cluster's
+    processes, and is reported only if they all run on this machine.
+
+    \b
+    Examples:
+      cs-cluster bench
+      cs-cluster bench --load rooms --clients 1000 --members 50 --rate 200
+      cs-cluster bench --method chat.say --args '{"room":"lobby","text":"hi"}' --chart chat.html
+    """
+    from connserver.devtools.bench.chart import CHART_LABEL
+    from connserver.devtools.bench.job import Job
+
+    if chart is not None and chart.suffix not in CHARTS:
+        raise click.BadParameter(f"{chart} must end with {' or '.join(CHARTS)}", param_hint="--chart")
+    if chart is not None:
+        refuse_foreign_file(chart, CHART_LABEL, "cs-cluster bench")
+    if method is None and (arguments or before):
+        raise click.BadParameter("needs --method NAME", param_hint="--args" if arguments else "--before")
+    if {"msg", "id"} & arguments.keys():
+        raise click.BadParameter("`msg` and `id` are set by the bench", param_hint="--args")
+    config = _config(context, needed=not addresses)
+    locations, servers = _locations(config, addresses)
+    limits = _limits(locations[0])
+    run = secrets.token_hex(3)
+    jobs = [
+        Job(
+            load=kind,
+            run=run,
+            addresses=locations,
+            clients=clients,
+            members=min(members, clients),
+            rate=rate or 0.0,
+            logins=_logins(config, login, run, clients),
+            before=before if kind == "method" else (),
+            method=method or "",
+            arguments=arguments,
+        )
+        for kind in [*(loads or (() if method else BUILT_IN)), *(["method"] if method else [])]
+    ]
+    results, interrupted, failure = _run(jobs, seconds, servers, processes, limits)
+    if as_json:
+        print_json({"loads": [result.document() for result in results]})
+    elif results:
+        from connserver.devtools.bench.report import explanation, rows
+
+        console().print(table(*rows(results)))
+        click.echo("\n" + "\n".join(explanation(results)))
+    elif interrupted:
+        click.echo("nothing was measured yet", err=True)
+    if chart is not None and results:
+        from connserver.devtools.bench.chart import html, svg
+
+        save(chart, (svg(results) if chart.suffix == ".svg" else html(results)).encode())
+    if failure is not None:
+        raise failure
+    return INTERRUPTED if interrupted else 0
+
+
+def _run(
+    jobs: Sequence[Job],
+    seconds: float,
+    servers: ServerProcesses,
+    processes: int,
+    limits: Mapping[str, Any],
+) -> tuple[list[Result], bool, ClusterError | None]:
+    """The results, whether the user has ended the bench, and the error that has ended it."""
+    from connserver.devtools.bench.run import Interruption, reports, run
+
+    results: list[Result] = []
+    interruption = Interruption()
+    with interruption.handled():
+        for job in jobs:
+            with click.progressbar(
+                length=reports(seconds),
+                label=f"{job.title}:",
+                item_show_func=lambda text: text or "",
+                update_min_steps=0,
+                file=sys.stderr,
+            ) as bar:
+                try:
+                    result = run(
+                        job, seconds, servers, interruption, bar.update, processes=processes, limits=limits
+                    )
+                except ClusterError as error:
+                    return results, False, error
+            if result.timeline:
+                results.append(result)
+            if interruption.happened:
+                break
+    return results, interruption.happened, None
+
+
+# --- the cluster ----------------------------------------------------------------------------------------
+
+
+def _config(context: click.Context, *, needed: bool) -> ClusterConfig | None:
+    """The configuration. Without one, a gateway can be measured that needs no token."""
+    try:
+        return load(context)
+    except ClusterError:
+        if needed:
+            raise
+        return None
+
+
+def _locations(
+    config: ClusterConfig | None, given: Sequence[str]
+) -> tuple[list[tuple[str, int]], ServerProcesses]:
+    """The addresses of the gateways, and the processes of their cluster as far as they are known."""
+    from connserver.cli.drill.command import full_status
+    from connserver.config import Endpoint, Locations
+    from connserver.devtools.bench.cost import ServerProcesses, of_cluster
+
+    try:
+        endpoints = [Endpoint.parse(text) for text in given]
+    except ValueError as error:
+        raise click.BadParameter(str(error), param_hint="--address") from None
+    found, processes = list[Endpoint](), ServerProcesses({})
+    try:
+        if config is not None:
+            with Admin(config, Locations(config)) as cluster:
+                status = full_status(cluster)
+            hosts = {node.name: node.host for node in config.nodes}
+            found = [
+                _reachable(Endpoint.parse(row["endpoint"]), hosts.get(row["node"]))
+                for row in status["gateways"]
+            ]
+            if not endpoints or set(endpoints) <= set(found):
+                processes = of_cluster(status["processes"])
+    except ClusterError:
+        if not endpoints:
+            raise
+    if not endpoints and not found:
+        raise ClusterError("no gateway has reported; see `cs-cluster status`, or name one with --address")
+    return [_resolved(endpoint) for endpoint in endpoints or found], processes
+
+
+def _reachable(endpoint: Endpoint, host: str | None) -> Endpoint:
+    """Where clients reach a gateway of the node with this host, if it listens on all addresses."""
+    from connserver.config import Endpoint
+
+    return Endpoint(host, endpoint.port) if host and endpoint.host in EVERYWHERE else endpoint
+
+
+def _resolved(endpoint: Endpoint) -> tuple[str, int]:
+    from connserver.util.resolver import RESOLVER, UNKNOWN_HOST
+
+    found = RESOLVER.find(endpoint.host, endpoint.port)
+    if not found:
+        raise ClusterError(f"{endpoint}: the host has no address here; {UNKNOWN_HOST}")
+    return found[0], endpoint.port
+
+
+def _limits(place: tuple[str, int]) -> Mapping[str, Any]:
+    """What a client may send, according to the gateway; ClusterError if it is another server."""
+    from connserver.client.blocking import Client
+    from connserver.protocol.encodings import Encoding
+
+    with Client(*place, Encoding.JSON) as client:
+        client.send({"msg": "hello"})
+        reply, _ = client.reply(HELLO_S)
+    limits = reply.message.get("limits")
+    if not isinstance(limits, dict):
+        raise ClusterError(f"{place[0]}:{place[1]} is not a gateway of ConnServer")
+    return limits
+
+
+def _logins(
+    config: ClusterConfig | None, given: dict[str, Any] | None, run: str, clients: int
+) -> Sequence[Mapping[str, Any]]:
+    from connserver.cli.tokens import guest_tokens
+    from connserver.devtools.bench.job import PREFIX
+
+    if given is not None or config is None:
+        return [given or {}]
+    tokens = guest_tokens(config.auth, [f"{PREFIX}{run}-{number}" for number in range(clients)])
+    return [{"token": token} for token in tokens if token is not None] or [{}]

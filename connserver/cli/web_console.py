@@ -1,0 +1,119 @@
+"""`cs-cluster console`: starts the console of this host, and prints an address with which one can log in."""
+
+from __future__ import annotations
+
+import socket
+from typing import TYPE_CHECKING, Any, Final
+
+import click
+
+from connserver.admin.polling import until
+from connserver.admin.roles import login_name
+from connserver.cli.find import admin, load
+from connserver.cli.output import echo, json_option, open_page, print_json
+from connserver.errors import ClusterError
+from connserver.protocol.names import user_name_problem
+
+if TYPE_CHECKING:
+    from connserver.config import ClusterConfig, Endpoint
+
+START_S: Final = 20.0
+ROLES: Final = ("viewer", "moderator", "operator")
+LOOPBACK: Final = "127.0.0.1"
+
+
+@click.command("console")
+@click.option(
+    "--as", "name", metavar="NAME", help="Operator name to record in the history. Default: your login name."
+)
+@click.option(
+    "--role",
+    type=click.Choice(ROLES),
+    default="operator",
+    show_default=True,
+    help="Access level: viewer is read-only, moderator can also act on players, operator can do everything.",
+)
+@click.option("--stop", is_flag=True, help="Stop the console and log everyone out.")
+@json_option
+@click.pass_context
+def console_command(context: click.Context, name: str | None, role: str, stop: bool, as_json: bool) -> None:
+    """Open the web console, which shows nodes, players, objects, plugins and failures.
+
+    Prints a single-use login URL that is valid for ten minutes, and opens it in a browser if there is a
+    desktop. The console exits after an hour of inactivity.
+
+    By default it accepts connections only from this machine. For remote access, forward the URL's port with
+    `ssh -L PORT:127.0.0.1:PORT` and open the URL on your own machine. To listen on a fixed or public address,
+    configure [console] in cluster.toml.
+
+    \b
+    Examples:
+      cs-cluster console
+      cs-cluster console --as ben --role moderator
+    """
+    from connserver.admin.roles import Operator
+    from connserver.config import Endpoint, Locations
+    from connserver.console.access import TOKEN_S, Access
+    from connserver.supervisor.wanted_console import end, read_wanted, want
+
+    config = load(context)
+    folder = Locations(config).cluster_dir
+    if stop:
+        if not end(folder):
+            raise ClusterError("no console runs on this host")
+        return
+    name = name or login_name() or "operator"
+    if problem := user_name_problem(name):
+        raise click.BadParameter(problem, param_hint="--as")
+    with admin(context) as cluster:  # first, so that nothing is written if the cluster does not run
+        present = read_wanted(folder)
+        listen = config.console.listen or (present.listen if present else f"{LOOPBACK}:{_free_port()}")
+        wanted = want(folder, listen)
+
+        def state() -> str:
+            row = _process(cluster.ask("status", verbose=True), config, listen)
+            return row["reason"] or row["state"] if row and row["state"] != "starting" else ""
+
+        state_now = until(state, START_S) or "starting"
+    if state_now != "ready":
+        raise ClusterError(
+            f"the console is not ready: {state_now}. `cs-cluster logs --process console` shows more"
+        )
+    token = Access(wanted.key).token(Operator(name, role))
+    address = f"{_site(Endpoint.parse(listen))}/#token={token}"
+    if as_json:
+        print_json({"address": address, "operator": name, "role": role, "valid_s": TOKEN_S})
+    else:
+        echo(f"{name} can log in as {role} with this address, once, within ten minutes:", err=True)
+        open_page(address)
+
+
+def _process(status: dict[str, Any], config: ClusterConfig, listen: str) -> dict[str, Any] | None:
+    """The row of the console of this host, once it is the one that listens there."""
+    rows: list[dict[str, Any]] = status["processes"]
+    nodes = {node.name for node in config.host_nodes}
+    return next(
+        (
+            row
+            for row in rows
+            if row["role"] == "console" and row["node"] in nodes and row["endpoint"] == listen
+        ),
+        None,
+    )
+
+
+def _site(listen: Endpoint) -> str:
+    """The address of the page, without what follows the port."""
+    from dataclasses import replace
+
+    from connserver.util.addresses import is_wildcard
+
+    if listen.loopback:
+        return f"http://{listen}"
+    return f"https://{replace(listen, host=socket.getfqdn()) if is_wildcard(listen.host) else listen}"
+
+
+def _free_port() -> int:
+    with socket.socket() as probe:
+        probe.bind((LOOPBACK, 0))
+        return int(probe.getsockname()[1])

@@ -1,0 +1,129 @@
+"""The operations that the console serves: those of `connserver.admin`, and those that need its own state."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from functools import cached_property
+from types import SimpleNamespace
+from typing import Any, Final, get_type_hints
+
+import msgspec
+
+from connserver.admin.operations import Effect, Operation, all_operations, operator_parameters
+from connserver.admin.roles import MODERATOR, OPERATOR, VIEWER
+from connserver.console import cluster_operations as on_cluster
+from connserver.console import world_operations as on_world
+from connserver.console.caller import Caller
+
+
+@dataclass(frozen=True)
+class ConsoleOperation:
+    """An operation that requires `role`. The page asks for confirmation if it `harms`.
+
+    The parameters of `function` declare its arguments, and `run(caller, **arguments)` executes it.
+    """
+
+    name: str
+    role: str
+    harms: bool
+    function: Callable[..., object]
+    run: Callable[..., object]
+
+    @property
+    def arguments(self) -> list[str]:
+        """The names of its arguments."""
+        return list(operator_parameters(self.function))
+
+    @cached_property
+    def _arguments_type(self) -> type[msgspec.Struct]:
+        parameters = operator_parameters(self.function)
+        # Other annotations of the function may name types that are imported only for type checking.
+        annotated = SimpleNamespace(__annotations__={name: p.annotation for name, p in parameters.items()})
+        hints = get_type_hints(annotated, self.function.__globals__, include_extras=True)
+        fields: list[Any] = [
+            (name, hints[name])
+            if parameter.default is inspect.Parameter.empty
+            else (name, hints[name], parameter.default)
+            for name, parameter in parameters.items()
+        ]
+        return msgspec.defstruct("Arguments", fields, forbid_unknown_fields=True)
+
+    def call(self, caller: Caller, arguments: Mapping[str, object]) -> object:
+        """Run it. Raises ValueError if the arguments are invalid, and ClusterError if the cluster refuses."""
+        checked = msgspec.convert(arguments, self._arguments_type)
+        return self.run(caller, **msgspec.structs.asdict(checked))
+
+
+def console_operation(operation: Operation[..., object]) -> ConsoleOperation:
+    """Adapt an operation of `connserver.admin`. One that reports progress becomes a background job."""
+
+    def run(caller: Caller, /, **arguments: object) -> object:
+        with caller.cluster() as admin:
+            return operation.function(admin, **arguments)  # the server writes the audit log
+
+    def start_job(caller: Caller, /, **arguments: object) -> object:
+        return caller.start(operation.name, lambda job: run(caller, **arguments, progress=job))
+
+    is_long = "progress" in inspect.signature(operation.function).parameters
+    harms = operation.effect is Effect.DISRUPTS
+    return ConsoleOperation(
+        operation.name, operation.role, harms, operation.function, start_job if is_long else run
+    )
+
+
+def _local(name: str, role: str, function: Callable[..., object], *, harms: bool = False) -> ConsoleOperation:
+    """Declare an operation whose function takes the `Caller`."""
+    return ConsoleOperation(name, role, harms, function, function)
+
+
+_LOCAL: Final = (
+    _local("status", VIEWER, on_cluster.status),
+    _local("live", VIEWER, on_cluster.live),
+    _local("resources", VIEWER, on_cluster.resources),
+    _local("method.list", VIEWER, on_cluster.method_list),
+    _local("user.list", VIEWER, on_world.user_list),
+    _local("user.get", VIEWER, on_world.user_get),
+    _local("user.history", VIEWER, on_world.user_history),
+    _local("session.list", VIEWER, on_world.session_list),
+    _local("room.list", VIEWER, on_world.room_list),
+    _local("room.who", VIEWER, on_world.room_who),
+    _local("kind.list", VIEWER, on_world.kind_list),
+    _local("object.list", VIEWER, on_world.object_list),
+    _local("object.get", VIEWER, on_world.object_get),
+    _local("object.history", VIEWER, on_world.object_history),
+    _local("undo.plan", VIEWER, on_world.undo_plan),
+    _local("plugin.list", VIEWER, on_cluster.plugin_list),
+    _local("incident.list", VIEWER, on_cluster.incident_list),
+    _local("logs.incident", VIEWER, on_cluster.logs_incident),
+    _local("logs", VIEWER, on_cluster.logs),
+    _local("operator.history", VIEWER, on_cluster.operator_history),
+    _local("user.reports", VIEWER, on_world.user_reports),
+    _local("user.dismiss", MODERATOR, on_world.user_dismiss),
+    _local("user.mute", MODERATOR, on_world.user_mute, harms=True),
+    _local("user.unmute", MODERATOR, on_world.user_unmute),
+    _local("user.ban", MODERATOR, on_world.user_ban, harms=True),
+    _local("user.unban", MODERATOR, on_world.user_unban),
+    _local("session.kick", MODERATOR, on_world.session_kick, harms=True),
+    _local("object.put", OPERATOR, on_world.object_put, harms=True),
+    _local("object.delete", OPERATOR, on_world.object_delete, harms=True),
+    _local("object.call", OPERATOR, on_world.object_call, harms=True),
+    _local("user.role", OPERATOR, on_world.user_role),
+    _local("user.export", OPERATOR, on_world.user_export),
+    _local("user.delete", OPERATOR, on_world.user_delete, harms=True),
+    _local("undo.run", OPERATOR, on_world.undo_run, harms=True),
+    # it runs the code in the folder, to try it
+    _local("plugin.check", OPERATOR, on_cluster.plugin_check),
+    _local("plugin.attach", OPERATOR, on_cluster.plugin_attach, harms=True),
+    _local("plugin.reload", OPERATOR, on_cluster.plugin_reload, harms=True),
+    _local("plugin.rollback", OPERATOR, on_cluster.plugin_rollback, harms=True),
+    _local("plugin.detach", OPERATOR, on_cluster.plugin_detach, harms=True),
+    _local("plugin.release", OPERATOR, on_cluster.plugin_release),
+    _local("call.retry", OPERATOR, on_world.call_retry),
+    _local("backup", OPERATOR, on_cluster.backup),
+    _local("drill", OPERATOR, on_cluster.drill, harms=True),
+)
+_SHARED: Final = [console_operation(operation) for operation in all_operations() if operation.in_console]
+
+OPERATIONS: Final = {operation.name: operation for operation in (*_LOCAL, *_SHARED)}

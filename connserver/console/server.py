@@ -1,0 +1,203 @@
+"""The HTTP server of the console: the files of its page, and `POST /api/NAME` for each operation.
+
+No other site can use it through the browser of an operator. A request for an operation must come from the
+page itself: its `Origin` must be the very address that it was sent to, and its content JSON. Without TLS,
+that address must be localhost or an IP address, because any other name can be that of another site.
+
+The page sends its pass in a header, and keeps it in its storage. Cookies would go to all other servers on
+this machine, too, because browsers ignore their ports.
+"""
+
+from __future__ import annotations
+
+import json
+import ssl
+import time
+from collections.abc import Callable, Mapping
+from http import HTTPStatus
+from pathlib import Path
+from typing import Any, Final
+
+from connserver import telemetry
+from connserver.admin.operations import audited
+from connserver.admin.roles import Operator
+from connserver.cluster.admin_api.base import json_default
+from connserver.config import Endpoint
+from connserver.console.access import Access, LoginNeeded
+from connserver.console.caller import Caller, Console
+from connserver.console.operations import OPERATIONS
+from connserver.errors import ConnServerError
+from connserver.protocol.model import unique_map
+from connserver.runtime.web_files import find, media_type
+from connserver.runtime.web_server import REQUEST_S, WebHandler, WebServer
+from connserver.util.resolver import RESOLVER
+
+PAGE: Final = Path(__file__).parent / "page"
+API: Final = "/api/"
+JSON: Final = "application/json"
+REQUEST_BYTES: Final = 1 << 20
+USED_S: Final = 60.0
+"""Interval for reporting that the console is used."""
+HEADERS: Final = {
+    "Cache-Control": "no-store",
+    "Referrer-Policy": "no-referrer",
+    "Cross-Origin-Opener-Policy": "same-origin",
+    "Cross-Origin-Resource-Policy": "same-origin",
+    "Content-Security-Policy": "default-src 'none'; script-src 'self'; style-src 'self'; "
+    "img-src 'self' data:; font-src 'self'; connect-src 'self'; base-uri 'none'; form-action 'none'; "
+    "frame-ancestors 'none'",
+}
+
+log = telemetry.get_logger(__name__)
+
+
+class Refused(Exception):
+    """A request that is not carried out."""
+
+    def __init__(self, status: HTTPStatus, code: str, text: str) -> None:
+        super().__init__(text)
+        self.status = status
+        self.code = code
+
+
+class ConsoleServer(WebServer):
+    """Serves the console at this address. `on_use` is called now and then while it is used.
+
+    `tls()`: the present certificate; None if there is none.
+    """
+
+    def __init__(
+        self,
+        listen: Endpoint,
+        console: Console,
+        access: Access,
+        *,
+        on_use: Callable[[], None] = lambda: None,
+        tls: Callable[[], ssl.SSLContext | None] = lambda: None,
+    ) -> None:
+        self.console = console
+        self.access = access
+        self.is_secure = tls() is not None
+        self._tls = tls
+        self._on_use = on_use
+        self._used_at = float("-inf")
+        super().__init__(RESOLVER.own_address(listen.host), listen.port, _Handler)
+
+    def used(self) -> None:
+        """An operator has used the console."""
+        if time.monotonic() - self._used_at >= USED_S:
+            self._used_at = time.monotonic()
+            self._on_use()
+
+    def finish_request(self, request: Any, client_address: Any) -> None:
+        """Serve a connection, with TLS if there is a certificate."""
+        context = self._tls() if self.is_secure else None
+        if context is None:
+            super().finish_request(request, client_address)
+            return
+        request.settimeout(REQUEST_S)
+        with context.wrap_socket(request, server_side=True) as encrypted:
+            super().finish_request(encrypted, client_address)
+
+
+class _Handler(WebHandler):
+    protocol_version = "HTTP/1.1"
+    server: ConsoleServer
+
+    def do_GET(self) -> None:
+        if not (self.server.is_secure or self.is_for_this_machine):
+            self.send_error(HTTPStatus.MISDIRECTED_REQUEST)
+            return
+        path = find(PAGE, self.path)
+        if path is None:
+            self.send_error(HTTPStatus.NOT_FOUND)
+            return
+        self.respond(HTTPStatus.OK, media_type(path), path.read_bytes(), HEADERS)
+
+    do_HEAD = do_GET
+
+    def do_POST(self) -> None:
+        status = HTTPStatus.OK
+        try:
+            given = self._arguments()
+            self._refuse_other_pages()
+            answer = {"result": self._call(self.path.removeprefix(API), given)}
+        except Refused as refused:
+            status, answer = refused.status, {"error": str(refused), "code": refused.code}
+        except LoginNeeded as error:
+            status, answer = HTTPStatus.UNAUTHORIZED, {"error": str(error), "code": "login"}
+        except ConnServerError as error:
+            status, answer = HTTPStatus.CONFLICT, {"error": str(error), "code": "refused"}
+        except ValueError as error:
+            status, answer = HTTPStatus.BAD_REQUEST, {"error": str(error), "code": "bad_argument"}
+        except Exception as error:
+            log.error("console.failed", path=self.path, **telemetry.describe(error))
+            text = f"{type(error).__name__}: {error}; see `cs-cluster logs --process console`"
+            status, answer = HTTPStatus.INTERNAL_SERVER_ERROR, {"error": text, "code": "failed"}
+        content = json.dumps(answer, ensure_ascii=False, default=json_default).encode(
+            "utf-8", "backslashreplace"
+        )
+        self.respond(status, JSON, content, HEADERS)
+
+    def _arguments(self) -> dict[str, Any]:
+        """Read the content of the request, also if it is refused, because another one can follow."""
+        length = self.headers.get("Content-Length", "")
+        if not length.isascii() or not length.isdecimal() or int(length) > REQUEST_BYTES:
+            self.close_connection = True
+            text = f"the request needs a Content-Length of at most {REQUEST_BYTES} bytes"
+            raise Refused(HTTPStatus.REQUEST_ENTITY_TOO_LARGE, "bad_argument", text)
+        content = self.rfile.read(int(length))
+        if self.headers.get_content_type() != JSON:
+            raise Refused(
+                HTTPStatus.UNSUPPORTED_MEDIA_TYPE, "bad_argument", f"the Content-Type must be {JSON}"
+            )
+        given = json.loads(content, object_pairs_hook=unique_map)
+        if not isinstance(given, dict):
+            raise ValueError("the arguments must be a JSON object")
+        return given
+
+    def _refuse_other_pages(self) -> None:
+        address = f"{'https' if self.server.is_secure else 'http'}://{self.headers.get('Host', '')}"
+        is_own = self.server.is_secure or self.is_for_this_machine
+        if not is_own or self.headers.get("Origin", "").lower() != address.lower():
+            text = "cross-origin requests to the console are not allowed"
+            raise Refused(HTTPStatus.FORBIDDEN, "forbidden", text)
+
+    def _call(self, name: str, given: Mapping[str, Any]) -> Any:
+        """Carry out an operation."""
+        if name == "login":
+            operator, made = self.server.access.log_in(str(given.get("token", "")))
+            self.server.console.log.add(operator.name, operator.role, "login", {}, "")
+            return {**self._who(operator), "pass": made}
+        operator = self.server.access.operator_of(
+            self.headers.get("Authorization", "").removeprefix("Bearer ")
+        )
+        self.server.used()
+        if name == "operations":
+            return {**self._who(operator), "operations": allowed(operator)}
+        return carry_out(Caller(self.server.console, operator), name, given)
+
+    def _who(self, operator: Operator) -> dict[str, str]:
+        cluster = self.server.console.config.cluster.name
+        return {"operator": operator.name, "role": operator.role, "cluster": cluster}
+
+
+def allowed(operator: Operator) -> list[dict[str, Any]]:
+    """The operations that an operator may use."""
+    return [
+        {"name": one.name, "harms": one.harms, "arguments": one.arguments}
+        for one in OPERATIONS.values()
+        if operator.may(one.role)
+    ]
+
+
+def carry_out(caller: Caller, name: str, given: Mapping[str, Any]) -> Any:
+    """Check the operator's role, run an operation, and record it in the audit log."""
+    operation = OPERATIONS.get(name)
+    if operation is None:
+        raise Refused(HTTPStatus.NOT_FOUND, "unknown_operation", f"unknown operation {name[:60]!r}")
+    if not caller.operator.may(operation.role):
+        text = f"{name} requires the {operation.role} role; your role is {caller.operator.role}"
+        raise Refused(HTTPStatus.FORBIDDEN, "forbidden", text)
+    with caller.cluster() as admin, audited(admin, name, operation.role, given):
+        return operation.call(caller, given)

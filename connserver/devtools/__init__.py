@@ -1,0 +1,1 @@
+"""Tools for game developers: the development server, project templates, client types, docs and benchmarks."""

@@ -1,0 +1,129 @@
+"""Many client connections in one polling loop, without the cost that asyncio adds to each message."""
+
+from __future__ import annotations
+
+import errno
+import os
+import select
+import socket
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Any, Final
+
+from connserver import system
+from connserver.devtools.bench import wire
+
+READ_BYTES: Final = 1 << 18
+
+
+@dataclass(slots=True, eq=False)
+class Connection:
+    """One connection. `receive` handles its input, after what it has left in `unread` the last time."""
+
+    receive: Callable[[Any, bytes], None]
+    socket: socket.socket | None = None
+    unread: bytes = b""
+    unsent: bytes = b""
+
+
+class Connections:
+    """The open connections. `lost` is called with each one that has ended, and why.
+
+    `commands` is another descriptor to wait for, and `command` is called when it has input. `has_input`: a
+    connection has received something.
+    """
+
+    def __init__(self, lost: Callable[[Any, str], None], commands: int, command: Callable[[], None]) -> None:
+        self._poll = system.Poller()
+        self._open: dict[int, Connection] = {}
+        self._lost = lost
+        self._commands = commands
+        self._command = command
+        self.has_input = False
+        self._poll.register(commands, select.POLLIN)
+
+    def __len__(self) -> int:
+        return len(self._open)
+
+    def all(self) -> list[Connection]:
+        """The open connections."""
+        return [*self._open.values()]
+
+    def ignore_commands(self) -> None:
+        """The other descriptor has ended."""
+        self._poll.unregister(self._commands)
+
+    def open(self, connection: Connection, host: str, port: int, data: bytes) -> None:
+        """Connect to an IP address, and send `data` when that has succeeded."""
+        family = socket.AF_INET6 if ":" in host else socket.AF_INET
+        connection.socket = made = socket.socket(family, socket.SOCK_STREAM)
+        made.setblocking(False)
+        made.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        connection.unread, connection.unsent = b"", data
+        problem = made.connect_ex((host, port))
+        self._open[made.fileno()] = connection
+        self._poll.register(made.fileno(), select.POLLIN | select.POLLOUT)
+        if problem not in (0, errno.EINPROGRESS):
+            self.close(connection, os.strerror(problem))
+
+    def close(self, connection: Connection, reason: str) -> None:
+        """Close a connection that is open."""
+        assert connection.socket is not None
+        del self._open[connection.socket.fileno()]
+        self._poll.unregister(connection.socket)
+        connection.socket.close()
+        connection.socket = None
+        self._lost(connection, reason)
+
+    def turn(self, timeout_s: float) -> None:
+        """Wait for input, at most this long, and handle it."""
+        for fd, events in self._poll.wait(timeout_s):
+            connection = self._open.get(fd)
+            if connection is None:
+                if fd == self._commands:
+                    self._command()
+                continue
+            if events & select.POLLOUT:
+                self._flush(connection)
+            if events & ~select.POLLOUT:
+                self._read(connection)
+
+    def send(self, connection: Connection, data: bytes) -> None:
+        """Send now, or when the socket can take it."""
+        assert connection.socket is not None
+        if connection.unsent:
+            connection.unsent += data
+            return
+        try:
+            sent = connection.socket.send(data)
+        except BlockingIOError:
+            sent = 0
+        except OSError:
+            return  # reading tells why
+        if sent < len(data):
+            connection.unsent = data[sent:]
+            self._poll.modify(connection.socket, select.POLLIN | select.POLLOUT)
+
+    def _flush(self, connection: Connection) -> None:
+        assert connection.socket is not None
+        data, connection.unsent = connection.unsent, b""
+        self._poll.modify(connection.socket, select.POLLIN)
+        if data:
+            self.send(connection, data)
+
+    def _read(self, connection: Connection) -> None:
+        assert connection.socket is not None
+        try:
+            data = connection.socket.recv(READ_BYTES)
+        except BlockingIOError:
+            return
+        except OSError as error:
+            self.close(connection, error.strerror or str(error))
+            return
+        if not data:
+            self.close(connection, wire.why_closed(connection.unread))
+            return
+        if data[0] == wire.PING:
+            self.send(connection, wire.PONG)
+        self.has_input = True
+        connection.receive(connection, connection.unread + data if connection.unread else data)

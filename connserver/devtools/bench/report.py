@@ -1,0 +1,43 @@
+"""The table of results."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from connserver.devtools.bench.cost import KINDS
+from connserver.devtools.bench.result import Result
+
+
+def rows(results: Sequence[Result]) -> tuple[list[str], list[list[str]]]:
+    """The columns and rows. Without the CPU time of the cluster, its columns are left out."""
+    kinds = [kind for kind in KINDS if any(kind in result.cpu_s for result in results)]
+    columns = ["load", "clients", "messages/s", "p50 ms", "p99 ms", "max ms", "errors"]
+    columns += [*(["CPU µs"] if kinds else []), *kinds, "bench"]
+    found = []
+    for result in results:
+        cpu = result.cpu_us()
+        row = [result.title, str(result.clients), f"{result.per_s:,.0f}"]
+        row += [
+            short(value) for value in (result.latency_ms(0.5), result.latency_ms(0.99), result.max_us / 1000)
+        ]
+        row += [f"{sum(result.errors.values()):,}"]
+        row += [short(sum(cpu.values()))] if kinds else []
+        found.append([*row, *(short(cpu.get(kind, 0.0)) for kind in kinds), f"{result.generator_cores:.0%}"])
+    return columns, found
+
+
+def short(number: float) -> str:
+    """A number with three digits or so."""
+    return f"{number:,.0f}" if number >= 100 else f"{number:.1f}" if number >= 1 else f"{number:.2f}"
+
+
+def explanation(results: Sequence[Result]) -> list[str]:
+    """What the columns mean, and what the user should know about the results."""
+    lines = []
+    if any(result.cpu_s for result in results):
+        lines.append("CPU µs: of the cluster's processes per message, in total and by kind.")
+    lines.append("bench: how much of a core the busiest process of the load generator used.")
+    for result in results:
+        lines += [f"{result.title}: {count} × {error}" for error, count in result.errors.most_common(5)]
+        lines += [f"{result.title}: {note}" for note in result.notes]
+    return lines

@@ -1,0 +1,143 @@
+"""The result of one load, computed from the reports of the generator processes."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Any, Final
+
+from connserver.devtools.bench.histogram import quantile
+from connserver.devtools.bench.job import Job
+
+BUSY: Final = 0.85
+"""A generator process that uses more of a core than this may be slower than the cluster."""
+NEARLY: Final = 0.9
+"""A client that sends this share of what it may is held back by the limit."""
+LATE_MS: Final = 20.0
+
+
+@dataclass(slots=True)
+class Result:
+    """What one load has shown. `seconds`: the measured time, without the warm-up.
+
+    `latencies`: bucket → number. `timeline`: messages per second in each interval. `cpu_s`: CPU time of the
+    cluster by kind of process; empty if it is unknown. `generator_cores`: of the busiest generator.
+    """
+
+    load: str
+    title: str = ""
+    clients: int = 0
+    rate: float = 0.0
+    seconds: float = 0.0
+    messages: int = 0
+    skipped: int = 0
+    expected: int = 0
+    received: int = 0
+    max_us: int = 0
+    late_us: int = 0
+    generators: int = 1
+    generator_cores: float = 0.0
+    latencies: Counter[int] = field(default_factory=Counter)
+    timeline: list[float] = field(default_factory=list)
+    errors: Counter[str] = field(default_factory=Counter)
+    cpu_s: dict[str, float] = field(default_factory=dict)
+    notes: list[str] = field(default_factory=list)
+
+    @property
+    def per_s(self) -> float:
+        """Messages per second."""
+        return self.messages / self.seconds if self.seconds else 0.0
+
+    def latency_ms(self, share: float) -> float:
+        """A quantile of the latency."""
+        return min(quantile(self.latencies, share), self.max_us) / 1000
+
+    def cpu_us(self) -> dict[str, float]:
+        """CPU time per message in microseconds, by kind of process."""
+        if not self.messages:
+            return {}
+        return {kind: seconds * 1e6 / self.messages for kind, seconds in self.cpu_s.items()}
+
+    def document(self) -> dict[str, Any]:
+        """For --json."""
+        return {
+            "load": self.load,
+            "clients": self.clients,
+            "rate": self.rate,
+            "seconds": round(self.seconds, 2),
+            "messages": self.messages,
+            "messages_per_s": round(self.per_s, 1),
+            "latency_ms": {
+                name: round(value, 3)
+                for name, value in (
+                    ("p50", self.latency_ms(0.5)),
+                    ("p99", self.latency_ms(0.99)),
+                    ("max", self.max_us / 1000),
+                )
+            },
+            "errors": dict(self.errors),
+            "cpu_us": {kind: round(value, 1) for kind, value in self.cpu_us().items()},
+            "generator_cores": round(self.generator_cores, 2),
+            "notes": self.notes,
+        }
+
+
+def notes(result: Result, job: Job, limits: Mapping[str, Any], request_bytes: int) -> list[str]:
+    """What has limited a load other than the cluster itself, with the setting. `limits`: those that a gateway
+    names in its reply to `hello`."""
+    found = []
+    each = result.per_s / max(result.clients, 1)
+    if job.load == "rooms":
+        each /= max(job.members, 1)
+    each = max(each, result.rate / max(result.clients, 1))
+    if job.load != "logins":
+        most, max_bytes = limits.get("messages_per_s", 0), limits.get("bytes_per_s", 0)
+        if most and each >= NEARLY * most:
+            found.append(f"each client may send {most} messages a second: raise messages_per_s in [limits]")
+        if max_bytes and each * request_bytes >= NEARLY * max_bytes:
+            found.append(f"each client may send {max_bytes} bytes a second: raise bytes_per_s in [limits]")
+    if any("too many connections" in error for error in result.errors):
+        found.append(
+            "a gateway refused clients: raise connections_per_address (or connections) in [limits], "
+            "or use fewer --clients"
+        )
+    if any("from this address; try again" in error for error in result.errors):
+        found.append(
+            "this machine has reached a limit for its address: raise logins_per_minute and "
+            "new_users_per_hour in [limits], or set them to 0"
+        )
+    elif any(error.startswith("rate_limited") for error in result.errors):
+        found.append(f"{job.method or job.load}: the method's own rate_hz refused calls")
+    if result.generator_cores > BUSY:
+        found.append(
+            f"the load generator was the limit: a process of it used {result.generator_cores:.0%} of a core; "
+            f"use --processes {result.generators + 1} or more, or another machine"
+        )
+    elif result.rate and result.late_us / 1000 > LATE_MS:
+        found.append(
+            f"the load generator was up to {result.late_us / 1000:.0f} ms late, because this machine is busy"
+        )
+    if result.skipped:
+        found.append(f"the cluster could not keep up: {result.skipped} requests were left out")
+    return found
+
+
+def add(result: Result, reports: Sequence[Mapping[str, Any]], *, measured: bool) -> None:
+    """Add the reports of all generators about one interval. Before and after the measured time only errors
+    count, and how many members have received the messages of rooms."""
+    done = sum(report["done"] for report in reports)
+    for report in reports:
+        result.errors.update(report["failed"])
+        result.expected += report["expected"]
+        if measured:
+            result.latencies.update({int(number): n for number, n in report["latencies"].items()})
+            result.max_us = max(result.max_us, report["max_us"])
+            result.late_us = max(result.late_us, report["late_us"])
+            result.skipped += report["skipped"]
+    result.received += done
+    if measured:
+        seconds = sum(report["seconds"] for report in reports) / len(reports)
+        result.seconds += seconds
+        result.messages += done
+        result.timeline.append(done / max(seconds, 0.001))

@@ -1,0 +1,186 @@
+"""Runs one load: starts the generator processes, follows their reports, and ends them in order.
+
+All generators report at the same times, so their reports are read in turn.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import signal
+import subprocess
+import sys
+import time
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import asdict, replace
+from types import FrameType
+from typing import Any, Final
+
+from connserver.devtools.bench import wire
+from connserver.devtools.bench.cost import ServerProcesses
+from connserver.devtools.bench.generator import REPORT_S
+from connserver.devtools.bench.job import Job
+from connserver.devtools.bench.result import Result, add, notes
+from connserver.errors import ClusterError
+
+WARM_UP: Final = 4
+"""Reports before the measurement begins."""
+START_S: Final = 0.2
+
+Show = Callable[[int, str], None]
+"""Called with the progress in reports, and a text about it."""
+
+
+class Interruption:
+    """The first SIGINT ends the present load in order, and the second one the program."""
+
+    def __init__(self) -> None:
+        self.happened = False
+        self.stop: Callable[[], None] = lambda: None
+
+    def __call__(self, number: int, frame: FrameType | None) -> None:
+        """Handle the signal."""
+        if self.happened:
+            raise KeyboardInterrupt
+        self.happened = True
+        self.stop()
+
+    @contextlib.contextmanager
+    def handled(self) -> Iterator[None]:
+        """Handle SIGINT here."""
+        before = signal.signal(signal.SIGINT, self)
+        try:
+            yield
+        finally:
+            signal.signal(signal.SIGINT, before)
+
+
+class Generators:
+    """The processes that run the clients of one job. They are not in the terminal's group, so ^C reaches only
+    this program, and they log their clients out when their input ends."""
+
+    def __init__(self, job: Job, processes: int) -> None:
+        command = [sys.executable, "-P", "-m", "connserver.devtools.bench.generator"]
+        self._processes: list[subprocess.Popen[str]] = []
+        for first in range(processes):
+            process = subprocess.Popen(
+                command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, process_group=0
+            )
+            self._processes.append(process)
+            part = replace(job, first=first, step=processes, rate=job.rate / processes)
+            self._write(process, json.dumps(asdict(part)))
+        self._running = self._processes
+
+    def __enter__(self) -> Generators:
+        return self
+
+    def __exit__(self, *exception: object) -> None:
+        for process in self._processes:
+            with contextlib.suppress(OSError):
+                process.communicate()
+
+    def tell(self, line: str) -> None:
+        """Send a command to all."""
+        for process in self._processes:
+            self._write(process, line)
+
+    def until(self, key: str) -> Iterator[dict[str, Any]]:
+        """The reports of all that have not ended, up to the one of each that has this key."""
+        for process in self._running:
+            report: dict[str, Any] = {}
+            while key not in report and "end" not in report:
+                report = self._next(process)
+                yield report
+
+    def interval(self) -> list[dict[str, Any]]:
+        """The next report of each; fewer than there are processes if some have ended."""
+        return [self._next(process) for process in self._running]
+
+    def _next(self, process: subprocess.Popen[str]) -> dict[str, Any]:
+        assert process.stdout is not None
+        line = process.stdout.readline()
+        if not line:
+            raise ClusterError("a process of the load generator has failed; see its output above")
+        report: dict[str, Any] = json.loads(line)
+        if "end" in report:
+            self._running = [one for one in self._running if one is not process]
+        return report
+
+    @staticmethod
+    def _write(process: subprocess.Popen[str], line: str) -> None:
+        assert process.stdin is not None
+        with contextlib.suppress(BrokenPipeError):
+            process.stdin.write(f"{line}\n")
+            process.stdin.flush()
+
+
+def reports(seconds: float) -> int:
+    """How many reports the generators write, if a load is measured for so many seconds."""
+    return WARM_UP + max(round(seconds / REPORT_S), 1)
+
+
+def run(
+    job: Job,
+    seconds: float,
+    servers: ServerProcesses,
+    interruption: Interruption,
+    show: Show,
+    *,
+    processes: int = 1,
+    limits: Mapping[str, Any] | None = None,
+) -> Result:
+    """Run a load, and return its result; after SIGINT, the one of the time until then."""
+    processes = min(processes, job.clients)
+    result = Result(job.load, job.title, rate=job.rate, generators=processes)
+    with Generators(job, processes) as generators:
+        interruption.stop = lambda: generators.tell("stop")
+        if interruption.happened:
+            generators.tell("stop")
+        _enter(generators, result, show)
+        if result.clients and not interruption.happened:
+            _measure(generators, result, reports(seconds), servers, show)
+        generators.tell("stop")
+        for report in generators.until("end"):
+            add(result, [report], measured=False)
+        interruption.stop = lambda: None
+    if not result.clients and not interruption.happened:
+        problems = "; ".join(result.errors) or "no reply"
+        raise ClusterError(f"{job.load}: no client could log in and begin: {problems}")
+    if job.load == "rooms" and result.expected > result.received:
+        result.errors["room messages that did not arrive"] += result.expected - result.received
+    size = len(b"".join(wire.request(job.request("r" * 20)))) if job.load != "logins" else 0
+    result.notes = notes(result, job, limits or {}, size)
+    return result
+
+
+def _enter(generators: Generators, result: Result, show: Show) -> None:
+    """Wait until all clients have logged in, or failed to."""
+    for report in generators.until("ready"):
+        add(result, [report], measured=False)
+        result.clients += report.get("ready", 0)
+        show(0, f"{result.clients + report.get('entered', 0)} clients have logged in")
+
+
+def _measure(
+    generators: Generators, result: Result, count: int, servers: ServerProcesses, show: Show
+) -> None:
+    """Start the load, and collect the reports of the warm-up and of the measured time."""
+    generators.tell(f"go {time.monotonic() + START_S}")
+    before: dict[str, float] = {}
+    begun, own_cpu = 0.0, [0.0]
+    for number in range(1, count + 1):
+        newest = generators.interval()
+        add(result, newest, measured=number > WARM_UP)
+        show(1, f"{sum(report['done'] for report in newest) / REPORT_S:,.0f}/s")
+        if number == WARM_UP:
+            begun, before = time.monotonic(), servers.seconds()
+            own_cpu = [report["cpu_s"] for report in newest]
+        if any("end" in report for report in newest):
+            break
+    if not result.timeline:
+        return
+    # Reports are read a little later than they are made, so this is the average over nearly the same time.
+    after, share = servers.seconds(), result.seconds / (time.monotonic() - begun)
+    result.cpu_s = {kind: (after[kind] - before[kind]) * share for kind in after}
+    used = [report["cpu_s"] - first for report, first in zip(newest, own_cpu, strict=True)]
+    result.generator_cores = max(used) * share / result.seconds

@@ -1,0 +1,167 @@
+"""Reads from the plugins what clients can call and see: methods, kinds of rooms and shared fields."""
+
+from __future__ import annotations
+
+import inspect
+import typing
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, Final
+
+from connserver.devtools.game_types.shapes import ANY, Shapes, one_of, unused
+from connserver.plugin import Reply
+from connserver.plugin.rooms import RoomObject
+from connserver.protocol.annotations import MapOf, Member, OneOf, Record, Type, Word
+from partition.callbacks.loader import load_plugins
+
+NOT_CLASSES: Final = frozenset(
+    {"Any", "Client", "False", "Literal", "None", "NotRequired", "True", "TypedDict"}
+)
+"""Names that the classes of rooms cannot have."""
+
+NOT_RECORDS: Final = NOT_CLASSES | {
+    "Game", "Room", "TYPE_CHECKING", "annotations", "client", "overload",
+    "any", "bigint", "boolean", "case", "catch", "const", "debugger", "default", "delete", "do", "enum",
+    "export", "extends", "function", "implements", "instanceof", "interface", "let", "never", "new", "null",
+    "number", "object", "package", "private", "protected", "public", "static", "string", "super", "switch",
+    "symbol", "this", "throw", "typeof", "undefined", "unknown", "var", "void",
+}  # fmt: skip
+"""Names that records cannot have: those that the written files use, and the words of TypeScript."""
+
+
+@dataclass(frozen=True, slots=True)
+class Method:
+    """A method that clients call. `accepts_more`: also other fields. `result`: the fields of its reply.
+    `is_input`: a fast method of a room, which also accepts `room.input`."""
+
+    name: str
+    arguments: tuple[Member, ...]
+    accepts_more: bool
+    result: Type
+    is_input: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class RoomKind:
+    """A kind of room, and the class of its rooms. `shared`: the name of the record that its members see.
+    `join`: what a join can say."""
+
+    name: str
+    class_name: str
+    shared: str
+    join: Method
+    methods: tuple[Method, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class Game:
+    """Everything that clients can call and see. `shared`: the record that a user sees of its own object."""
+
+    shared: str
+    methods: tuple[Method, ...]
+    rooms: tuple[RoomKind, ...]
+    records: dict[str, tuple[Member, ...]]
+
+
+def read_game(folders: Iterable[Path]) -> Game:
+    """Load the plugins in these folders; PluginLoadError if one cannot be loaded."""
+    return _Reader(load_plugins(folders)).read()
+
+
+class _Reader:
+    """Reads one `PluginTable`."""
+
+    def __init__(self, table: Any) -> None:
+        self._table = table
+        self._classes: dict[str, str] = {}
+        for kind in sorted(table.rooms):
+            self._classes[kind] = unused(class_name(kind), NOT_CLASSES | set(self._classes.values()))
+        self._shapes = Shapes(NOT_RECORDS | set(self._classes.values()))
+
+    def read(self) -> Game:
+        shapes, table = self._shapes, self._table
+        shared = self._shared("User", table.kinds.by_name[table.kinds.user])
+        rooms = tuple(self._room(room) for _, room in sorted(table.rooms.items()))
+        time = shapes.add("Time", (Member("time", Word("number")),))
+        methods = [Method("ping", (), True, MapOf(ANY)), Method("time", (), False, time)]
+        for name, method in sorted(table.methods.items()):
+            if not method.room:
+                methods.append(self._method(name, method.function, 2))
+        return Game(shared, tuple(methods), rooms, shapes.records)
+
+    def _room(self, room: Any) -> RoomKind:
+        declared, hints = room.declared, typing.get_type_hints(room.declared.cls)
+        name = self._classes[declared.name]
+        join = Method("room.join", (), False, ANY)
+        if declared.cls.on_join is not RoomObject.on_join:
+            join = self._method("room.join", declared.cls.on_join, 3)
+        asked = {one.name for one in join.arguments}
+        by = [
+            Member(one.name, self._shapes.of(hints[one.name]), not one.required)
+            for one in room.by
+            if one.name not in asked
+        ]
+        watch = [Member("watch", Word("boolean"), True)] if "on_watch" in room.hooks else []
+        methods = [
+            Method(
+                method.name,
+                made.arguments,
+                made.accepts_more,
+                self._nothing() if method.fast else made.result,
+                is_input=method.fast,
+            )
+            for method, function in declared.methods
+            for made in [self._method(method.name, function, 3)]
+        ]
+        return RoomKind(
+            name=declared.name,
+            class_name=name,
+            shared=self._shared(name, room.kind),
+            join=Method("room.join", (*by, *join.arguments, *watch), join.accepts_more, ANY),
+            methods=tuple(sorted(methods, key=lambda method: method.name)),
+        )
+
+    def _shared(self, owner: str, kind: Any) -> str:
+        """The record of the fields that clients see. Those with roles are missing for others."""
+        hints = typing.get_type_hints(kind.cls)
+        fields = [field for field in kind.fields.values() if field.shared is not None]
+        members = [
+            Member(one.name, self._shapes.of(hints[one.name]), bool(one.shared.roles)) for one in fields
+        ]
+        return self._shapes.add(f"{owner}Shared", tuple(members)).name
+
+    def _method(self, name: str, function: Callable[..., Any], leading: int) -> Method:
+        """A callback without its first parameters, which the server fills."""
+        hints = typing.get_type_hints(function)
+        declared = list(inspect.signature(function).parameters.values())[leading:]
+        arguments = tuple(
+            Member(one.name, self._shapes.of(hints.get(one.name, Any)), one.default is not one.empty)
+            for one in declared
+            if one.kind is not one.VAR_KEYWORD
+        )
+        returned = hints.get("return", Any)
+        # A deferred reply has the fields that another handler returns.
+        is_deferred = Reply in (returned, *typing.get_args(returned))
+        result = ANY if is_deferred else self._result(self._shapes.of(returned))
+        return Method(name, arguments, len(arguments) < len(declared), result)
+
+    def _result(self, returned: Type) -> Type:
+        """The fields of a reply: those of a returned map, or `result` with any other value."""
+        match returned:
+            case OneOf(options):
+                return one_of(map(self._result, options))
+            case MapOf() | Record() | Word("any"):
+                return returned
+            case Word("null"):
+                return self._nothing()
+        return self._shapes.add("Result", (Member("result", returned),))
+
+    def _nothing(self) -> Type:
+        """The fields of a reply that says only that the call succeeded."""
+        return self._shapes.add("Done", ())
+
+
+def class_name(name: str) -> str:
+    """The name of a class for a kind of room: "turn-based" becomes TurnBased."""
+    return "".join(word[:1].upper() + word[1:] for word in name.replace("-", "_").split("_"))

@@ -1,0 +1,228 @@
+"""Writes a game as a script for Godot 4, whose editor then knows its methods and what they take."""
+
+from __future__ import annotations
+
+import json
+import re
+from typing import Final, assert_never
+
+from connserver.devtools.game_types.description import Game, Method, RoomKind
+from connserver.devtools.game_types.shapes import unused
+from connserver.protocol.annotations import (
+    Choice,
+    ListOf,
+    MapOf,
+    Member,
+    OneOf,
+    Record,
+    TupleOf,
+    Type,
+    Unknown,
+    Word,
+)
+
+HEAD: Final = """\
+extends RefCounted
+## Written by `cs-cluster types` from the plugins of cluster.toml. To use it:
+## [codeblock]
+## const Game := preload("%s")
+## var game := Game.new(client)
+## var match := await game.join_match()
+## [/codeblock]
+## Where a method has a result, [code]Game.NAME.new(reply.result)[/code] gives its fields.
+"""
+
+OWN: Final = """\
+class Fields:
+	extends RefCounted
+
+	var fields: Dictionary
+
+	func _init(of: Dictionary) -> void:
+		fields = of
+
+## Adds the arguments that are not left out.
+static func _given(all: Dictionary, others: Dictionary) -> Dictionary:
+	for name: String in others:
+		if others[name] != null:
+			all[name] = others[name]
+	return all"""
+
+WORDS: Final = {
+    "text": "String",
+    "integer": "int",
+    "number": "float",
+    "boolean": "bool",
+    "bytes": "String",
+    "null": "Variant",
+    "any": "Variant",
+    "reference": "String",
+    "id": "String",
+}
+
+_TAKEN: Final = """\
+and as assert await bool break breakpoint class class_name const continue elif else enum extends false
+float for func if in int is match namespace not null or pass preload return self signal static super trait
+true var void when while yield
+
+add_user_signal call call_deferred callv can_translate_messages cancel_free connect disconnect emit_signal
+free get get_class get_incoming_connections get_indexed get_instance_id get_meta get_meta_list
+get_method_argument_count get_method_list get_property_list get_reference_count get_script
+get_signal_connection_list get_signal_list get_translation_domain has_connections has_meta has_method
+has_signal has_user_signal init_ref is_blocking_signals is_class is_connected is_queued_for_deletion
+notification notify_property_list_changed property_can_revert property_get_revert property_list_changed
+reference remove_meta remove_user_signal script script_changed set set_block_signals set_deferred
+set_indexed set_message_translation set_meta set_script set_translation_domain to_string tr tr_n
+unreference
+
+_given client fields room shared
+"""
+TAKEN: Final = frozenset(_TAKEN.split())
+"""Words of the language, members of all its objects, and names that the written classes have themselves."""
+
+
+def write_gdscript(game: Game, path: str) -> str:
+    """The script as text. `path`: where it is in its project."""
+    shared = _class(game.shared)
+    own = [
+        "var client: ConnServerClient",
+        f"## What the plugins share of the user's own object.\nvar shared: {shared}",
+        f"func _init(of: ConnServerClient) -> void:\n\tclient = of\n\tshared = {shared}.new(of.shared)",
+    ]
+    names: list[str] = []
+    calls = [_method(method, "client", names) for method in game.methods]
+    calls += [_join(room, names) for room in game.rooms]
+    classes = [_room(room) for room in game.rooms]
+    classes += [_record(name, members) for name, members in game.records.items() if name != "Done"]
+    return HEAD % path + "\n" + "\n\n".join([*own, *calls, OWN, *classes]) + "\n"
+
+
+def _class(record: str) -> str:
+    """The class of a record. With this ending it cannot have the name of one of Godot's own classes."""
+    return record + "Fields"
+
+
+def _room_class(room: RoomKind) -> str:
+    return room.class_name + "Room"
+
+
+def _name(wanted: str, others: list[str]) -> str:
+    """A valid name like this one, and none of the others: `match_steer` for "match.steer"."""
+    name = re.sub(r"\W", "_", wanted, flags=re.ASCII)
+    name = unused(f"{name}_" if name in TAKEN or name[:1].isdecimal() else name, {*others})
+    others.append(name)
+    return name
+
+
+def _record(name: str, members: tuple[Member, ...]) -> str:
+    parts = [f"class {_class(name)}:\n\textends Fields"]
+    names: list[str] = []
+    for member in members:
+        type_ = "Variant" if member.is_optional else _type(member.type)
+        value = f"fields.get({json.dumps(member.name)})"
+        lines = [f"\tvar {_name(member.name, names)}: {type_}:", "\t\tget:"]
+        lines += [f"\t\t\t{line}" for line in _read(type_, value)]
+        parts.append("\n".join(lines))
+    return "\n\n".join(parts)
+
+
+def _read(type_: str, value: str) -> list[str]:
+    """The body of a function that returns this value as this type."""
+    whole, _, item = type_.removesuffix("]").partition("[")
+    item = item.removeprefix("String, ")
+    if not item:
+        return [f"return {type_}.new({value})" if type_.endswith("Fields") else f"return {value}"]
+    if not item.endswith("Fields"):
+        made = [f"found.assign({value})"]
+    elif whole == "Array":
+        made = [f"for one: Dictionary in {value}:", f"\tfound.append({item}.new(one))"]
+    else:
+        made = [f"for key: String in {value}:", f"\tfound[key] = {item}.new({value}[key])"]
+    return [f"var found: {type_} = {'[]' if whole == 'Array' else '{}'}", *made, "return found"]
+
+
+def _room(room: RoomKind) -> str:
+    shared = _class(room.shared)
+    parts = [
+        f"class {_room_class(room)}:\n\textends RefCounted",
+        "\tvar room: ConnServerRoom",
+        f"\tvar shared: {shared}",
+        f"\tfunc _init(of: ConnServerRoom) -> void:\n\t\troom = of\n\t\tshared = {shared}.new(of.shared)",
+    ]
+    names: list[str] = []
+    parts += [_indented(_method(method, "room", names)) for method in room.methods]
+    parts += [_indented(_input(method, names)) for method in room.methods if method.is_input]
+    return "\n\n".join(parts)
+
+
+def _indented(text: str) -> str:
+    return "\n".join(f"\t{line}" for line in text.split("\n"))
+
+
+def _join(room: RoomKind, names: list[str]) -> str:
+    listed, fields = _arguments(room.join)
+    made = f"{_room_class(room)}.new(await client.join({json.dumps(room.name)}, {fields}))"
+    name = _name(f"join_{room.name}", names)
+    return f"func {name}({listed}) -> {_room_class(room)}:\n\treturn {made}"
+
+
+def _method(method: Method, target: str, names: list[str]) -> str:
+    listed, fields = _arguments(method)
+    type_ = _type(method.result)
+    result = "" if type_ in ("DoneFields", "Variant") else f"## Result: {type_}\n"
+    called = f"await {target}.call_method({json.dumps(method.name)}, {fields})"
+    return f"{result}func {_name(method.name, names)}({listed}) -> ConnServerReply:\n\treturn {called}"
+
+
+def _input(method: Method, names: list[str]) -> str:
+    listed, fields = _arguments(method)
+    name = _name(f"input_{method.name}", names)
+    return f"func {name}({listed}) -> int:\n\treturn room.input({json.dumps(method.name)}, {fields})"
+
+
+def _arguments(method: Method) -> tuple[str, str]:
+    """The parameters of a function, and what it sends. Those that can be left out are null then."""
+    names: list[str] = []
+    listed: list[str] = []
+    required: list[str] = []
+    others: list[str] = []
+    for one in sorted(method.arguments, key=lambda one: one.is_optional):
+        name = _name(one.name, names)
+        listed.append(f"{name}: Variant = null" if one.is_optional else f"{name}: {_argument(one.type)}")
+        (others if one.is_optional else required).append(f"{json.dumps(one.name)}: {name}")
+    sent = f"{{{', '.join(required)}}}"
+    if others:
+        sent = f"_given({sent}, {{{', '.join(others)}}})"
+    if method.accepts_more:
+        more = _name("more", names)
+        listed.append(f"{more} := {{}}")
+        sent = f"{more}.merged({sent}, true)"
+    return ", ".join(listed), sent
+
+
+def _argument(type_: Type) -> str:
+    """Maps and lists can have any type inside: the server checks them."""
+    written = _type(type_).partition("[")[0]
+    return "Dictionary" if written.endswith("Fields") else written
+
+
+def _type(type_: Type) -> str:
+    match type_:
+        case Word(name):
+            return WORDS[name]
+        case Record(name):
+            return _class(name)
+        case ListOf(item):
+            inner = _type(item).partition("[")[0]
+            return "Array" if inner == "Variant" else f"Array[{inner}]"
+        case MapOf(item):
+            inner = _type(item).partition("[")[0]
+            return "Dictionary" if inner == "Variant" else f"Dictionary[String, {inner}]"
+        case TupleOf():
+            return "Array"
+        case Choice(values):
+            return "String" if all(isinstance(value, str) for value in values) else "Variant"
+        case OneOf() | Unknown():
+            return "Variant"
+        case _:
+            assert_never(type_)

@@ -1,0 +1,170 @@
+"""Writes a game as a Python module, whose `Client` type checkers know in detail."""
+
+from __future__ import annotations
+
+import json
+import keyword
+from collections.abc import Iterable
+from typing import Final, assert_never
+
+from connserver.devtools.game_types.description import Game, Method, RoomKind
+from connserver.devtools.game_types.shapes import unused
+from connserver.protocol.annotations import (
+    Choice,
+    ListOf,
+    MapOf,
+    Member,
+    OneOf,
+    Record,
+    TupleOf,
+    Type,
+    Unknown,
+    Word,
+)
+
+HEAD: Final = '''\
+"""Written by `cs-cluster types` from the plugins of cluster.toml.
+
+Import `Client` from here instead of from connserver.client: it is the same class, with types.
+"""
+# mypy: disable-error-code="override"
+# ruff: noqa
+# fmt: off
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Literal, NotRequired, TypedDict, overload
+
+from connserver import client
+'''
+
+WORDS: Final = {
+    "text": "str",
+    "integer": "int",
+    "number": "float",
+    "boolean": "bool",
+    "bytes": "str | bytes",
+    "null": "None",
+    "any": "Any",
+    "reference": "str",
+    "id": "str",
+}
+
+
+def write_python(game: Game) -> str:
+    """The module as text."""
+    blocks = [_record(name, members) for name, members in game.records.items()]
+    checked = [_room(room) for room in game.rooms] + [_client(game)]
+    blocks.append("if TYPE_CHECKING:\n\n" + "\n\n".join(map(_indented, checked)))
+    names = [f"    {room.class_name} = client.Room" for room in game.rooms]
+    blocks[-1] += "\n\nelse:\n" + "\n".join([*names, "    Client = client.Client"])
+    return HEAD + "\n\n" + "\n\n\n".join(blocks) + "\n"
+
+
+def _record(name: str, members: tuple[Member, ...]) -> str:
+    if all(_is_plain(one.name) for one in members):
+        fields = [f"    {one.name}: {_member(one)}" for one in members]
+        return "\n".join([f"class {name}(TypedDict):", *(fields or ["    pass"])])
+    # the members are texts, because the others of the module may come after it
+    listed = "".join(f"    {one.name!r}: {_member(one)!r},\n" for one in members)
+    return f"{name} = TypedDict({name!r}, {{\n{listed}}})"
+
+
+def _is_plain(name: str) -> bool:
+    """Whether a class can have an attribute of this name; Python changes those that begin with two "_"."""
+    return name.isidentifier() and not keyword.iskeyword(name) and not name.startswith("__")
+
+
+def _member(member: Member) -> str:
+    return f"NotRequired[{_type(member.type)}]" if member.is_optional else _type(member.type)
+
+
+def _room(room: RoomKind) -> str:
+    inputs = [
+        _signature("input", "method", method.name, method, "int")
+        for method in room.methods
+        if method.is_input
+    ]
+    body = "\n\n".join(filter(None, [_calls(room.methods), _overloads("input", "method", inputs)]))
+    return f"class {room.class_name}(client.Room[{room.shared}]):\n" + (body or "    pass")
+
+
+def _client(game: Game) -> str:
+    joins = [
+        _signature("join", "room", room.name, room.join, room.class_name, "history: int = 0")
+        for room in game.rooms
+    ]
+    joins.append("async def join(self, room: str, *, history: int = 0) -> client.Room[Any]: ...")
+    calls, rooms = _calls(game.methods), _overloads("join", "room", joins)
+    return f"class Client(client.Client[{game.shared}]):\n{calls}\n\n{rooms}"
+
+
+def _calls(methods: Iterable[Method]) -> str:
+    calls = [_signature("call", "method", method.name, method, _type(method.result)) for method in methods]
+    return _overloads("call", "method", calls)
+
+
+def _signature(function: str, first: str, name: str, method: Method, result: str, *more: str) -> str:
+    """A function whose first argument is this name."""
+    named = [
+        f"{one.name}: {_type(one.type)}{' = ...' if one.is_optional else ''}"
+        for one in method.arguments
+        if _is_plain(one.name)
+    ]
+    taken = {one.name for one in method.arguments}
+    keywords = [*more, *named]
+    rest = ["**fields: Any"] if method.accepts_more else []
+    mark = ["/"] if function != "join" else []
+    listed = [
+        unused("self", taken),
+        f"{unused(first, taken)}: Literal[{json.dumps(name)}]",
+        *mark,
+        *(["*"] if keywords else []),
+        *keywords,
+        *rest,
+    ]
+    return f"{_define(function)}({', '.join(listed)}) -> {result}: ..."
+
+
+def _overloads(function: str, first: str, signatures: list[str]) -> str:
+    """One function with these signatures."""
+    if len(signatures) > 1:
+        mark = "/, " if function != "join" else ""
+        whole = f"{_define(function)}(self, {first}: str, {mark}**fields: Any) -> Any: ..."
+        signatures = [*(f"@overload\n{signature}" for signature in signatures), whole]
+    return "\n".join(map(_indented, signatures))
+
+
+def _define(function: str) -> str:
+    """The start of a function's definition. An input has no reply to await."""
+    return f"def {function}" if function == "input" else f"async def {function}"
+
+
+def _indented(text: str) -> str:
+    return "\n".join(f"    {line}" if line else "" for line in text.split("\n"))
+
+
+def _type(type_: Type) -> str:
+    match type_:
+        case Word(name):
+            return WORDS[name]
+        case Record(name):
+            return name
+        case ListOf(item):
+            return f"list[{_type(item)}]"
+        case TupleOf(items):
+            return f"list[{' | '.join(dict.fromkeys(map(_type, items)))}]"
+        case MapOf(item):
+            return f"dict[str, {_type(item)}]"
+        case OneOf(options):
+            return " | ".join(dict.fromkeys(map(_type, options)))
+        case Choice(values):
+            return f"Literal[{', '.join(map(_literal, values))}]"
+        case Unknown():
+            return "Any"
+        case _:
+            assert_never(type_)
+
+
+def _literal(value: object) -> str:
+    return json.dumps(value, ensure_ascii=False) if isinstance(value, str) else repr(value)

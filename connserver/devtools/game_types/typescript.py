@@ -1,0 +1,106 @@
+"""Writes a game as TypeScript definitions, for `Client.open<Game>(…)` of connserver.js."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Iterable
+from typing import Final, assert_never
+
+from connserver.devtools.game_types.description import Game, Method, RoomKind
+from connserver.protocol.annotations import (
+    Choice,
+    ListOf,
+    MapOf,
+    Member,
+    OneOf,
+    Record,
+    TupleOf,
+    Type,
+    Unknown,
+    Word,
+)
+
+WORDS: Final = {
+    "text": "string",
+    "integer": "number",
+    "number": "number",
+    "boolean": "boolean",
+    "bytes": "string",
+    "null": "null",
+    "any": "any",
+    "reference": "string",
+    "id": "string",
+}
+
+_is_plain = re.compile(r"[A-Za-z_]\w*\Z", re.ASCII).match
+
+
+def write_typescript(game: Game, module: str) -> str:
+    """The definitions as text. `module`: the name of the file without its ending."""
+    lines = [
+        "// Written by `cs-cluster types` from the plugins of cluster.toml. To use it:",
+        f'//   import type {{ Game }} from "./{module}.js";',
+        "//   const me = await Client.open<Game>(…);",
+    ]
+    for name, members in game.records.items():
+        lines += ["", f"export interface {name} {{", *(f"  {_member(one)};" for one in members), "}"]
+    lines += ["", "export interface Game {", f"  shared: {game.shared};", *_methods(game.methods, "  ")]
+    rooms = [line for room in game.rooms for line in _room(room)]
+    lines += ["  rooms: {", *rooms, "  };", "}"]
+    return "\n".join(lines) + "\n"
+
+
+def _room(room: RoomKind) -> list[str]:
+    head = [
+        f"    {_key(room.name)}: {{",
+        f"      shared: {room.shared};",
+        f"      join: {_fields(room.join)};",
+    ]
+    inputs = " | ".join(json.dumps(method.name) for method in room.methods if method.is_input) or "never"
+    return [*head, *_methods(room.methods, "      "), f"      inputs: {inputs};", "    };"]
+
+
+def _methods(methods: Iterable[Method], indent: str) -> list[str]:
+    return [f"{indent}methods: {{", *(f"{indent}  {_method(method)};" for method in methods), f"{indent}}};"]
+
+
+def _method(method: Method) -> str:
+    mark = "?" if all(one.is_optional for one in method.arguments) else ""
+    fields = f"fields{mark}: {_fields(method)}" if method.arguments or method.accepts_more else ""
+    return f"{_key(method.name)}({fields}): {_type(method.result)}"
+
+
+def _fields(method: Method) -> str:
+    listed = [*map(_member, method.arguments), *(["[name: string]: any"] if method.accepts_more else [])]
+    return f"{{ {'; '.join(listed)} }}" if listed else "{}"
+
+
+def _member(member: Member) -> str:
+    return f"{_key(member.name)}{'?' if member.is_optional else ''}: {_type(member.type)}"
+
+
+def _key(name: str) -> str:
+    return name if _is_plain(name) else json.dumps(name)
+
+
+def _type(type_: Type) -> str:
+    match type_:
+        case Word(name):
+            return WORDS[name]
+        case Record(name):
+            return name
+        case ListOf(item):
+            return f"({_type(item)})[]" if isinstance(item, (OneOf, Choice)) else f"{_type(item)}[]"
+        case TupleOf(items):
+            return f"[{', '.join(map(_type, items))}]"
+        case MapOf(item):
+            return f"{{ [key: string]: {_type(item)} }}"
+        case OneOf(options):
+            return " | ".join(dict.fromkeys(map(_type, options)))
+        case Choice(values):
+            return " | ".join(json.dumps(value) for value in values)
+        case Unknown():
+            return "any"
+        case _:
+            assert_never(type_)

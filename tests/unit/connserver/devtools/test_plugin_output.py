@@ -1,0 +1,229 @@
+"""What `dev` shows of the plugins: notes from log lines, how often, and in which pages."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import urllib.request
+from http.server import BaseHTTPRequestHandler, HTTPServer
+from pathlib import Path
+from threading import Thread
+
+import pytest
+
+from connserver.config import Endpoint
+from connserver.devtools.pages import BOX, GATEWAYS, NOTES, PageServer
+from connserver.devtools.plugin_output import (
+    AT_ONCE,
+    LONGEST_PAUSE_S,
+    PAGE_NOTES,
+    Note,
+    PageNotes,
+    PluginOutput,
+    Repeats,
+    Sources,
+    note_of,
+)
+from connserver.telemetry.lines import json_line, logfmt, prepare
+
+HEAD = {"time": "2026-01-01T00:00:00.000Z", "level": "error", "node": "n1", "process": "w-n1-0"}
+COPY = "/var/lib/x/n1/plugins/0/game/0123456789abcdef0123456789abcdef"
+TRACEBACK = f"""Traceback (most recent call last):
+  File "/usr/lib/connserver/partition/callbacks/dispatch.py", line 289, in _run
+    value = method.function(context)
+  File "{COPY}/main.py", line 7, in tick
+    step(pawn)
+  File "{COPY}/rules/steps.py", line 3, in step
+    pawn.xx += 1
+    ^^^^^^^
+AttributeError: no 'xx'
+did you mean 'x'?
+"""
+
+
+@pytest.fixture
+def plugin(tmp_path: Path) -> Path:
+    folder = tmp_path / "plugin"
+    folder.mkdir()
+    (folder / "plugin.toml").write_text('name = "game"\n')
+    return folder
+
+
+def sources(plugin: Path) -> Sources:
+    return Sources([plugin], plugin.parent)
+
+
+def written(event: str, form: str = "logfmt", **fields: object) -> str:
+    """A line as a worker logs it."""
+    return (json_line if form == "json" else logfmt)({**HEAD, "event": event}, prepare(fields)) + "\n"
+
+
+def test_a_failure_names_the_lines_of_the_plugin(plugin: Path) -> None:
+    what = "game.tick of plugin game 0.1.0 failed; the call was rolled back"
+    note = note_of({"event": "plugin.incident", "what": what, "traceback": TRACEBACK}, sources(plugin))
+    assert note == Note(
+        "error",
+        "game.tick failed: AttributeError: no 'xx'\ndid you mean 'x'?",
+        ("plugin/main.py:7: step(pawn)", "plugin/rules/steps.py:3: pawn.xx += 1"),
+    )
+
+
+@pytest.mark.parametrize(
+    ("problem", "shown"),
+    [
+        ("plugin game: {0}/main.py:1: SyntaxError: no", "plugin/main.py:1: SyntaxError: no"),
+        ("{0}/plugin.toml: unknown key 'x'", "plugin/plugin.toml: unknown key 'x'"),
+        (f"plugin game: {COPY}/main.py:7: NameError: a", "plugin/main.py:7: NameError: a"),
+        ("/elsewhere/x.py:1: no", "/elsewhere/x.py:1: no"),
+        ("plugin game: no reply", "plugin game: no reply"),
+    ],
+)
+def test_a_refused_change_begins_with_file_and_line(plugin: Path, problem: str, shown: str) -> None:
+    notes = PageNotes()
+    output = PluginOutput(plugin.parent, sources(plugin), lambda note, times: None, notes)
+    text = output.not_reloaded(problem.format(plugin))
+    assert text == f"{shown}; not reloaded, the previous version keeps running"
+    assert [note["text"] for note in notes.wait(-1, 0)[1]] == [text]
+
+
+def test_a_call_that_reaches_nothing_is_an_error(plugin: Path) -> None:
+    what = "a call of game.give at 00 had no effect: there is no object 00"
+    note = note_of(
+        {"event": "plugin.incident", "what": what, "traceback": "The caller …"},
+        sources(plugin),
+    )
+    assert note == Note("error", what)
+
+
+def test_lines_of_the_server_itself_are_left_out(plugin: Path) -> None:
+    assert note_of({"event": "group.promoted", "view": 3}, sources(plugin)) is None
+
+
+def test_a_repeated_error_is_counted() -> None:
+    repeats, error = Repeats(), Note("error", "it failed")
+    shown = [repeats.shows(error, now / 60) for now in range(60)]
+    assert shown == [True] + 59 * [False]
+    assert repeats.due(0.99) == []
+    assert repeats.due(1.0) == [(error, 59)]
+    assert not repeats.shows(error, 1.1)
+    assert repeats.due(2.5) == []  # the pause has doubled
+    assert repeats.due(3.0) == [(error, 1)]
+    assert repeats.due(3.0 + LONGEST_PAUSE_S) == []
+    assert repeats.next_due is None
+    assert repeats.shows(error, 100.0)  # it is news again
+
+
+def test_equal_lines_are_shown_until_they_are_many() -> None:
+    repeats, line = Repeats(), Note("info", "collected")
+    assert sum(repeats.shows(line, 0.0) for _ in range(30)) == AT_ONCE
+
+
+@pytest.mark.parametrize("form", ["logfmt", "json"])
+def test_new_lines_reach_the_terminal_and_the_pages(plugin: Path, form: str) -> None:
+    log = plugin.parent / "w-n1-0.log"
+    log.write_text(written("process.prints", form, plugin="game", text="before the start"))
+    shown: list[str] = []
+    notes = PageNotes()
+
+    async def read() -> None:
+        output = PluginOutput(
+            plugin.parent,
+            sources(plugin),
+            lambda note, times: shown.append(note.text),
+            notes,
+        )
+        with log.open("a") as file:
+            file.write(written("process.prints", form, plugin="game", text='a "text"'))
+            file.write(written("plugin.says", form, plugin="game", text="a pawn", x_name="ann"))
+        output._read()
+        assert [note["text"] for note in notes.wait(-1, 0)[1]] == ['a "text"', "a pawn name=ann"]
+        with log.open("a") as file:
+            file.write(written("plugins.switched", form, revision=2))
+            file.write(written("plugin.says", form, plugin="game", text="a pawn", x_name="ann"))
+        output._read()
+
+    asyncio.run(read())
+    assert shown == ['a "text"', "a pawn name=ann", "a pawn name=ann"]
+    assert [note["text"] for note in notes.wait(-1, 0)[1]] == ["a pawn name=ann"]
+
+
+def test_errors_of_the_former_version_are_shown_before_its_reload(plugin: Path) -> None:
+    log = plugin.parent / "w-n1-0.log"
+    log.touch()
+    shown: list[tuple[str, int]] = []
+
+    async def reload() -> None:
+        def show(note: Note, times: int) -> None:
+            shown.append((note.text, times))
+
+        output = PluginOutput(plugin.parent, sources(plugin), show, PageNotes())
+        with log.open("a") as file:
+            file.writelines(3 * [written("plugin.incident", what="old")])
+            file.write(written("plugins.switched", revision=2))
+            file.write(written("plugin.incident", what="new"))
+        output.end_version()
+        show(Note("info", "reloaded"), 1)
+        await asyncio.sleep(0)
+
+    asyncio.run(reload())
+    assert shown == [("old", 1), ("old", 2), ("reloaded", 1), ("new", 1)]
+
+
+def test_pages_keep_the_last_notes() -> None:
+    notes = PageNotes()
+    for number in range(PAGE_NOTES + 5):
+        notes.add(Note("info", str(number)))
+    assert [note["text"] for note in notes.wait(-1, 0)[1]][:1] == ["5"]
+
+
+def test_a_served_page_has_the_box_and_gets_the_notes(tmp_path: Path) -> None:
+    (tmp_path / "index.html").write_text("<p>a game")
+    (tmp_path / "game.js").write_text("1")
+    notes = PageNotes()
+    server = PageServer(tmp_path, "127.0.0.1", 0, notes, [Endpoint("127.0.0.1", 9003)])
+    (url,) = server.urls
+    try:
+        page = urllib.request.urlopen(url, timeout=15).read().decode()
+        assert page.startswith("<p>a game\n<script") and BOX in page
+        # A module would run after those of the page, which need the gateways.
+        assert f'<script src="{GATEWAYS}"></script>' in page
+        script = urllib.request.urlopen(url + GATEWAYS[1:], timeout=15).read()
+        assert script == b'window.GATEWAYS = ["127.0.0.1:9003"];\n'
+        assert urllib.request.urlopen(url + "game.js", timeout=15).read() == b"1"
+        assert b"EventSource" in urllib.request.urlopen(url + BOX[1:], timeout=15).read()
+        with urllib.request.urlopen(url + NOTES[1:], timeout=15) as events:
+            assert events.readline() == b"data: []\n"
+            notes.add(Note("error", "<b>\n\ndata: []"))
+            assert events.readline() == b"\n"
+            (note,) = json.loads(events.readline().removeprefix(b"data: "))
+            assert (note["text"], note["times"]) == ("<b>\n\ndata: []", 1)
+    finally:
+        server.close()
+
+
+def test_pages_reach_the_plugins_at_their_own_address(tmp_path: Path) -> None:
+    asked = []
+
+    class Gateway(BaseHTTPRequestHandler):
+        def do_POST(self) -> None:
+            body = self.rfile.read(int(self.headers["Content-Length"]))
+            asked.append((self.path, body, self.headers["Host"], self.headers["X-Forwarded-For"]))
+            self.send_response(201)
+            self.send_header("Content-Length", "2")
+            self.end_headers()
+            self.wfile.write(b"ok")
+
+        def log_message(self, format: str, *arguments: object) -> None:
+            pass
+
+    gateway = HTTPServer(("127.0.0.1", 0), Gateway)
+    Thread(target=gateway.serve_forever, args=(0.01,), daemon=True).start()
+    pages = PageServer(tmp_path, "127.0.0.1", 0, PageNotes(), [Endpoint("0.0.0.0", gateway.server_port)])
+    try:
+        with urllib.request.urlopen(f"{pages.urls[0]}pay?n=1", data=b"x", timeout=60) as answer:
+            assert (answer.status, answer.read()) == (201, b"ok")
+        assert asked == [("/pay?n=1", b"x", f"127.0.0.1:{pages.server_port}", "127.0.0.1")]
+    finally:
+        pages.close()
+        gateway.shutdown()
+        gateway.server_close()
