@@ -104,7 +104,7 @@ class _ArchiveState(Struct):
     """What was read about a group."""
 
     at: float
-    found: ArchivedGroup | None = None
+    archived: ArchivedGroup | None = None
     error: str = ""
     is_reading: bool = False
 
@@ -128,7 +128,7 @@ class ArchiveEras:
         self._closed = False
 
     def update(self, rows: list[GroupPosition]) -> None:
-        """The present positions of this node's replicas."""
+        """The current positions of this node's replicas."""
         self._rows = rows
         for group, era in self._updates.due(rows, self._loop.time()):
             self._run(partial(self._raise, group, era), self._raised, group, era)
@@ -154,18 +154,18 @@ class ArchiveEras:
         known = self._states.setdefault(group, _ArchiveState(now - 2 * CACHE_S))
         if not known.is_reading and now - known.at > CACHE_S:
             known.is_reading = True
-            known.found, known.error = None, ""
+            known.archived, known.error = None, ""
             self._run(lambda: archived_group(self._access(), group), self._read_done, group, 0)
         if known.is_reading:
             return {"state": "asked"}
-        if known.found is None:
+        if known.archived is None:
             return {"state": "failed", "error": known.error}
-        owner = known.found.owner
+        owner = known.archived.owner
         is_used = bool(owner.cluster_id or owner.last_write)
         is_foreign = is_used and owner.cluster_id != self._access().cluster_id
         refusal = living(owner.cluster_id, owner.addresses) if is_foreign and owner.addresses else ""
-        found = {**asdict(known.found), "owner": asdict(owner)}
-        return {"state": "known", "is_foreign": is_foreign, "living": refusal, **found}
+        archived = {**asdict(known.archived), "owner": asdict(owner)}
+        return {"state": "known", "is_foreign": is_foreign, "living": refusal, **archived}
 
     def world(self) -> dict[str, Any]:
         """From which worlds the whole cluster can continue, see `archived_world`; without waiting.
@@ -226,9 +226,9 @@ class ArchiveEras:
             error = future.exception()
             if error is not None and not isinstance(error, StorageError):
                 log.error("eras.broken", **telemetry.describe(error))
-            found = None if error is not None else future.result()
+            archived = None if error is not None else future.result()
             with contextlib.suppress(RuntimeError):  # the loop has ended meanwhile
-                self._loop.call_soon_threadsafe(self._return, then, group, era, found, str(error or ""))
+                self._loop.call_soon_threadsafe(self._return, then, group, era, archived, str(error or ""))
 
         self._thread.submit(job).add_done_callback(done)
 
@@ -237,19 +237,19 @@ class ArchiveEras:
         then: Callable[[int, int, ArchivedGroup | None, str], None],
         group: int,
         era: int,
-        found: ArchivedGroup | None,
+        archived: ArchivedGroup | None,
         error: str,
     ) -> None:
         if not self._closed:
-            then(group, era, found, error)
+            then(group, era, archived, error)
 
-    def _read_done(self, group: int, era: int, found: ArchivedGroup | None, error: str) -> None:
-        self._states[group] = _ArchiveState(self._loop.time(), found, error)
+    def _read_done(self, group: int, era: int, archived: ArchivedGroup | None, error: str) -> None:
+        self._states[group] = _ArchiveState(self._loop.time(), archived, error)
 
-    def _raised(self, group: int, era: int, found: ArchivedGroup | None, error: str) -> None:
-        if found is not None:
+    def _raised(self, group: int, era: int, archived: ArchivedGroup | None, error: str) -> None:
+        if archived is not None:
             if self._updates.raised(group, self._loop.time()):
-                log.info("archive.era_raised", group=group, era=found.era, archived=found.op)
+                log.info("archive.era_raised", group=group, era=archived.era, archived=archived.op)
         else:
             limited_log.warning("archive.era_not_raised", group=group, era=era, reason=error)
             self._updates.failed(group, self._loop.time())

@@ -190,7 +190,7 @@ class Daemon:
                 loop,
                 context,
                 locations,
-                startup.identity.announcement,
+                startup.identity.handshake,
                 startup.identity.peers,
                 [GOSSIP_TOPIC, LOG_TOPIC],
                 events,

@@ -96,7 +96,7 @@ async def publish(
             loop,
             context,
             locations,
-            identity.announcement,
+            identity.handshake,
             identity.peers,
             [GOSSIP_TOPIC],
             PeerEvents(receive, admits=admits),

@@ -11,7 +11,7 @@ from gossip.routing.partial_outages import misplaced
 from gossip.routing.table import STARTING, UNAVAILABLE, move_condition
 
 BEHIND_ENTRIES = 1_000
-"""A copy that lacks more committed entries than this is far behind."""
+"""A replica that lacks more committed entries than this raises an alert."""
 STORAGE_ALERTS = {
     "down": "storage-down",
     "foreign": "storage-foreign",
@@ -19,7 +19,7 @@ STORAGE_ALERTS = {
     "lagging": "storage-lagging",
     "behind": "storage-behind",
 }
-"""By the state that workers report."""
+"""The alert for each storage state that workers report."""
 
 
 def cluster_alerts(cluster: ClusterState, routes: Sequence[RouteEntry]) -> list[Alert]:
@@ -34,8 +34,8 @@ def cluster_alerts(cluster: ClusterState, routes: Sequence[RouteEntry]) -> list[
             text = f"Group {entry.group} is not served: {entry.reason}."
             alerts.append(Alert("group-unserved", f"group:{entry.group}", text))
         elif entry.state == STARTING:
-            most_s = AFTER_S["group-starting"]
-            text = f"Group {entry.group} has been starting for more than {most_s:g} s: {entry.reason}."
+            limit_s = AFTER_S["group-starting"]
+            text = f"Group {entry.group} has been starting for more than {limit_s:g} s: {entry.reason}."
             alerts.append(Alert("group-starting", f"group:{entry.group}", text))
         elif entry.moving_to:
             text = (
@@ -70,7 +70,7 @@ def _nodes(cluster: ClusterState) -> Iterable[Alert]:
 
 
 def _isolation(cluster: ClusterState) -> Alert:
-    """What an isolated node says of itself. It cannot know how the others are."""
+    """An isolated node's alert about itself. It cannot know the state of the others."""
     others = ", ".join(name for name in cluster.states if name != cluster.node)
     text = (
         f"Node {cluster.node} is isolated: it receives nothing from the other nodes ({others}), which may be "
@@ -80,7 +80,7 @@ def _isolation(cluster: ClusterState) -> Alert:
 
 
 def _cuts(cluster: ClusterState, routes: Sequence[RouteEntry]) -> Iterable[Alert]:
-    """Living nodes that cannot reach each other, and groups that cannot move away from them."""
+    """Live nodes that cannot reach each other, and groups that cannot move away from them."""
     for first, other in cluster.cuts:
         both = [
             name
@@ -159,7 +159,7 @@ def _memory(cluster: ClusterState) -> Iterable[Alert]:
 
 
 def _damaged_objects(cluster: ClusterState) -> Iterable[Alert]:
-    """Each is known to all replicas of its group, and named once."""
+    """One alert per damaged object, although every replica of its group reports it."""
     damaged = {
         str(entry.get("oid")): (row.group, entry.get("kind"))
         for _, row in _workers(cluster)
@@ -179,7 +179,7 @@ def _damaged_objects(cluster: ClusterState) -> Iterable[Alert]:
 
 
 def _behind(cluster: ClusterState) -> Iterable[Alert]:
-    """Nodes that do not keep up with the groups of which they have copies."""
+    """Nodes whose replicas are not keeping up."""
     for name, state in cluster.states.items():
         record = cluster.current(name) if state in LIVING else None
         held = cluster.placement.groups_of(name) if cluster.placement else frozenset()
@@ -210,23 +210,23 @@ def _worker_plugins(node: str, row: WorkerRecord) -> Iterable[Alert]:
             break  # the reason is the same for all of them
     if row.state != "serving":
         return
-    for one in row.quarantined:
-        incident, plugin_name = one.get("incident", ""), one.get("plugin") or "?"
+    for item in row.quarantined:
+        incident, plugin_name = item.get("incident", ""), item.get("plugin") or "?"
         text = (
-            f"{one.get('method', '?')} of plugin {plugin_name} {one.get('version', '')} crashed its worker "
+            f"{item.get('method', '?')} of plugin {plugin_name} {item.get('version', '')} crashed its worker "
             f"and is quarantined in group {row.group}. See `cs-cluster logs --incident {incident}`. After "
             f"fixing it, run `cs-cluster plugin release {incident}`."
         )
         yield Alert("plugin-quarantined", f"plugin:{plugin_name}", text)
-    for one in row.failing:
-        name, incident = one.get("plugin", "?"), one.get("incident", "")
+    for item in row.failing:
+        name, incident = item.get("plugin", "?"), item.get("incident", "")
         text = (
-            f"{one.get('method', '?')} of plugin {name} {one.get('version', '')} is failing in group "
+            f"{item.get('method', '?')} of plugin {name} {item.get('version', '')} is failing in group "
             f"{row.group}. See `cs-cluster logs --incident {incident}` for the traceback."
         )
         yield Alert("plugin-failing", f"plugin:{name}", text)
     if row.slow:
-        names = ", ".join(sorted(str(one.get("method", "?")) for one in row.slow))
+        names = ", ".join(sorted(str(item.get("method", "?")) for item in row.slow))
         text = (
             f"The worker of group {row.group} needs more than one CPU core. The tick rate of {names} is "
             "lower than declared. Do less work per tick, lower the rate, or split the group with "

@@ -1,7 +1,7 @@
-"""The alerts that exist, and those that are present, each with the time when it began. Pure.
+"""Declares every alert, and tracks the active ones with their start times. No I/O.
 
-An alert is a problem that an operator should act on. Invariant: it is a state and not an event. It ends by
-itself when its cause does.
+An alert is a problem that an operator should act on. Invariant: it is a state rather than an event, and
+clears by itself when its cause does.
 """
 
 from __future__ import annotations
@@ -71,12 +71,13 @@ AFTER_S: Final = {
     "storage-lagging": 3.0,  # the archiver of a former primary notices the next one before its worker does
     "group-moving": 300.0,
 }
-"""How long a cause must last before it is an alert; else at once. A restart in order is none."""
+"""How long a cause must last before it raises an alert, so that a graceful restart does not. The default is
+0."""
 
 
 class Alert(Struct, frozen=True):
-    """One problem. `about`: what has it, such as `node:n1`. `text` says what is wrong and what to do, without
-    numbers that keep changing."""
+    """One problem. `about` is its subject, such as `node:n1`. `text` says what is wrong and what to do, and
+    must not contain numbers that keep changing."""
 
     name: str
     about: str
@@ -84,21 +85,20 @@ class Alert(Struct, frozen=True):
 
     @property
     def severity(self) -> str:
-        """How urgent it is."""
         return SEVERITIES[self.name]
 
 
 class ActiveAlerts:
-    """The present alerts, and when they began. `is_waiting`: some causes have not lasted long enough yet."""
+    """The active alerts and when they started. `is_waiting` is set while any cause is within its delay."""
 
     def __init__(self) -> None:
         self.is_waiting = False
         self._since: dict[Alert, float] = {}
         self._causes: dict[tuple[str, str], float] = {}
-        """When each cause began. It can be described by several texts in the meantime."""
+        """When each cause started. Its text may have changed since."""
 
     def update(self, alerts: Iterable[Alert], now: float) -> tuple[list[Alert], list[Alert]]:
-        """Replace the present alerts. Returns those that are new and those that are over."""
+        """Replace the active alerts. Returns the new ones and the cleared ones."""
         current = dict.fromkeys(alerts)
         causes = dict.fromkeys((alert.name, alert.about) for alert in current)
         self._causes = {cause: self._causes.get(cause, now) for cause in causes}
@@ -117,7 +117,7 @@ class ActiveAlerts:
         return new, over
 
     def records(self, wall_ms: int, now: float) -> list[AlertRecord]:
-        """For the node record. `wall_ms` is the Unix time at `now`."""
+        """The alerts for the node record. `wall_ms` is the Unix time at `now`."""
         return [
             AlertRecord(
                 wall_ms - round((now - since) * 1000), alert.severity, alert.text, alert.about, alert.name

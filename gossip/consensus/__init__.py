@@ -56,7 +56,7 @@ them by overriding their methods. From the top:
     worker_side         grants, delivery to the worker, handoff                 rules 4, 5, 6
     replica_state       the shared state; writing and sending
 
-`recovery` and the layers below it describe a group whose configuration never changes, and can be read first.
+`recovery` and the layers below it are the protocol for a fixed configuration, and are best read first.
 
 Everything here is a state machine without sockets, files, clocks or threads. For each event, the shell
 (`gossip.workers.log_shell`) calls a method of `ReplicaHost` with the current time. At the end of a turn of

@@ -98,9 +98,7 @@ class ReplicaHost:
         self.payload_bytes = 0
         self._marked: dict[GroupId, None] = {}
         self._touched: set[GroupId] = set()
-        self._pending_acks: dict[
-            str, IdleBundle
-        ] = {}  # by sender: to be acknowledged with the next heartbeat
+        self._pending_acks: dict[str, IdleBundle] = {}  # by sender; sent with the next heartbeat
         self._acknowledged: list[IdleBundle] = []  # in this turn
         self._changed_leases: dict[GroupId, None] = {}  # groups whose lease must be recomputed
         self._leases = NodeLeases()

@@ -20,7 +20,7 @@ LIVING = frozenset({"alive", "suspect"})
 UNREACHABLE = "unreachable"
 """The state of the other nodes as an isolated node sees them. They may be healthy."""
 UNKNOWN = "unknown"
-"""State of a process that no living node reports about."""
+"""State of a process that no live node reports about."""
 
 Cut = tuple[str, str]
 """Two nodes that cannot reach each other, in the order of the file."""
@@ -48,7 +48,7 @@ class ClusterState:
     failures: Mapping[str, str] = field(default_factory=dict)
     """Why gossip processes had to exit, for nodes that have not started again since."""
     cuts: tuple[Cut, ...] = ()
-    """Living nodes that cannot reach each other (`gossip.routing.partial_outages`)."""
+    """Live nodes that cannot reach each other (`gossip.routing.partial_outages`)."""
     level: int = Level.FIRST
     """The active feature level (`connserver.cluster.feature_levels`)."""
     leaving: frozenset[str] = frozenset()

@@ -26,7 +26,7 @@ from connserver.limits import FAILURE_CHARS, GOSSIP_ASK_MS, INCARNATION_LIMIT, R
 from gossip.alerts.registry import Alert
 from gossip.membership.membership import Membership, NodeState
 from gossip.peers import handshake
-from gossip.peers.handshake import Announcement, address_of
+from gossip.peers.handshake import Handshake, address_of
 from gossip.peers.search import PeerSearch
 
 _STATES = frozenset(state.value for state in NodeState)
@@ -66,9 +66,9 @@ class NodeIdentity:
         return tuple(name for name in self.names if name != self.node)
 
     @property
-    def announcement(self) -> Announcement:
+    def handshake(self) -> Handshake:
         """This process's handshake."""
-        return Announcement(self.node, self.version, self.process, self.level)
+        return Handshake(self.node, self.version, self.process, self.level)
 
 
 @dataclass(slots=True)
@@ -82,7 +82,7 @@ class _Refusal:
 class _Duplicate:
     """A process that uses a node's name but is not at its address."""
 
-    sender: Announcement
+    sender: Handshake
     first_at: float
     last_at: float
 

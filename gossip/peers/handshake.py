@@ -1,6 +1,6 @@
 """The handshake between gossip processes: the sender's node, version, process id and feature level.
 
-The announcement is the name of each connection and precedes each published message, so a receiver knows the
+The handshake is the name of each connection and precedes each published message, so a receiver knows the
 sender's version and process before it reads anything that depends on them.
 
 Every release must be able to read it: keep the words and their order, and add new ones at the end. Releases
@@ -19,7 +19,7 @@ HOST_CHARS = 100
 LEVEL_DIGITS = 4
 
 
-class Announcement(NamedTuple):
+class Handshake(NamedTuple):
     """`version` comes from `connserver.cluster.release`, and `process` from `process_id`. `level` is the
     highest feature level that the process supports. Each is empty or 0 if the sender did not announce it."""
 
@@ -32,12 +32,12 @@ class Announcement(NamedTuple):
         return PREFIX + f"{self.node} {self.version} {self.process} {self.level}".encode()
 
 
-def read(data: bytes) -> Announcement:
-    """Parse an announcement. Missing words get their defaults."""
+def read(data: bytes) -> Handshake:
+    """Parse a handshake. Missing words get their defaults."""
     words = data[len(PREFIX) : BYTES].decode("ascii", "replace").split(" ")
     node, version, process, level = [*words, "", "", ""][:4]
     is_number = level.isdecimal() and len(level) <= LEVEL_DIGITS
-    return Announcement(node, version, process, int(level) if is_number else 0)
+    return Handshake(node, version, process, int(level) if is_number else 0)
 
 
 def process_id(host: str, port: int, boot: int) -> str:

@@ -8,8 +8,8 @@ so never notices that the other end is gone.
 If a peer's process has exited, its host refuses connections, and `PeerEvents.down` reports that at once.
 `PeerEvents.secret` reports when a peer stops or resumes accepting this node's secrets.
 
-Frames: PUB sends [topic, announcement, payload]. A DEALER sends [topic, payload], which the ROUTER receives
-as [announcement, topic, payload], because the announcement is the DEALER's identity. It differs for each
+Frames: PUB sends [topic, handshake, payload]. A DEALER sends [topic, payload], which the ROUTER receives
+as [handshake, topic, payload], because the handshake is the DEALER's identity. It differs for each
 process, so no process takes over another's connection. The topic selects the part of the process that a
 payload is for. Gateways on machines without a node send [payload] to the same ROUTER.
 """
@@ -25,7 +25,7 @@ from msgspec import Struct
 from connserver.transport import sockets
 from connserver.transport.driver import Port
 from connserver.transport.sockets import Peer, PeerMonitor, Sent
-from gossip.peers.handshake import PREFIX, Announcement
+from gossip.peers.handshake import PREFIX, Handshake
 
 if TYPE_CHECKING:
     from connserver.config import Locations
@@ -33,8 +33,8 @@ if TYPE_CHECKING:
 GATEWAY = b"gateway:"
 """The prefix of a gateway's identity."""
 OTHER_SECRET_S = 3.0
-"""Handshakes that keep failing for this long mean that the peer has a different secret. The delay gives all
-processes time to notice a new secret."""
+"""ZeroMQ security handshakes that keep failing for this long mean that the peer has a different secret. The
+delay gives all processes time to notice a new secret."""
 
 Receive = Callable[[str, bytes, bytes], None]
 """(peer, topic, payload)"""
@@ -43,7 +43,7 @@ Receive = Callable[[str, bytes, bytes], None]
 class PeerEvents(Struct, frozen=True):
     """The callbacks for whatever arrives from peers. All are called in the event loop.
 
-    * `admits(peer, announcement, published)` decides whether a message is passed on (see Peering).
+    * `admits(peer, handshake, published)` decides whether a message is passed on (see Peering).
     * `arriving(peer)`: a chunk of a long message has arrived.
     * `down(peer)`: the peer's process has exited.
     * `secret(peer, fits)`: the peer accepts or rejects this node's secret.
@@ -56,7 +56,7 @@ class PeerEvents(Struct, frozen=True):
     down: Callable[[str], None] = lambda peer: None
     secret: Callable[[str, bool], None] = lambda peer, fits: None
     gateway: Callable[[bytes, bytes], None] = lambda identity, payload: None
-    admits: Callable[[str, bytes, bool], bool] = lambda peer, announcement, published: True
+    admits: Callable[[str, bytes, bool], bool] = lambda peer, handshake, published: True
     arriving: Callable[[str], None] = lambda peer: None
     stranger: Callable[[bytes], bytes] = lambda payload: b""
 
@@ -69,20 +69,20 @@ class PeerLinks:
         loop: asyncio.AbstractEventLoop,
         context: sockets.Context,
         locations: Locations,
-        own: Announcement,
+        own: Handshake,
         peers: Iterable[str],
         topics: list[bytes],
         events: PeerEvents,
     ) -> None:
         self._loop = loop
         self._context = context
-        self._announcement = own.encode()
+        self._handshake = own.encode()
         self._topics = topics
         self._events = events
         self._failing_since: dict[str, float] = {}
         self._names = {PREFIX + peer.encode(): peer for peer in peers}
         self._callers: dict[str, bytes] = {}
-        """The announcement with which each peer has connected to this process."""
+        """The handshake with which each peer has connected to this process."""
         self._publisher = sockets.publisher(context)
         router = sockets.router(context)
         self._router = Port(loop, router, self._from_router, self._chunk_from_router)
@@ -101,9 +101,7 @@ class PeerLinks:
     def publish(self, topic: bytes, payload: bytes) -> None:
         """Send to all subscribers of the topic. Slow ones may miss it."""
         is_for_peers = topic in self._topics
-        sockets.send(
-            self._publisher, [topic, self._announcement, payload] if is_for_peers else [topic, payload]
-        )
+        sockets.send(self._publisher, [topic, self._handshake, payload] if is_for_peers else [topic, payload])
 
     def send(self, peer: str, topic: bytes, payload: bytes) -> Sent:
         """Send to one peer, over the connection that works.
@@ -115,7 +113,7 @@ class PeerLinks:
         outcome = self._dealers[peer].send([topic, payload])
         if outcome is not Sent.YES:
             caller = self._callers.get(peer, b"")
-            outcome = self._router.send([caller, topic, self._announcement, payload])
+            outcome = self._router.send([caller, topic, self._handshake, payload])
         return outcome
 
     def send_gateway(self, identity: bytes, payload: bytes) -> Sent:
@@ -140,7 +138,7 @@ class PeerLinks:
     def _connect(self, peer: str, locations: Locations) -> None:
         subscriber = sockets.subscriber(self._context, locations.publish_endpoint(peer), self._topics)
         endpoint, events = locations.peer_endpoint(peer), self._events
-        dealer, monitor = sockets.watched_dealer(self._context, self._announcement, endpoint)
+        dealer, monitor = sockets.watched_dealer(self._context, self._handshake, endpoint)
         self._watch(peer, monitor)
         handle, handle_direct = (self._handler(peer, each) for each in (events.published, events.direct))
         handle_chunk = self._handler(peer, lambda peer, topic, chunk: events.arriving(peer))
@@ -167,13 +165,13 @@ class PeerLinks:
         port.close()
 
     def _handler(self, peer: str, receive: Receive) -> Callable[[list[bytes]], None]:
-        older = Announcement(peer).encode()
+        older = Handshake(peer).encode()
 
         def handle(frames: list[bytes]) -> None:
             if frames[0] not in self._topics or not 2 <= len(frames) <= 3:
                 return
-            announcement = frames[1] if len(frames) == 3 else older
-            if self._events.admits(peer, announcement, True):
+            handshake = frames[1] if len(frames) == 3 else older
+            if self._events.admits(peer, handshake, True):
                 receive(peer, frames[0], frames[-1])
 
         return handle
@@ -189,7 +187,7 @@ class PeerLinks:
         elif peer is None and len(frames) == 3 and frames[0].startswith(PREFIX):
             answer = self._events.stranger(frames[2])
             if answer:
-                self._router.send([frames[0], frames[1], self._announcement, answer])
+                self._router.send([frames[0], frames[1], self._handshake, answer])
 
     def _chunk_from_router(self, frames: list[bytes]) -> None:
         peer = self._names.get(frames[0].partition(b" ")[0])

@@ -3,7 +3,7 @@
 They do the job of `links` with fewer wakeups, because no ZeroMQ threads are involved. Only routes, for
 gateways and workers, are still published with ZeroMQ.
 
-A pipe's name is the announcement of the process that connected it. A message consists of its topic's length
+A pipe's name is the handshake of the process that connected it. A message consists of its topic's length
 (plus PUBLISHED if it went to all peers), the topic, and the payload.
 """
 
@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING
 from connserver.transport import sockets
 from connserver.transport.pipes import Pipe, PipeServer
 from connserver.transport.sockets import Sent
-from gossip.peers.handshake import PREFIX, Announcement
+from gossip.peers.handshake import PREFIX, Handshake
 from gossip.peers.links import PeerEvents, PeerLinks
 
 if TYPE_CHECKING:
@@ -34,14 +34,14 @@ class PeerPipes:
         loop: asyncio.AbstractEventLoop,
         context: sockets.Context,
         locations: Locations,
-        own: Announcement,
+        own: Handshake,
         peers: Iterable[str],
         topics: list[bytes],
         events: PeerEvents,
     ) -> None:
         self._loop = loop
         self._locations = locations
-        self._announcement = own.encode()
+        self._handshake = own.encode()
         self._topics = frozenset(topics)
         self._events = events
         self._names = {PREFIX + peer.encode(): peer for peer in peers}
@@ -92,15 +92,15 @@ class PeerPipes:
 
     def _connect(self, peer: str) -> None:
         down = partial(self._events.down, peer)
-        self._pipes[peer] = Pipe(self._loop, self._path(peer), self._announcement, _ignore, on_exited=down)
+        self._pipes[peer] = Pipe(self._loop, self._path(peer), self._handshake, _ignore, on_exited=down)
 
-    def _received(self, announcement: bytes, data: bytes) -> None:
-        peer = self._names.get(announcement.partition(b" ")[0])
+    def _received(self, handshake: bytes, data: bytes) -> None:
+        peer = self._names.get(handshake.partition(b" ")[0])
         end = 1 + (data[0] & ~PUBLISHED) if data else 0
         if peer is None or not 1 < end <= len(data):
             return
         is_published = bool(data[0] & PUBLISHED)
-        if self._events.admits(peer, announcement, is_published):
+        if self._events.admits(peer, handshake, is_published):
             receive = self._events.published if is_published else self._events.direct
             receive(peer, data[1:end], data[end:])
 
@@ -113,7 +113,7 @@ def connect_peers(
     loop: asyncio.AbstractEventLoop,
     context: sockets.Context,
     locations: Locations,
-    own: Announcement,
+    own: Handshake,
     peers: Iterable[str],
     topics: list[bytes],
     events: PeerEvents,

@@ -113,7 +113,7 @@ class SettingsChange:
             yield Alert("settings-wait", "settings", text)
 
     def commands(self, cluster: Callable[[], ClusterState]) -> Commands:
-        """The commands of administrators. `cluster()`: its present state."""
+        """The commands of administrators. `cluster()`: its current state."""
         return {
             "settings": (frozenset(), lambda _, now: self._describe(cluster())),
             "settings.propose": (frozenset({"text", "number"}), self._propose),
@@ -121,7 +121,7 @@ class SettingsChange:
         }
 
     def _describe(self, cluster: ClusterState) -> dict[str, Any]:
-        """The settings in force, and which ones each living node uses."""
+        """The active settings, and which ones each live node uses."""
         known = self.tracker.in_force
         nodes = {name: asdict(use) for name in cluster.states if (use := cluster.settings_of(name))}
         return {
@@ -141,5 +141,5 @@ class SettingsChange:
         """Bring the settings `text` into force, instead of those with this `number`."""
         text = argument(arguments, "text", str, "the settings")
         number = argument(arguments, "number", Number, "the number of the settings in force")
-        found = self.tracker.propose(text, number)
-        return {"number": found.number, "digest": found.digest}
+        proposed = self.tracker.propose(text, number)
+        return {"number": proposed.number, "digest": proposed.digest}

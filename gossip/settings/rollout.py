@@ -200,7 +200,7 @@ def restart_blocker(cluster: ClusterState, name: str, newest: str, *, is_named: 
     if not is_named and cluster.states[name] not in LIVING:
         return ""
     phase, record = _phase_of(cluster.records.get(name)), cluster.current(name)
-    may_be_away = phase in AWAY or (phase and cluster.states[name] != "alive")  # it may have its phase by now
+    may_be_away = phase in AWAY or (phase and cluster.states[name] != "alive")  # it may be restarting by now
     if phase == RestartPhase.FAILED.value and is_named:
         return f"node {name} could not start with them, and uses the former ones"
     if may_be_away and is_named:

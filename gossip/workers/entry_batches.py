@@ -2,7 +2,7 @@
 
 Sent one by one, entries would wake these workers on two nodes for every operation, and no client waits for
 them. Invariant: a worker receives its messages in order, so any other message is sent together with the
-entries that were held back. Pure.
+entries that were held back. No I/O.
 """
 
 from __future__ import annotations

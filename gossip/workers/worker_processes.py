@@ -1,7 +1,7 @@
 """The worker processes of this node, with one record for each.
 
 Invariant: at most one process of a group is attached. A second one waits until the first has exited, so that
-two processes never execute for a group at the same time. Pure.
+two processes never execute for a group at the same time. No I/O.
 """
 
 from __future__ import annotations

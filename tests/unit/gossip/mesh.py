@@ -87,11 +87,9 @@ class Mesh:
         return {"is_foreign": False} | self.archive
 
     def world(self) -> dict[str, Any]:
-        """The same."""
         return {"state": "known", "cut": [], "complete_at": "", "behind_s": 0.0}
 
     def take_over(self, owner: str | None, empty: list[int], back: bool = False) -> dict[str, Any]:
-        """The same."""
         self.taken.append((owner, empty))
         return {"state": "taken"}
 
@@ -120,7 +118,7 @@ class Mesh:
                 crashes=tuple(host.disk.crashes),
                 settings=self._started_with(host),
             )
-            host.announced = startup.identity.announcement.encode()
+            host.announced = startup.identity.handshake.encode()
             restored = replay(host.disk.records)
             host.disk.records.append(Boot("boot", False, host.cluster, host.name))
             host.encoder, host.decoder = Encoder(host.name), Decoder(host.name)

@@ -192,7 +192,7 @@ def test_results_after_the_end_are_ignored(database: Database) -> None:
         shell.close()
         await until(lambda: len(database.asked) <= 1)
         await asyncio.sleep(0)
-        assert shell._states[0].found is None
+        assert shell._states[0].archived is None
 
     asyncio.run(story())
 

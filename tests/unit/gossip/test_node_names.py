@@ -91,7 +91,7 @@ def test_two_machines_of_one_node_start_at_the_same_moment(mesh: Mesh) -> None:
     assert any(TWO in text for text in mesh.alerts("n1")) and any(TOLD in text for text in mesh.alerts("old"))
 
 
-def test_a_restart_is_no_second_process(mesh: Mesh) -> None:
+def test_a_restart_is_not_a_duplicate_node(mesh: Mesh) -> None:
     for _ in range(3):
         mesh.kill_gossip("n2")
         mesh.start("n2")
@@ -101,7 +101,7 @@ def test_a_restart_is_no_second_process(mesh: Mesh) -> None:
             assert mesh.states("n2")["n2"] == "alive"
 
 
-def test_one_late_message_of_an_earlier_process_is_no_second_process(mesh: Mesh) -> None:
+def test_a_late_message_of_an_earlier_process_is_not_a_duplicate_node(mesh: Mesh) -> None:
     for _ in range(2):
         assert not mesh.hosts["n1"].machine.admits("n2", b"gossip:n2", mesh.now, published=False)
     for _ in range(20):
@@ -109,11 +109,11 @@ def test_one_late_message_of_an_earlier_process_is_no_second_process(mesh: Mesh)
         assert mesh.alerts("n1") == []
 
 
-def test_a_new_process_that_others_hear_first_is_no_second_process(mesh: Mesh) -> None:
+def test_a_new_process_that_others_hear_first_is_not_a_duplicate_node(mesh: Mesh) -> None:
     mesh.kill_gossip("n2")
     mesh.cuts.add(("n2", "n1"))
     mesh.start("n2")
-    announced = mesh.hosts["n2"].machine.identity.announcement.encode()
+    announced = mesh.hosts["n2"].machine.identity.handshake.encode()
     for _ in range(20):
         assert not mesh.hosts["n1"].machine.admits("n2", announced, mesh.now, published=False)
         mesh.run(0.1)

@@ -11,7 +11,7 @@ import pytest
 from connserver.config import Locations, load_cluster
 from connserver.transport import sockets
 from connserver.transport.sockets import Sent
-from gossip.peers.handshake import Announcement, read
+from gossip.peers.handshake import Handshake, read
 from gossip.peers.links import PeerEvents, PeerLinks
 from gossip.peers.pipes import PeerPipes
 
@@ -29,7 +29,7 @@ def test_a_node_that_is_not_in_cluster_toml_is_unreachable(tmp_path: Path, kind:
 
     async def story() -> None:
         loop = asyncio.get_running_loop()
-        links = kind(loop, context, locations, Announcement("n1"), [], [], PeerEvents(lambda *_: None))
+        links = kind(loop, context, locations, Handshake("n1"), [], [], PeerEvents(lambda *_: None))
         await asyncio.sleep(0)
         assert links.send("n2", b"log", b"") is Sent.UNREACHABLE
         links.close()
@@ -45,9 +45,9 @@ def test_a_second_process_of_a_name_takes_over_no_connection(tmp_path: Path) -> 
     file = tmp_path / "cluster.toml"
     file.write_text("".join(f'[[nodes]]\nname = "{name}"\n' for name in ("n1", "n2", "n3")))
     locations = Locations(load_cluster(file, environ={"HOME": str(tmp_path), "CS_STATE_DIR": str(tmp_path)}))
-    right = Announcement("n2", "1", "right")
+    right = Handshake("n2", "1", "right")
     received: list[bytes] = []
-    refused: set[Announcement] = set()
+    refused: set[Handshake] = set()
 
     def admits(peer: str, announced: bytes, published: bool) -> bool:
         told = read(announced)
@@ -58,9 +58,9 @@ def test_a_second_process_of_a_name_takes_over_no_connection(tmp_path: Path) -> 
     async def story() -> None:
         loop, topics = asyncio.get_running_loop(), [b"log"]
         events = PeerEvents(lambda *_: None, lambda *message: received.append(message[-1]), admits=admits)
-        one = PeerLinks(loop, context, locations, Announcement("n1", "1", "one"), ["n2"], topics, events)
+        one = PeerLinks(loop, context, locations, Handshake("n1", "1", "one"), ["n2"], topics, events)
         two = PeerLinks(loop, context, locations, right, ["n1"], topics, PeerEvents(lambda *_: None))
-        others = [Announcement("n2", "1", "old"), Announcement("n2")]
+        others = [Handshake("n2", "1", "old"), Handshake("n2")]
         try:
             while not received:
                 two.send("n1", b"log", b"before")
@@ -104,7 +104,7 @@ def test_the_exit_of_a_peer_is_reported_but_not_that_of_one_that_never_ran(
             lambda peer, topic, payload: received.append((peer, topic, payload)),
             down.append,
         )
-        return kind(loop, context, locations, Announcement(node), peers, [b"log"], events)
+        return kind(loop, context, locations, Handshake(node), peers, [b"log"], events)
 
     async def until(condition: Callable[[], bool]) -> None:
         async with asyncio.timeout(30):
