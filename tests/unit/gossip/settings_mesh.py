@@ -131,7 +131,7 @@ class SettingsMesh(Mesh):
         assert len(turns) <= 1, f"{turns} restart at the same time"
 
     def numbers(self) -> set[int]:
-        """The numbers of the settings in force that the nodes know."""
+        """The numbers of the active settings that the nodes know."""
         return {host.disk.settings.in_force.number for host in self.hosts.values()}
 
 

@@ -29,7 +29,7 @@ def names(mesh: Mesh, name: str = "n1") -> list[tuple[str, str]]:
     return [(row["name"], row["about"]) for row in mesh.result(name, "status")["alerts"]]
 
 
-def test_a_restart_in_order_is_no_alert_and_a_forgotten_node_is_one(mesh: Mesh) -> None:
+def test_a_graceful_restart_is_no_alert_and_a_forgotten_node_is_one(mesh: Mesh) -> None:
     mesh.perform("n3", mesh.hosts["n3"].machine.stopping(mesh.now))
     mesh.kill("n3")
     mesh.run(20.0)
@@ -95,7 +95,7 @@ def test_a_node_that_does_not_keep_up_is_an_alert(mesh: Mesh, monkeypatch: pytes
     assert names(mesh) == []
 
 
-def test_a_cause_that_is_described_anew_has_lasted_all_the_time() -> None:
+def test_an_alerts_delay_survives_a_change_of_its_text() -> None:
     book = ActiveAlerts()
     assert book.update([Alert("group-starting", "group:0", "It waits for n2.")], 0.0) == ([], [])
     later = Alert("group-starting", "group:0", "It waits for n3.")
@@ -104,7 +104,7 @@ def test_a_cause_that_is_described_anew_has_lasted_all_the_time() -> None:
     assert book.update([], 11.0) == ([], [later])
 
 
-def test_little_room_on_a_disk_is_found_before_it_is_full(
+def test_low_disk_space_is_detected_before_the_disk_is_full(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     usage = shortages.shutil.disk_usage(tmp_path)
@@ -115,7 +115,7 @@ def test_little_room_on_a_disk_is_found_before_it_is_full(
     )
 
 
-def test_little_memory_is_found_before_the_kernel_ends_processes(tmp_path: Path) -> None:
+def test_low_memory_is_detected_before_the_oom_killer_acts(tmp_path: Path) -> None:
     assert shortages.low_memory(tmp_path) == ""
     for name, text in {"max": "1000", "current": "990", "stat": "anon 400\ninactive_file 100"}.items():
         (tmp_path / f"memory.{name}").write_text(text)

@@ -14,7 +14,7 @@ NUMBER = 0xC0FFEE
 ID = "0000000000c0ffee"
 PLACEMENT = compute("demo", ID, NAMES, 4)
 OTHER = compute("demo", "f" * 16, NAMES, 4)
-"""That of another cluster with the same cluster.toml."""
+"""The placement of another cluster with the same cluster.toml."""
 
 
 def identity(groups: int = 4, names: tuple[str, ...] = NAMES, node: str = "n1") -> NodeIdentity:
@@ -113,7 +113,7 @@ def test_a_node_whose_file_contradicts_its_placement_serves_nothing() -> None:
     assert alert.severity == "critical" and "partition_groups = 8" in alert.text
 
 
-def test_a_node_with_another_placement_than_the_majority_serves_nothing() -> None:
+def test_a_node_with_a_different_placement_than_the_majority_serves_nothing() -> None:
     odd = NodePlacement(identity(), OTHER, damaged=False, random=NUMBER)
     others = {"n2": PLACEMENT.digest, "n3": PLACEMENT.digest}
     assert odd.refusal(others) == "its placement differs from that of n2, n3"
@@ -126,12 +126,12 @@ def test_a_node_with_another_placement_than_the_majority_serves_nothing() -> Non
 
 
 def introduction(cluster_id: str, *rows: list[str]) -> Introduction:
-    """That of another node of an earlier version."""
+    """The Introduction of a node that runs an earlier release."""
     return Introduction("demo", "n2", 1, {}, cluster_id, [*rows])
 
 
 def test_a_placement_of_an_earlier_version_keeps_its_digest() -> None:
-    """Or nodes of both versions would take each other for another cluster."""
+    """Otherwise nodes of both versions would take each other for another cluster."""
     own = NodePlacement(identity(), None, damaged=False, random=NUMBER)
     own.heartbeat("n2", PLACEMENT.digest)
     own.receive(introduction(ID, *PLACEMENT.rows()))

@@ -125,12 +125,12 @@ class Chaos:
             self.attach(name, group)
 
     def start(self, name: str) -> None:
-        """A node's gossip starts; its living workers notice by themselves."""
+        """A node's gossip starts; its live workers notice by themselves."""
         self.lives[name] += 1
         self.mesh.start(name)
 
     def primaries(self, group: int) -> list[tuple[str, ModelWorker]]:
-        """Who believes to hold a grant, also where gossip is dead or paused."""
+        """The workers that believe they hold a grant, even where gossip is dead or paused."""
         return [
             (name, worker)
             for name, host in self.mesh.hosts.items()

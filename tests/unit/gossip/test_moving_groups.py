@@ -187,7 +187,7 @@ def deaf(monkeypatch: pytest.MonkeyPatch) -> Iterator[pytest.MonkeyPatch]:
         yield patched
 
 
-def test_a_move_goes_on_after_all_processes_were_killed(deaf: pytest.MonkeyPatch) -> None:
+def test_a_move_continues_after_all_processes_were_killed(deaf: pytest.MonkeyPatch) -> None:
     cluster = Cluster("n1", "n2", "n3")
     cluster.change("n1", "n2", "n3", "n4")
     assert "n4" in cluster.route("n1", 0).moving_to
@@ -210,8 +210,8 @@ def test_a_move_that_does_not_end_is_an_alert(deaf: pytest.MonkeyPatch) -> None:
     assert cluster.alerts("n1") == []
 
 
-def test_a_group_is_prepared_for_its_division_when_no_other_moves(deaf: pytest.MonkeyPatch) -> None:
-    """Until it is divided, it stays where it is, and all others can move."""
+def test_a_group_is_prepared_for_its_split_when_no_other_moves(deaf: pytest.MonkeyPatch) -> None:
+    """Until it is split, it stays where it is, and all others can move."""
     cluster = Cluster("n1", "n2", "n3")
     firsts = [0, 32_768, 16_384]
     assert "cannot be the next ones" in cluster.error("n1", "groups.prepare", firsts=[0, 5])

@@ -272,7 +272,7 @@ def test_a_node_that_was_paused_suspects_no_other(mesh: Mesh) -> None:
     assert mesh.states("n2") == {"n1": "alive", "n2": "alive", "n3": "alive"}
 
 
-def test_an_orderly_stop_is_known_at_once(mesh: Mesh) -> None:
+def test_a_graceful_shutdown_is_known_at_once(mesh: Mesh) -> None:
     mesh.perform("n3", mesh.hosts["n3"].machine.stopping(mesh.now))
     mesh.kill("n3")
     assert mesh.states("n1")["n3"] == "stopped"
@@ -314,7 +314,7 @@ def test_with_a_link_broken_in_one_direction_all_nodes_are_alive(mesh: Mesh) -> 
     assert mesh.route_states("n3") == ["ready"] * 4
 
 
-def test_the_minority_of_a_split_serves_nothing_until_it_heals(mesh: Mesh) -> None:
+def test_the_minority_of_a_network_partition_serves_nothing_until_it_heals(mesh: Mesh) -> None:
     mesh.cuts = {("n3", "n1"), ("n3", "n2"), ("n1", "n3"), ("n2", "n3")}
     cut_off = mesh.submit("n3", 2, b"lost")
     mesh.run(3.0)

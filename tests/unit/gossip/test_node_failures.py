@@ -28,7 +28,7 @@ from gossip.placement.placement import compute
 from tests.unit.gossip.mesh import Mesh, heartbeat, serving
 
 STAGING = compute("demo", "f" * 16, ("n1", "n2", "n3"), 4)
-"""That of another cluster with the same name and the same cluster.toml."""
+"""The placement of another cluster with the same name and the same cluster.toml."""
 POSITION = GroupPosition(0, 1, 0, "normal", 0, 0, 0, 0, True, "")
 ATTACH = Attach(0, 100, "ipc://x", 1, 1, 0, 0)
 
@@ -101,7 +101,7 @@ def test_nodes_with_other_lists_of_nodes_work_together(mesh: Mesh) -> None:
     assert mesh.route_states("n4") == ["ready"] * 4
 
 
-def test_a_new_cluster_begins_only_with_equal_lists_of_nodes() -> None:
+def test_a_new_cluster_starts_only_with_equal_lists_of_nodes() -> None:
     mesh = fresh()
     mesh.hosts["n2"].names = ("n2", "n1", "n3")
     mesh.start()
@@ -265,7 +265,7 @@ def test_a_damaged_placement_file_is_restored_from_the_others(mesh: Mesh) -> Non
     assert host.disk.placement == placement
 
 
-def test_a_node_with_another_placement_serves_nothing_and_the_others_continue(mesh: Mesh) -> None:
+def test_a_node_with_a_different_placement_serves_nothing_and_the_others_continue(mesh: Mesh) -> None:
     mesh.kill("n3")
     mesh.hosts["n3"].disk.placement = STAGING
     mesh.start("n3")
@@ -287,7 +287,7 @@ def test_a_node_with_another_placement_serves_nothing_and_the_others_continue(me
     assert "node n2 is dead" in reason and "n3 serves nothing: its placement differs" in reason
 
 
-def test_a_node_that_later_finds_another_placement_gives_no_grant(mesh: Mesh) -> None:
+def test_a_node_that_later_finds_a_different_placement_gives_no_grant(mesh: Mesh) -> None:
     for name in mesh.names:
         mesh.kill(name)
     mesh.hosts["n3"].disk.placement = STAGING

@@ -69,7 +69,7 @@ def workers(mesh: Mesh) -> list[tuple[str, bytes]]:
     return [(name, worker) for name in mesh.names for worker in mesh.hosts[name].workers]
 
 
-def test_what_does_not_know_the_used_level_is_refused_by_name_and_version(mesh: Mesh) -> None:
+def test_a_process_below_the_active_feature_level_is_refused_by_name_and_version(mesh: Mesh) -> None:
     for name in mesh.names:
         restart(mesh, name, "2", NEWER)
     mesh.kill("n3")
@@ -88,7 +88,7 @@ def test_what_does_not_know_the_used_level_is_refused_by_name_and_version(mesh: 
     assert isinstance(advice, GatewayAdvice) and "too old" in advice.leave and advice.at_once
 
 
-def test_a_new_cluster_begins_with_the_highest_level_that_all_know() -> None:
+def test_a_new_cluster_starts_with_the_highest_level_that_all_know() -> None:
     for known in ((NEWER, NEWER, NEWER), (NEWER, OLD, NEWER)):
         mesh = Mesh()
         for host, level in zip(mesh.hosts.values(), known, strict=True):

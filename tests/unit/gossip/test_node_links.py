@@ -1,4 +1,4 @@
-"""Cut links between living nodes: primaries move to nodes that reach each other, and alerts name the link."""
+"""Cut links between live nodes: primaries move to nodes that reach each other, and alerts name the link."""
 
 from __future__ import annotations
 

@@ -142,7 +142,7 @@ def test_impossible_positions_are_refused(mesh: Mesh, wrong: dict[str, Any], wor
 
 
 def test_groups_that_only_another_node_knows_break_nothing(mesh: Mesh) -> None:
-    """A record can arrive before the one that says that a group was divided."""
+    """A record can arrive before the one that says that a group was split."""
     first, *others = mesh.hosts["n1"].machine.records.peers.records["n2"].workers
     unknown = {
         "workers": [replace(first, group=9, state="serving"), *others],

@@ -101,7 +101,7 @@ def test_an_older_file_changes_nothing() -> None:
     assert mesh.running["n2"] == mesh.running["n3"] == NEW and mesh.numbers() == {2}
 
 
-def test_a_node_that_fails_with_new_settings_ends_it_and_is_the_first_to_get_others() -> None:
+def test_a_node_that_fails_with_new_settings_halts_the_rollout_and_restarts_first_next_time() -> None:
     mesh = settled()
     mesh.broken = NEW
     propose(mesh, "n3", NEW)
@@ -119,7 +119,7 @@ def test_a_node_that_fails_with_new_settings_ends_it_and_is_the_first_to_get_oth
     assert mesh.alerts("n1") == []
 
 
-def test_a_node_that_cannot_start_with_new_settings_uses_the_former_ones_and_ends_it() -> None:
+def test_a_node_that_cannot_start_with_new_settings_reverts_and_halts_the_rollout() -> None:
     mesh = settled()
     mesh.unusable = NEW
     propose(mesh, "n3", NEW)
@@ -132,7 +132,7 @@ def test_a_node_that_cannot_start_with_new_settings_uses_the_former_ones_and_end
     assert {*mesh.running.values()} == {OTHER} and mesh.alerts("n1") == []
 
 
-def test_a_group_that_no_node_serves_keeps_none_from_restarting() -> None:
+def test_an_unserved_group_does_not_block_the_rollout() -> None:
     mesh = SettingsMesh()
     mesh.lame = {1}
     mesh.up()
@@ -173,7 +173,7 @@ def test_one_node_restarts_alone() -> None:
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_whatever_happens_one_result_remains_and_no_two_nodes_are_away(seed: int) -> None:
+def test_settings_converge_under_faults_and_no_two_nodes_restart_at_once(seed: int) -> None:
     """Files change, nodes restart, links are cut, and operators change the settings, in any order."""
     dice, mesh = Random(seed), settled()
     for _ in range(25):

@@ -130,7 +130,7 @@ def test_a_lost_machine_is_noticed() -> None:
 
 
 def test_a_quiescent_node_answers_a_busy_one_at_once() -> None:
-    """Or the busy one would have no lease, and would think that it is cut off."""
+    """Otherwise the busy one would have no lease, and would think that it is cut off."""
     stage = quiescent(other_primary="n2")
     stage.isolate("n3")
     stage.submit("n1", "b")
@@ -158,7 +158,7 @@ def test_silence_counts_from_the_end_of_quiescence() -> None:
         assert TIMING.suspicion <= stage.now - began < TIMING.suspicion + 0.02
 
 
-def test_requests_between_quiescent_moments_do_not_hide_that_a_node_is_cut_off() -> None:
+def test_alternating_quiescence_and_requests_do_not_hide_a_network_partition() -> None:
     stage = Stage(replace(TIMING, quiesce_after_ms=50))
     stage.form()
     for name in NAMES:

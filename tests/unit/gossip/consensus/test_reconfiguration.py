@@ -28,7 +28,7 @@ def test_only_one_node_or_three_can_hold_a_group() -> None:
         stage.want("n1", "n2", "n2")
 
 
-def test_status_shows_the_present_config_and_who_follows() -> None:
+def test_status_shows_the_current_config_and_its_learners() -> None:
     stage = serving()
     assert [status_of(stage, name) for name in ("n3", "n4")] == [Status.NORMAL, LearnerStatus.FOLLOWING]
     moved(stage, "n4", "n1", "n2")
@@ -36,7 +36,7 @@ def test_status_shows_the_present_config_and_who_follows() -> None:
     assert status_of(stage, "n4") is Status.NORMAL
 
 
-def test_a_change_that_takes_long_says_what_it_waits_for() -> None:
+def test_a_slow_reconfiguration_reports_what_it_waits_for() -> None:
     stage = serving()
     stage.crash("n4")
     stage.want("n1", "n2", "n4")
@@ -52,7 +52,7 @@ def test_a_change_that_takes_long_says_what_it_waits_for() -> None:
     assert stage.waits(stage.primary) == ""
 
 
-def test_a_change_waits_for_a_worker() -> None:
+def test_a_reconfiguration_waits_for_a_worker() -> None:
     """n1 serves, and none of the nodes that take over has a worker."""
     stage = serving()
     for name in ("n2", "n3", "n4", "n5"):
@@ -66,7 +66,7 @@ def test_a_change_waits_for_a_worker() -> None:
     moved(stage, "n3", "n4", "n5")
 
 
-def test_a_worker_that_does_not_drain_goes_on() -> None:
+def test_a_worker_that_does_not_drain_resumes_serving() -> None:
     """The change is tried again later."""
     stage = serving()
     name = draining(stage, "n1", "n2", "n4")
@@ -77,7 +77,7 @@ def test_a_worker_that_does_not_drain_goes_on() -> None:
     moved(stage, "n1", "n2", "n4")
 
 
-def test_a_learner_is_deleted_when_it_is_not_wanted_any_more() -> None:
+def test_a_learner_is_dropped_once_it_is_no_longer_a_target() -> None:
     stage = serving()
     stage.want("n1", "n2", "n3")
     stage.run(100)
@@ -87,14 +87,14 @@ def test_a_learner_is_deleted_when_it_is_not_wanted_any_more() -> None:
     assert "n4" in stage.holders, "the node asks for one again"
 
 
-def test_only_a_reconfig_entry_is_read_as_one() -> None:
+def test_other_payloads_do_not_decode_as_reconfig_entries() -> None:
     reconfig_entry = ReconfigEntry(1 << 32, ("n1", "n2", "n4"))
     assert decode_reconfig_entry(encode_reconfig_entry(reconfig_entry)) == reconfig_entry
     assert decode_reconfig_entry(b"\xff\x01") is None
     assert decode_reconfig_entry(b"") is None
 
 
-def test_an_only_node_goes_on_when_the_next_ones_are_gone() -> None:
+def test_a_single_node_keeps_serving_when_its_learners_are_gone() -> None:
     """Its worker is draining, and nothing else would wake it."""
     stage = serving(("n1", "n2", "n3"), ("n1",))
     assert draining(stage, "n1", "n2", "n3") == "n1"

@@ -1,4 +1,4 @@
-"""How much is requested and sent when a node comes back: everything once, in readable portions."""
+"""How much is requested and sent when a node comes back: everything once, in manageable chunks."""
 
 from __future__ import annotations
 

@@ -506,7 +506,7 @@ def test_without_any_worker_the_primary_stays() -> None:
 
 
 @pytest.mark.parametrize("has_reserve", [True, False])
-def test_a_full_disk_hands_the_group_over_with_what_was_executed(has_reserve: bool) -> None:
+def test_a_full_disk_hands_the_group_off_with_what_was_executed(has_reserve: bool) -> None:
     """Rule 10. The backups commit it, and also begin the next view if the old primary can write nothing."""
     stage = formed("n1", "n2", "n3")
     if not has_reserve:
@@ -529,7 +529,7 @@ def test_a_full_disk_hands_the_group_over_with_what_was_executed(has_reserve: bo
 
 
 def test_a_full_disk_passes_a_view_on_that_needs_entries() -> None:
-    """Otherwise the group waits until the others lose patience with the node."""
+    """Otherwise the group waits until the others suspect the node."""
     stage = formed("n1", "n2", "n3")
     stage.sets["n2"].set_disk_full(True, stage.now)
     stage.submit("n1", "a")

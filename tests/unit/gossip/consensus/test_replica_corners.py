@@ -95,7 +95,7 @@ def test_nothing_is_acknowledged_during_an_install() -> None:
     assert stage.replica("n1").peers["n3"].match == 20
 
 
-def test_a_finished_write_counts_while_another_is_under_way() -> None:
+def test_a_finished_write_counts_while_another_is_in_progress() -> None:
     stage = formed()
     stage.hold_disk("n1")
     stage.submit("n1", "a")
@@ -140,7 +140,7 @@ def test_a_view_message_of_an_old_view_is_ignored() -> None:
     assert (replica.view, replica.status, replica.transfer) == (4, Status.VIEW_CHANGE, None)
 
 
-def test_a_node_ignores_a_view_that_it_began_before_a_restart() -> None:
+def test_a_node_ignores_a_view_that_it_started_before_a_restart() -> None:
     """n1 would be primary of view 3, and has not begun it."""
     stage = formed()
     stage.receive("n2", "n1", stage.sets["n2"].generation, (View(GROUP, 1, 3, 0, 0),))
@@ -191,7 +191,7 @@ def test_a_late_loop_also_counts_for_idle_replicas() -> None:
     assert before < replica.primary_seen_at == pytest.approx(min(due + 0.03, before + late))
 
 
-def test_due_names_the_only_ticks_that_are_needed() -> None:
+def test_only_ticks_at_due_are_needed() -> None:
     """Heartbeats of an idle node; what waits for the time alone; nothing on a single node."""
     timing = ReplicaTiming()
     stage = formed("n1", "n2", "n3")

@@ -164,7 +164,7 @@ def test_a_new_era_clears_the_problem() -> None:
     assert stage.begin_era("n1") == "" and not replica.problem
 
 
-def test_a_transfer_under_way_is_not_started_again() -> None:
+def test_a_transfer_in_progress_is_not_started_again() -> None:
     stage = recovering()
     replica = stage.replica("n3")
     assert replica.status is Status.RECOVERING

@@ -243,7 +243,7 @@ def test_getview_for_the_current_view_is_answered() -> None:
     assert any(line.startswith("n1 > n3: View ") for line in stage.lines)
 
 
-def test_a_new_era_begins_with_fresh_timeouts() -> None:
+def test_a_new_era_starts_with_fresh_timeouts() -> None:
     """And with an empty log it claims no log_view above 0."""
     stage = two_disks_lost()
     stage.replica("n1").stuck_views = 3
@@ -406,7 +406,7 @@ def test_a_ready_worker_is_known_to_the_primary_at_once() -> None:
     assert not stage.replica("n1").peers["n2"].ready
 
 
-def test_a_full_disk_keeps_looking_for_a_successor() -> None:
+def test_a_full_disk_keeps_seeking_a_successor() -> None:
     """Until one is ready the worker stays, for reads."""
     stage = formed("n1")
     stage.sets["n1"].set_disk_full(True, stage.now)
@@ -522,7 +522,7 @@ def test_a_coordinator_sends_no_recover() -> None:
     assert stage.replica("n1").nonce == nonce
 
 
-def test_status_knows_the_present_silence_of_idle_groups() -> None:
+def test_status_knows_the_current_silence_of_idle_groups() -> None:
     stage = formed("n1", "n2", "n3")
     stage.run(300)
     assert max(silences(stage, "n1")) <= 0.04

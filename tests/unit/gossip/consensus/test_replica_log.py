@@ -32,7 +32,7 @@ def test_views_and_entries_are_found() -> None:
     assert log.entry(13) == entry(13, 5)
 
 
-def test_after_ends_at_most_bytes_but_never_before_the_first() -> None:
+def test_after_respects_max_bytes_but_returns_at_least_one_entry() -> None:
     """Chunks are limited, but contain at least one entry."""
     log = log_of([0] * 6)
     assert [e.op for e in log.after(1, 5, 7)] == [2, 3]
@@ -57,13 +57,13 @@ def test_cutting_and_truncating_keep_runs() -> None:
 
 
 def test_an_extended_outline_is_that_of_the_longer_log() -> None:
-    """A transfer under way sends the outline that the log would have."""
+    """A transfer in progress sends the outline that the log would have."""
     log = log_of([1, 1, 4])
     added = [entry(3, 2), entry(4, 2), entry(5, 3)]
     assert extended(log.outline(1), 2, 1, added) == log_of([1, 1, 2, 2, 3]).outline(1)
 
 
-def test_logs_that_share_nothing_do_not_meet() -> None:
+def test_disjoint_logs_have_no_common_prefix() -> None:
     """Then the whole log is sent, from the base."""
     mine = log_of([3, 3], base=10, base_view=2)
     assert common_prefix_end(mine, log_of([1, 1]).outline(0)) is None
@@ -81,7 +81,7 @@ def test_the_commit_anchors_an_outline_with_many_views() -> None:
 HISTORY = st.lists(st.integers(1, 3), min_size=0, max_size=12)
 
 
-def test_a_log_that_went_on_in_a_view_meets_the_one_that_left_it() -> None:
+def test_logs_diverge_where_one_of_them_left_the_view() -> None:
     """The other left view 1 after op 2 and wrote op 3 in view 2; here view 1 goes on to op 5."""
     mine, other = log_of([1, 1, 1, 1, 1]), log_of([1, 1, 2, 3])
     assert common_prefix_end(mine, other.outline(0)) == 2
@@ -90,7 +90,7 @@ def test_a_log_that_went_on_in_a_view_meets_the_one_that_left_it() -> None:
 
 
 @given(HISTORY, HISTORY, HISTORY, st.integers(0, 3), st.integers(0, 12), st.integers(0, 12))
-def test_the_meeting_point_is_the_last_common_entry(
+def test_the_common_prefix_ends_at_the_last_shared_entry(
     common: list[int], mine: list[int], theirs: list[int], more: int, my_base: int, their_base: int
 ) -> None:
     """Compared with a brute-force search."""

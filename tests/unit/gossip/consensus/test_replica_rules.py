@@ -182,7 +182,7 @@ def forming() -> Stage:
     return stage
 
 
-def test_a_bootstrap_record_with_another_placement_does_not_count() -> None:
+def test_a_bootstrap_record_with_a_different_placement_does_not_count() -> None:
     """The group is not opened, and the operator is told."""
     stage = forming()
     replica = stage.replica("n1")
@@ -394,7 +394,7 @@ def test_a_new_primary_that_fetches_logs_is_forming_its_view() -> None:
     assert stage.replica("n2").forming_seen
 
 
-def test_a_view_that_has_begun_resets_the_timeout() -> None:
+def test_a_view_that_has_started_resets_the_timeout() -> None:
     """For its primary and its backups."""
     stage = formed()
     stage.crash("n1")

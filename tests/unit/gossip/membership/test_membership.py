@@ -190,7 +190,7 @@ def test_a_higher_incarnation_of_an_earlier_process_is_raised_once_it_is_silent(
     assert story.beat("n2", replace(earlier, incarnation=INCARNATION_LIMIT - 1, state="dead")) == []
 
 
-def test_the_incarnation_of_a_living_process_is_not_raised(story: Story) -> None:
+def test_the_incarnation_of_a_live_process_is_not_raised(story: Story) -> None:
     for number in range(30):
         assert story.beat("n2", replace(sighting("n1", 9, 3 + number), process="other")) == []
         assert story.machine.duplicates.has_name(story.now) == (number >= 6)

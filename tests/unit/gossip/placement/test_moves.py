@@ -43,7 +43,7 @@ def settle(groups: list[ReplicaNodes], nodes: tuple[str, ...], away: frozenset[s
 
 
 @pytest.mark.parametrize("seed", range(200))
-def test_any_changes_of_the_nodes(seed: int) -> None:
+def test_rebalancing_converges_after_any_change_of_nodes(seed: int) -> None:
     random = Random(seed)
     nodes = tuple(random.sample(NAMES, random.choice((1, 3, 4, 5))))
     groups = list(compute("demo", ID, nodes, random.choice((1, 2, 4, 7, 16))).groups)

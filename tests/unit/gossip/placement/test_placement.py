@@ -78,7 +78,7 @@ def position(group: int, view: int, *nodes: str, era: int = 1, status: str = "no
     return GroupPosition(group, era, view, status, 0, 0, 0, 0, True, "", list(nodes))
 
 
-def test_it_survives_travelling() -> None:
+def test_a_placement_survives_encoding() -> None:
     placement = compute("demo", ID, NAMES, 4).with_reports([position(1, 7 << 32, "n5")])
     assert placement.groups[1] == ("n5",)
     sent = placement.rows(), placement.since, placement.digest, placement.even
@@ -98,12 +98,12 @@ def test_the_newest_report_says_where_a_group_is() -> None:
 
 
 @pytest.mark.parametrize("status", ["blank", "forming", "following"])
-def test_a_replica_outside_does_not_know_where_its_group_is(status: str) -> None:
+def test_a_learners_report_does_not_change_the_placement(status: str) -> None:
     placement = compute("demo", ID, NAMES, 2)
     assert placement.with_reports([position(0, 1 << 32, "n1", "n2", "n4", status=status)]) is placement
 
 
-def test_a_lost_log_was_that_of_a_later_config() -> None:
+def test_a_replica_that_lost_its_log_still_reports_a_later_config() -> None:
     """Its replica knows the nodes of that, but maybe not those of a later era."""
     first = from_rows("demo", ID, [["n1"]])
     lost = position(0, first_view(1), "n2", status="recovering")
@@ -114,12 +114,12 @@ def test_a_lost_log_was_that_of_a_later_config() -> None:
 @pytest.mark.parametrize(
     "rows", [[], [[]], [["n1", "n2"]], [["n1", "n1", "n2"]], [["n1", "n2", "n3", "n4"]], [["n1"], []]]
 )
-def test_rows_that_can_be_no_placement(rows: list[list[str]]) -> None:
+def test_invalid_rows_are_refused(rows: list[list[str]]) -> None:
     with pytest.raises(ValueError, match=r"placement|placed"):
         from_rows("demo", ID, rows)
 
 
-def test_a_file_that_was_changed_after_the_first_start() -> None:
+def test_a_cluster_toml_that_conflicts_with_the_placement_is_detected() -> None:
     placement = compute("demo", ID, NAMES, 4)
     assert misfit(placement, "demo", NAMES, 4) == ""
     assert misfit(placement, "demo", (*NAMES, "n4"), 4) == ""
@@ -140,5 +140,5 @@ def test_a_file_that_was_changed_after_the_first_start() -> None:
         ({"n2": "b", "n3": "c"}, Verdict(False, ("n2", "n3"))),
     ],
 )
-def test_who_serves_when_nodes_hold_different_ones(others: dict[str, str], expected: Verdict) -> None:
+def test_the_majority_serves_when_placements_differ(others: dict[str, str], expected: Verdict) -> None:
     assert compare_digests("a", others) == expected

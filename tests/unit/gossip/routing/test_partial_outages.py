@@ -11,7 +11,7 @@ from gossip.routing.partial_outages import misplaced
 
 
 def cluster(nodes: int, *cuts: Cut) -> ClusterState:
-    """A cluster of living nodes."""
+    """A cluster of live nodes."""
     names = [f"n{number}" for number in range(1, nodes + 1)]
     return ClusterState(
         name="demo",

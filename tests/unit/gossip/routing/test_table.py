@@ -64,7 +64,7 @@ def second(*records: NodeRecord, states: dict[str, str] | None = None) -> RouteE
 
 
 def at(view: int, *records: NodeRecord, states: dict[str, str] | None = None) -> RouteEntry:
-    """The same with all replicas in a view."""
+    """A cluster with all replicas in a view."""
     given = {name: record(name) for name in NAMES} | {row.node: row for row in records}
     moved = [replace(row, positions=[position(view)]) for row in given.values()]
     return second(*moved, states=states)
@@ -202,7 +202,7 @@ def test_a_primary_that_serves_nothing_says_why() -> None:
     assert entry.state == "starting" and "node n2 serves nothing: its placement differs" in entry.reason
 
 
-def test_two_that_serve_nothing_are_a_majority() -> None:
+def test_two_nodes_that_serve_nothing_leave_no_quorum() -> None:
     rows = [record(name, refusal=f"{name} is odd") for name in ("n1", "n3")]
     entry = second(record("n2", worker(1, 44)), *rows)
     assert entry.state == "unavailable"

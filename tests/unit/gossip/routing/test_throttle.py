@@ -54,7 +54,7 @@ def test_a_delayed_run_can_be_cancelled(throttle: Throttle) -> None:
     assert throttle.due == inf
 
 
-def test_a_slow_task_leaves_time_for_everything_else(throttle: Throttle) -> None:
+def test_a_slow_task_leaves_time_foreverything_else(throttle: Throttle) -> None:
     throttle.took(0.1)
     assert not throttle.may_run(1.2) and throttle.due == pytest.approx(1.0 + COST_FACTOR * 0.1)
     throttle.check_invariants()

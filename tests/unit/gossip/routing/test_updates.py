@@ -84,7 +84,7 @@ def test_one_node_publishes_the_changes_of_a_group() -> None:
     )
 
 
-def test_the_first_living_node_publishes_for_groups_without_a_primary() -> None:
+def test_the_first_live_node_publishes_for_groups_without_a_primary() -> None:
     routes = [replace(entry, node="") for entry in ENTRIES]
     states = {"n1": "dead", "n2": "alive", "n3": "alive"}
     assert published_by("n2", routes, states) == routes and published_by("n3", routes, states) == []

@@ -135,7 +135,7 @@ def test_a_cut_before_the_end_is_damage() -> None:
 
 @settings(max_examples=300)
 @given(st.integers(SEGMENT_HEADER_BYTES, len(segment(FULL)) - 1), st.integers(0, 7))
-def test_a_flipped_bit_is_never_taken_for_absence(at: int, bit: int) -> None:
+def test_a_flipped_bit_is_never_mistaken_for_absence(at: int, bit: int) -> None:
     """Each group is as it was, or LOST; it never has fewer entries and is trusted."""
     data = bytearray(segment(FULL))
     data[at] ^= 1 << bit
@@ -207,7 +207,7 @@ def test_lost_and_blank_drop_the_log() -> None:
         )  # fmt: skip
 
 
-def test_an_era_begins_with_a_log_or_after_the_archive() -> None:
+def test_an_era_starts_with_a_log_or_after_the_archive() -> None:
     """It is one record: if that is torn, the old era is complete."""
     kept = replay([*FULL, Formed(G, 2, 5, PLACEMENT, True, "n1")]).groups[G]
     assert (kept.era, kept.view, kept.log_view, kept.phase) == (2, 5, 3, Phase.FORMING)
@@ -280,7 +280,7 @@ def test_a_missing_first_segment_that_was_needed_is_damage() -> None:
     assert restored.node.groups[G].phase is Phase.LOST
 
 
-def test_survivors_contain_everything_undamaged() -> None:
+def test_surviving_records_contain_everything_undamaged() -> None:
     """The healthy group with its entries, the other one LOST."""
     data = segment(FULL)
     at = data.index(b"payload 2") if b"payload 2" in data else 0

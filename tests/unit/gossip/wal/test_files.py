@@ -16,7 +16,7 @@ from gossip.wal.files import stored_heads
 from tests.support.wal import START, G, append, reopened
 
 
-def test_what_is_written_is_there_after_a_kill(tmp_path: Path) -> None:
+def test_written_records_survive_a_kill(tmp_path: Path) -> None:
     """In `process` mode, until the machine reboots."""
     opened = reopened(tmp_path)
     opened.files.append((*START, append(1)), sync=False)
@@ -31,7 +31,7 @@ def test_what_is_written_is_there_after_a_kill(tmp_path: Path) -> None:
     third.files.close(clean=False)
 
 
-def test_a_torn_record_is_cut_off_and_writing_goes_on(tmp_path: Path) -> None:
+def test_a_torn_record_is_cut_off_and_writing_continues(tmp_path: Path) -> None:
     """It was never reported as written."""
     opened = reopened(tmp_path)
     opened.files.append((*START, append(1), append(2)), sync=False)
@@ -95,7 +95,7 @@ def test_a_damaged_log_is_kept_and_not_read_again(tmp_path: Path) -> None:
     third.files.close(clean=False)
 
 
-def test_segments_are_begun_and_deleted(tmp_path: Path) -> None:
+def test_segments_are_started_and_deleted(tmp_path: Path) -> None:
     """A new one when the last is large; old ones are deleted once their entries are truncated."""
     with patch.object(wal_files, "SEGMENT_BYTES", 4_096):
         opened = reopened(tmp_path)

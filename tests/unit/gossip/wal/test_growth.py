@@ -47,7 +47,7 @@ def test_a_group_that_writes_rarely_does_not_keep_all_segments(
     assert [e.op for e in node.groups[GroupId(1)].dense_entries() or []] == [496, 497, 498, 499, 500]
 
 
-def test_old_entries_are_copied_in_portions(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_old_entries_are_copied_in_batches(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """So no write is long, and the log is complete between any two."""
     monkeypatch.setattr(wal_files, "SEGMENT_BYTES", 40_000)
     monkeypatch.setattr(wal_files, "COPY_BYTES", 3_000)
@@ -92,7 +92,7 @@ def test_a_log_of_format_2_is_continued(tmp_path: Path) -> None:
         assert len(segments(tmp_path)) == 2, "the first keeps its format, so nothing is added to it"
 
 
-def test_a_higher_level_begins_a_segment_in_its_format(
+def test_a_higher_level_starts_a_segment_in_its_format(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(wal_files, "LOG_FORMATS", {1: 2, 2: 3})
@@ -223,7 +223,7 @@ def test_a_disk_that_fills_up_refuses_entries_and_does_not_end_the_process(
 
 
 def test_a_log_with_configs_keeps_its_format(tmp_path: Path) -> None:
-    """Also if the node has forgotten the level that the cluster uses."""
+    """Also if the node has forgotten the active feature level."""
     reconfig_entry = encode_reconfig_entry(ReconfigEntry(1 << 32, ("n1", "n2", "n4")))
     last = Entry(2, 0, entry_crc(2, reconfig_entry), reconfig_entry)
     files = WalFiles.open(tmp_path, BOOT, Level.FIRST).files
@@ -243,5 +243,5 @@ def test_a_log_with_configs_keeps_its_format(tmp_path: Path) -> None:
 
 
 def formats(folder: Path) -> list[int]:
-    """That of each segment."""
+    """The format of each segment."""
     return [path.read_bytes()[7] for path in sorted(folder.glob("*.wal"))]

@@ -23,7 +23,7 @@ from gossip.wal.writer import IDLE_SYNC_S, SLOW_DISK_COOLDOWN_S, SLOW_WRITE_S, W
 from tests.support.wal import START, G, append, reopened
 
 
-def test_the_thread_writes_what_gathered_at_once(tmp_path: Path) -> None:
+def test_the_thread_batches_queued_writes(tmp_path: Path) -> None:
     """Group commit: one fdatasync for everything that waited for the one before."""
     files = reopened(tmp_path, power=True).files
     begun, go_on, done = threading.Event(), threading.Event(), threading.Event()
@@ -226,7 +226,7 @@ def test_after_a_slow_write_the_thread_writes_until_the_disk_is_fast(
         else:
             assert thread.write(entry(1))
         clock.now += 0.9 * SLOW_DISK_COOLDOWN_S
-        hand_over(thread, reports, entry(2))  # slow again, so the time begins anew
+        hand_over(thread, reports, entry(2))  # slow again, so the cooldown starts over
     clock.now += 0.9 * SLOW_DISK_COOLDOWN_S
     hand_over(thread, reports, entry(3))
     clock.now += 0.2 * SLOW_DISK_COOLDOWN_S

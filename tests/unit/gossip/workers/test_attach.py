@@ -297,7 +297,7 @@ def test_on_a_busy_machine_updates_leave_time_for_other_work(
     assert 5 < len(settled) < (mesh.now - begun) / host.clock_step_s / 2
 
 
-def test_a_view_that_has_not_begun_changes_no_route(mesh: Mesh) -> None:
+def test_a_view_that_has_not_started_changes_no_route(mesh: Mesh) -> None:
     mesh.cuts = {(name, other) for name in mesh.names for other in mesh.names}
     mesh.hosts["n3"].log.host.replicas[GroupId(1)].leave_for(4)
     mesh.run(0.15)

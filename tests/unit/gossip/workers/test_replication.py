@@ -219,7 +219,7 @@ def test_a_waiting_process_gets_the_group_if_no_other_node_can(mesh: Mesh) -> No
     assert first.grant and first.applied == 2 and mesh.suspects("n2", 1) == [[1, 2, 3]]
 
 
-# --- gossip starts anew under living workers --------------------------------------------------------------
+# --- gossip restarts under live workers --------------------------------------------------------------
 
 
 def test_workers_attach_to_the_next_gossip_process(mesh: Mesh) -> None:

@@ -48,7 +48,7 @@ def story() -> Story:
     return story
 
 
-def test_no_group_is_handed_over_to_a_worker_that_hangs(story: Story) -> None:
+def test_no_group_is_handed_off_to_a_worker_that_hangs(story: Story) -> None:
     assert story.check(SILENT_S) == [] and story.is_ready
     assert story.check(CHECK_INTERVAL_S) == [(1, story.worker.pid)] and not story.is_ready
     assert story.check(2 * SILENT_S) == [], "it is detached already"

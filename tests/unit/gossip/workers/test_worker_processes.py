@@ -74,7 +74,7 @@ def test_a_repeated_message_is_recognised_unless_it_is_a_question(node: Node) ->
 
 
 @pytest.mark.parametrize("change", [{"endpoint": "ipc://other"}, {"attempt": 1}])
-def test_a_process_that_starts_over_is_attached_anew(node: Node, change: dict[str, Any]) -> None:
+def test_a_process_that_starts_over_is_attached_again(node: Node, change: dict[str, Any]) -> None:
     worker, _ = node.attach(0, 100, attempt=2)
     worker.attempt = 2
     node.attach(0, 100, **{"attempt": 2} | change)
