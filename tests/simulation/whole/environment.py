@@ -32,6 +32,7 @@ from partition.callbacks import deadline
 from partition.callbacks.loader import load_plugins
 from partition.callbacks.manifest import read_manifest
 from partition.callbacks.plugin_table import PluginTable
+from partition.serving.intake import Intake
 from partition.versions import version_manager
 from partition.versions.loading import LoadedPlugins, PluginLoader, time_limits_of
 from partition.versions.plugin_set import PluginSet
@@ -190,7 +191,7 @@ def surroundings(world: WholeWorld) -> Iterator[None]:
     def fresh_random() -> random.Random:
         return random.Random(rng.getrandbits(64))
 
-    clocks = {time.time: wall, time.monotonic: monotonic}
+    clocks = {time.time: wall, time.monotonic: monotonic, time.perf_counter: monotonic}
     patches: list[tuple[Any, str, Any]] = [
         (time, "time", wall),
         (time, "monotonic", monotonic),
@@ -198,6 +199,7 @@ def surroundings(world: WholeWorld) -> Iterator[None]:
         (running, "boot_clock_ns", lambda: int(boot_clock() * 1e9)),
         (driver.Flush.__init__, "__defaults__", clocked(driver.Flush, clocks)),
         (SteadyClock.__init__, "__defaults__", clocked(SteadyClock, clocks)),
+        (Intake.__init__, "__defaults__", clocked(Intake, clocks)),
         (secrets, "randbits", bits),
         (secrets, "token_hex", lambda size: rng.getrandbits(8 * size).to_bytes(size, "big").hex()),
         (os, "urandom", lambda size: rng.getrandbits(8 * size).to_bytes(size, "big")),
