@@ -11,7 +11,8 @@ operator's role and the annotations of the arguments. Both write the audit log.
 
 Keyword-only parameters are not arguments of the operator: the console cannot set them, and they are never
 logged. Use them for callbacks, secrets and bulky values. A long operation takes the keyword-only parameter
-`progress`, and the console then runs it as a background job.
+`progress`, and the console then runs it as a background job. An operation that asks before it acts takes a
+callback `approve(plan)`, which raises `Declined` to cancel it.
 """
 
 from __future__ import annotations
@@ -49,6 +50,10 @@ class Effect(Enum):
     CHANGES = auto()
     DISRUPTS = auto()
     """A change that affects players or is hard to revert. The console asks for confirmation."""
+
+
+class Declined(Exception):
+    """The operator has declined to confirm a change, so there is nothing to record in the audit log."""
 
 
 class Progress(Protocol):
@@ -125,13 +130,16 @@ def audited(admin: Admin, name: str, role: str, arguments: Mapping[str, object])
 
     That covers all changes, and the reads that need a higher role, such as the export of a user's data.
     """
-    error = ""
+    is_recorded, error = role != VIEWER, ""
     try:
         yield
+    except Declined:
+        is_recorded = False
+        raise
     except BaseException as failure:
         error = str(failure) or "interrupted"
         raise
     finally:
-        if role != VIEWER:
+        if is_recorded:
             with suppress(OSError):  # a full disk must not hide the outcome of a change that was made
                 admin.audit(name, arguments, error)

@@ -80,7 +80,7 @@ SECTIONS: Final = {
             "Load a backup into an empty database; starts nothing.",
         ),
         "recover": (
-            "connserver.cli.repair.recover",
+            "connserver.cli.recover",
             "Recover groups whose logs were lost on a majority of replicas.",
         ),
         "reset": (
@@ -112,7 +112,6 @@ CHANGING: Final[dict[str, tuple[str, ...]]] = {
     "secret": ("set", "remove"),
     "node": ("add", "remove", "replace"),
     "group": ("split",),
-    "recover": (),
     "drill": (),
     "gateway": ("add", "remove"),
 }

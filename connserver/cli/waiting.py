@@ -6,7 +6,12 @@ import sys
 
 import click
 
+from connserver.admin.operations import Declined
 from connserver.errors import ClusterError
+
+
+class _Aborted(Declined, click.Abort):
+    """Ends the command quietly, without an entry in the audit log."""
 
 
 def at_terminal() -> bool:
@@ -20,4 +25,7 @@ def confirm(question: str, *, yes: bool) -> None:
         return
     if not at_terminal():
         raise ClusterError(f"{question} Confirm with --yes")
-    click.confirm(question, abort=True, err=True)
+    try:
+        click.confirm(question, abort=True, err=True)
+    except click.Abort:
+        raise _Aborted from None

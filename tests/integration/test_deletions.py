@@ -21,7 +21,7 @@ from connserver.cli.check import examine
 from connserver.cli.host import deletions, service, up
 from connserver.cli.plugins import change
 from connserver.cli.plugins import commands as plugin_commands
-from connserver.cli.repair.recover import _emptied_archive
+from connserver.cli.recover import describe_deletion
 from connserver.cluster.messages import Image
 from connserver.config import ClusterConfig, Locations, Overrides, load_cluster
 from connserver.config.in_force import InForce, NodeSettings, store_settings
@@ -154,7 +154,7 @@ def test_a_node_that_has_not_restarted_with_the_active_settings_keeps_the_histor
 
 
 def test_recover_counts_what_the_logs_replace(host: Host) -> None:
-    assert "of group 0: 1 object and 25 rows of change history" in _emptied_archive(host.last_run, [0])
+    assert "of group 0: 1 object and 25 rows of change history" in describe_deletion(host.last_run, [0])
 
 
 def test_apply_says_how_much_history_it_deletes_before_it_asks(postgres: str) -> None:

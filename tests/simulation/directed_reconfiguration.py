@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from itertools import product
 
-from connserver.cli.repair.recovery import ASKS_FOR_RECOVER, Archive, choose
+from connserver.admin.recovery.sources import ASKS_FOR_RECOVER, Archive, choose_source
 from connserver.cluster.messages import PRIMARY, Role
 from gossip.consensus.protocol import UNASKED, VIEWS_PER_CONFIG, RecoverResponse, Status
 from gossip.consensus.replica_state import ReplicaTiming
@@ -614,7 +614,7 @@ def a_stranded_learner_asks_for_recover() -> None:
     stage.run(6_000)
     assert ASKS_FOR_RECOVER in stage.problem("n5"), "the operator does not learn that the group has stopped"
     status = stage.sets["n5"].status(GROUP)
-    chosen = choose(GROUP, ("n5",), [holding("n5", status)], Archive(1, 0, 1))
+    chosen = choose_source(GROUP, ("n5",), [holding("n5", status)], Archive(1, 0, 1))
     assert (chosen.node, chosen.archive) == ("n5", False)
     assert stage.begin_era("n5", None, chosen.above) == ""
     stage.run(300)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from connserver.cli.repair.recovery import Archive
+from connserver.admin.recovery.sources import Archive
 from connserver.protocol.ids import GroupId
 from gossip.consensus.replica_host import ReplicaHost
 from tests.simulation.machines import Node

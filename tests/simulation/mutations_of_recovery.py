@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from connserver.cli.repair.recovery import Holding
+from connserver.admin.recovery.sources import LogState
 from connserver.cluster.messages import Rebase
 from connserver.protocol.records import replace
 from gossip.consensus import recovery, replica_host
@@ -200,7 +200,7 @@ def _() -> list[Patch]:
 
 @mutation("archive_always_fits", "a log is kept although the archive has what it does not hold")
 def _() -> list[Patch]:
-    return [(Holding, "fits", lambda self, archive: True)]
+    return [(LogState, "fits", lambda self, archive: True)]
 
 
 @mutation("old_era_archives", "the archive takes rows of an older era")

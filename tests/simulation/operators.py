@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from connserver.cli.repair.recovery import ASKS_FOR_RECOVER, Archive, Holding, choose
+from connserver.admin.recovery.sources import ASKS_FOR_RECOVER, Archive, LogState, choose_source
 from connserver.errors import ClusterError
 from connserver.protocol.ids import GroupId
 from gossip.consensus.replica import ReplicaStatus
@@ -64,17 +64,17 @@ class Operator:
         holdings = [holding(name, status) for name, status in members.items()]
         archive = Archive(row.era, row.view, row.archived_op)
         try:
-            chosen = choose(group, replicas, holdings, archive)
+            chosen = choose_source(group, replicas, holdings, archive)
         except ClusterError as refusal:
             world.note(f"g{group} no recover: {refusal}")
             if "--archive" not in str(refusal):
                 return
-            chosen = choose(group, replicas, holdings, archive, from_archive=True)
+            chosen = choose_source(group, replicas, holdings, archive, from_archive=True)
         world.begin_era(world.nodes[chosen.node], group, chosen.archive, chosen.above)
 
 
-def holding(name: str, status: ReplicaStatus) -> Holding:
-    return Holding(
+def holding(name: str, status: ReplicaStatus) -> LogState:
+    return LogState(
         name,
         status.status.value,
         status.era,

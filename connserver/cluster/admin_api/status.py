@@ -118,7 +118,7 @@ class GroupStatus(GroupSummary, kw_only=True):
     """Why the group is not served, or ""."""
     move: str = ""
     """What its move to other nodes is waiting for; "" if it is not moving."""
-    since: tuple[int, int] = (1, 0)
+    since: tuple[int, int] | None = None
     """The era and number of the replica configuration that placed it on `replicas`."""
 
 

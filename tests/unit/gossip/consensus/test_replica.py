@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from connserver.cli.repair.recovery import Archive
+from connserver.admin.recovery.sources import Archive
 from connserver.cluster.messages import (
     BACKUP,
     DRAINING,

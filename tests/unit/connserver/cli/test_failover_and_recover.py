@@ -11,8 +11,8 @@ import pytest
 from click.testing import CliRunner, Result
 
 from connserver.admin import failover, polling
+from connserver.admin.recovery import recover, survey
 from connserver.cli import group, waiting
-from connserver.cli.repair import recover
 from connserver.cluster.admin_api.base import to_document
 from connserver.errors import ClusterError
 from tests.support.admin import FakeAdmin
@@ -24,18 +24,25 @@ class FakeCluster(FakeAdmin):
 
     def __init__(self) -> None:
         super().__init__()
-        self.asked: list[tuple[str, dict[str, Any]]] = []
+        self.received: list[tuple[str, dict[str, Any]]] = []
         self.routes = [to_document(route(number)) for number in range(3)]
-        self.holdings = {name: holding(name) for name in NODES}
+        self.logs = {name: replica_log(name) for name in NODES}
         self.states = dict.fromkeys(NODES, "alive")
         self.archive: dict[str, Any] = {
-            "state": "known", "is_foreign": False, "living": "", "era": 1, "view": 3, "op": 80
+            "state": "known", "is_foreign": False, "living": "", "era": 1, "view": 3, "op": 80,
+            "owner": {"cluster_id": "", "last_write": "", "addresses": []},
         }  # fmt: skip
-        self.world: dict[str, Any] = {"state": "known", "cut": [], "complete_at": "", "behind_s": 0.0}
+        self.world: dict[str, Any] = {
+            "state": "known",
+            "cut": [],
+            "complete_at": "",
+            "behind_s": 0.0,
+            "groups": 3,
+        }
         self.on: dict[str, Callable[..., Any]] = {}
 
     def answer(self, command: str, arguments: dict[str, Any]) -> object:
-        self.asked.append((command, arguments))
+        self.received.append((command, arguments))
         if command == "failover":
             self.on[command](**arguments)
             return {"group": arguments["group"], "from": "n1", "view": 0}
@@ -44,50 +51,56 @@ class FakeCluster(FakeAdmin):
         if command == "routes":
             return {"routes": self.routes, "version": 1}
         if command == "status":
-            groups = [group_status(row["group"], state=row["state"]) for row in self.routes]
+            groups = [group_status(row["group"], state=row["state"], since=(1, 0)) for row in self.routes]
             return cluster_status(nodes=[node_status(*node) for node in self.states.items()], groups=groups)
         if command == "recover.world":
             return self.world
         assert command == "recover.look", command
-        return {**self.holdings[arguments["node"]], "archive": self.archive}
+        return {**self.logs[arguments["node"]], "archive": self.archive}
 
-    def told(self, command: str) -> list[dict[str, Any]]:
-        return [arguments for name, arguments in self.asked if name == command]
+    def requests(self, command: str) -> list[dict[str, Any]]:
+        return [arguments for name, arguments in self.received if name == command]
 
     def move(self, number: int, node: str) -> None:
         self.routes[number] |= {"node": node, "view": self.routes[number]["view"] + 1, "state": "ready"}
 
 
-def holding(node: str, status: str = "normal") -> dict[str, Any]:
-    able = status in ("normal", "view_change")
-    numbers = {"era": 1, "view": 4, "log_view": 3 if able else -1, "head": 100 * able, "commit": 95 * able}
-    return {"node": node, "status": status, **numbers, "base": 10 * able, "problem": ""}
+def replica_log(node: str, status: str = "normal") -> dict[str, Any]:
+    has_log = status in ("normal", "view_change")
+    numbers = {
+        "era": 1,
+        "view": 4,
+        "log_view": 3 if has_log else -1,
+        "head": 100 * has_log,
+        "commit": 95 * has_log,
+    }
+    return {"node": node, "status": status, **numbers, "base": 10 * has_log, "problem": ""}
 
 
 @pytest.fixture
 def cluster(monkeypatch: pytest.MonkeyPatch) -> FakeCluster:
-    made = FakeCluster()
-    for module in ("failover", "repair.recover"):
-        monkeypatch.setattr(f"connserver.cli.{module}.admin", lambda context: made)
+    fake = FakeCluster()
+    for module in ("failover", "recover"):
+        monkeypatch.setattr(f"connserver.cli.{module}.admin", lambda context: fake)
     monkeypatch.setattr(failover, "HANDOFF_TIMEOUT_S", 0.1)
-    monkeypatch.setattr(recover, "ARCHIVE_S", 0.1)
-    monkeypatch.setattr(recover, "ENDED_S", 0.1)
-    monkeypatch.setattr(recover, "SERVED_S", 0.1)
+    monkeypatch.setattr(survey, "ARCHIVE_TIMEOUT_S", 0.1)
+    monkeypatch.setattr(survey, "OWNER_EXIT_TIMEOUT_S", 0.1)
+    monkeypatch.setattr(recover, "SERVING_TIMEOUT_S", 0.1)
     monkeypatch.setattr(polling, "POLL_INTERVAL_S", 0.001)
-    return made
+    return fake
 
 
-def run(*arguments: str, given: str | None = None) -> Result:
-    return CliRunner().invoke(group, list(arguments), input=given)
+def run(*arguments: str, typed: str | None = None) -> Result:
+    return CliRunner().invoke(group, list(arguments), input=typed)
 
 
 class TestFailover:
     def test_it_waits_for_the_new_primary_and_names_it(self, cluster: FakeCluster) -> None:
         cluster.on["failover"] = lambda group: cluster.move(group, "n3")
-        done = run("failover", "2")
-        assert done.exit_code == 0, done.output
-        assert done.output.startswith("group 2: n1 → n3 in ") and done.output.endswith(" ms (view 1)\n")
-        assert cluster.told("failover") == [{"group": 2}]
+        result = run("failover", "2")
+        assert result.exit_code == 0, result.output
+        assert result.output.startswith("group 2: n1 → n3 in ") and result.output.endswith(" ms (view 1)\n")
+        assert cluster.requests("failover") == [{"group": 2}]
 
     def test_to_a_node_as_json(self, cluster: FakeCluster) -> None:
         cluster.on["failover"] = lambda group, to: cluster.move(group, to)
@@ -117,7 +130,7 @@ class TestFailover:
         assert isinstance(error, ClusterError) and "group 0 is unavailable: n2 is dead" in str(error)
         error = run("failover", "7").exception
         assert isinstance(error, ClusterError) and "the groups are 0 to 2" in str(error)
-        assert not cluster.told("failover")
+        assert not cluster.requests("failover")
 
 
 class TestBalance:
@@ -125,9 +138,9 @@ class TestBalance:
         for number, replicas in enumerate((["n1", "n2", "n3"], ["n2", "n3", "n1"], ["n3", "n1", "n2"])):
             cluster.routes[number]["replicas"] = replicas
         cluster.on["failover"] = lambda group, to: cluster.move(group, to)
-        done = run("balance")
-        assert done.exit_code == 0, done.output
-        assert [line.split(" in ")[0] for line in done.output.splitlines()] == [
+        result = run("balance")
+        assert result.exit_code == 0, result.output
+        assert [line.split(" in ")[0] for line in result.output.splitlines()] == [
             "group 1: n1 → n2",
             "group 2: n1 → n3",
         ]
@@ -143,9 +156,9 @@ class TestBalance:
             cluster.move(group, to)
 
         cluster.on["failover"] = refuse
-        done = run("balance")
-        assert isinstance(done.exception, ClusterError) and "not in step" in str(done.exception)
-        assert done.output.count("n1 → n2") == 2
+        result = run("balance")
+        assert isinstance(result.exception, ClusterError) and "not in step" in str(result.exception)
+        assert result.output.count("n1 → n2") == 2
         assert json.loads(run("balance", "--json").output)["failed"] == ["n2 is not in step"]
 
     def test_a_group_that_is_not_served_is_an_error(self, cluster: FakeCluster) -> None:
@@ -164,9 +177,9 @@ class TestRecover:
     def lost(self, cluster: FakeCluster) -> FakeCluster:
         """Group 1 has lost two logs."""
         cluster.routes[1] |= {"state": "unavailable", "reason": "two disks were lost"}
-        cluster.holdings |= {name: holding(name, "recovering") for name in ("n1", "n2")}
+        cluster.logs |= {name: replica_log(name, "recovering") for name in ("n1", "n2")}
 
-        def begin(group: int, node: str, archive: bool, above: list[int], roster: object) -> dict[str, Any]:
+        def begin(group: int, node: str, above: list[int], **arguments: object) -> dict[str, Any]:
             cluster.move(group, node)
             return {"group": group, "node": node, "era": above[0] + 1}
 
@@ -174,19 +187,19 @@ class TestRecover:
         return cluster
 
     def test_all_means_the_groups_that_need_it(self, lost: FakeCluster) -> None:
-        done = run("recover", "--all", "--yes")
-        assert done.exit_code == 0, (done.output, done.exception)
-        assert "group 1 from the log of n3: everything up to op 100 is kept" in done.output
-        assert done.output.endswith("group 1 is in era 2, with its primary on n3\n")
-        assert lost.told("recover.begin") == [
-            {"group": 1, "node": "n3", "archive": False, "above": [1, 4], "roster": [1, 0, [*NODES]]}
+        result = run("recover", "--all", "--yes")
+        assert result.exit_code == 0, (result.output, result.exception)
+        assert "group 1 from the log of n3: everything up to op 100 is kept" in result.output
+        assert result.output.endswith("group 1 is in era 2, with its primary on n3\n")
+        assert lost.requests("recover.begin") == [
+            {"group": 1, "node": "n3", "above": (1, 4), "roster": (1, 0, [*NODES])}
         ]
 
     def test_an_isolated_node_recovers_nothing(self, lost: FakeCluster) -> None:
         lost.states |= dict.fromkeys(("n2", "n3"), "unreachable")
         error = run("recover", "--all", "--archive", "--yes").exception
         assert isinstance(error, ClusterError) and "this node is isolated" in str(error)
-        assert [command for command, _ in lost.asked] == ["status"]
+        assert [command for command, _ in lost.received] == ["status"]
 
     def test_as_json(self, lost: FakeCluster) -> None:
         (row,) = json.loads(run("recover", "1", "--yes", "--json").output)["groups"]
@@ -196,53 +209,88 @@ class TestRecover:
     def test_without_confirmation_nothing_is_done(self, lost: FakeCluster) -> None:
         error = run("recover", "1").exception
         assert isinstance(error, ClusterError) and "--yes" in str(error)
-        assert not lost.told("recover.begin")
+        assert not lost.requests("recover.begin")
 
     def test_a_person_at_a_terminal_is_asked(
         self, lost: FakeCluster, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         monkeypatch.setattr(waiting, "at_terminal", lambda: True)
-        assert run("recover", "1", given="n\n").exit_code == 1
-        assert not lost.told("recover.begin")
-        assert run("recover", "1", given="y\n").exit_code == 0
-        assert len(lost.told("recover.begin")) == 1
+        assert run("recover", "1", typed="n\n").exit_code == 1
+        assert not lost.requests("recover.begin") and not lost.audited
+        assert run("recover", "1", typed="y\n").exit_code == 0
+        assert len(lost.requests("recover.begin")) == 1
+        assert lost.audited == [("recover", {"groups": (1,)}, "")]
+
+    def test_an_error_of_one_group_does_not_stop_the_others(self, lost: FakeCluster) -> None:
+        """Group 0 cannot begin its era, and group 1 is not served afterwards."""
+
+        def begin(group: int, node: str, **arguments: object) -> dict[str, Any]:
+            if group == 0:
+                raise ClusterError("n3 does not answer")
+            return {"group": group, "node": node, "era": 2}
+
+        lost.on["recover.begin"] = begin
+        result = run("recover", "0", "1", "2", "--yes", "--json")
+        rows = json.loads(result.output)["groups"]
+        assert [(row["group"], row["primary"]) for row in rows] == [(1, ""), (2, "n1")]
+        first, second = str(result.exception).splitlines()
+        assert first == "group 0 has no new era: n3 does not answer" and "group 1 has begun" in second
+
+    def test_a_group_without_any_log_continues_on_the_target_of_its_move(self, lost: FakeCluster) -> None:
+        """Group 1 was on n1, which no longer has a replica. It was moving to n3; n2 is not involved."""
+        lost.routes[1]["replicas"] = ["n1"]
+
+        def look(group: int, node: str) -> dict[str, Any]:
+            if node != "n3":
+                raise ClusterError(f"{node} has no replica of group 1 yet")
+            return {
+                **replica_log(node, "recovering"),
+                "problem": "see `cs-cluster recover`",
+                "archive": lost.archive,
+            }
+
+        lost.on["recover.look"] = look
+        output = run("recover", "1", "--yes").output
+        assert "group 1 from the archive, loaded by n3: everything up to op 80 is kept" in output
 
     def test_a_healthy_group_is_refused_by_name_and_ignored_by_all(self, lost: FakeCluster) -> None:
-        lost.holdings = {name: holding(name) for name in NODES}
+        lost.logs = {name: replica_log(name) for name in NODES}
         error = run("recover", "0", "--yes").exception
         assert isinstance(error, ClusterError) and "nothing to recover" in str(error)
-        done = run("recover", "--all", "--yes")
-        assert done.exit_code == 0 and "group 1 is not changed" in done.output
-        assert "no group needs a new era" in done.output
+        result = run("recover", "--all", "--yes")
+        assert result.exit_code == 0 and "group 1 is not changed" in result.output
+        assert "no group needs a new era" in result.output
 
     def test_nodes_that_are_dead_or_do_not_answer_are_ignored(self, lost: FakeCluster) -> None:
         lost.states["n1"] = "dead"
         assert run("recover", "1", "--yes").exception is not None
-        assert "n1" not in {arguments["node"] for arguments in lost.told("recover.look")}
+        assert "n1" not in {arguments["node"] for arguments in lost.requests("recover.look")}
 
         def look(group: int, node: str) -> dict[str, Any]:
             if node == "n1":
                 raise ClusterError("the gossip process of n1 did not answer")
-            return {**lost.holdings[node], "archive": lost.archive}
+            return {**lost.logs[node], "archive": lost.archive}
 
         lost.states["n1"] = "alive"
         lost.on["recover.look"] = look
-        done = run("recover", "1", "--yes")
-        assert "n1 is ignored: the gossip process of n1 did not answer" in done.output
+        result = run("recover", "1", "--yes")
+        assert "n1 is ignored: the gossip process of n1 did not answer" in result.output
 
     def test_it_waits_for_the_archive_to_be_read(self, lost: FakeCluster) -> None:
-        lost.holdings = {name: holding(name, "recovering") for name in NODES}
+        lost.logs = {name: replica_log(name, "recovering") for name in NODES}
         answers = iter([{"state": "asked"}] * 3)
         lost.on["recover.look"] = lambda group, node: {
-            **lost.holdings[node],
+            **lost.logs[node],
             "archive": next(answers, lost.archive),
         }
-        done = run("recover", "1", "--yes")
-        assert "from the archive, loaded by n1: everything up to op 80 is kept" in done.output, done.exception
-        assert [row["archive"] for row in lost.told("recover.begin")] == [True]
+        result = run("recover", "1", "--yes")
+        assert "from the archive, loaded by n1: everything up to op 80 is kept" in result.output, (
+            result.exception
+        )
+        assert [row["archive"] for row in lost.requests("recover.begin")] == [True]
 
     def test_an_archive_that_cannot_be_read_is_an_error(self, lost: FakeCluster) -> None:
-        lost.holdings = {name: holding(name, "recovering") for name in NODES}
+        lost.logs = {name: replica_log(name, "recovering") for name in NODES}
         lost.archive = {"state": "asked"}
         error = run("recover", "1", "--yes").exception
         assert isinstance(error, ClusterError) and "could not read it within" in str(error)
@@ -260,11 +308,11 @@ class TestRecover:
         cluster.on["recover.take"] = lambda **arguments: next(answers)
         error = run("recover", "1", "--yes").exception
         assert isinstance(error, ClusterError) and "use --all" in str(error)
-        done = run("recover", "--all", "--yes")
-        assert done.exit_code == 0, (done.output, done.exception)
-        request = {"group": 0, "node": "n1", "owner": "b" * 16, "empty": [0, 1, 2], "back": False}
-        assert cluster.told("recover.take") == [request] * 2
-        assert "group 2 is in era 1, with its primary on n1" in done.output
+        result = run("recover", "--all", "--yes")
+        assert result.exit_code == 0, (result.output, result.exception)
+        request = {"group": 0, "node": "n1", "owner": "b" * 16, "empty": [0, 1, 2]}
+        assert cluster.requests("recover.take") == [request] * 2
+        assert "group 2 is in era 1, with its primary on n1" in result.output
         error = run("recover", "--all").exception
         assert f"belongs to cluster {'b' * 16}, which last wrote at 2026-12-20 21:00:00 UTC" in str(error)
 
@@ -301,7 +349,7 @@ class TestRecover:
         self, lost: FakeCluster, arguments: list[str], complete_at: str, back: bool, text: str
     ) -> None:
         """If calls between groups are half done in PostgreSQL."""
-        lost.holdings = {name: holding(name, "recovering") for name in NODES}
+        lost.logs = {name: replica_log(name, "recovering") for name in NODES}
         for row in lost.routes:
             row["state"] = "unavailable"
         cut = [(0, 1, 2, "cause"), (1, 2, 1, "effect")]
@@ -311,20 +359,20 @@ class TestRecover:
             "behind_s": 1.71,
         }
         lost.on["recover.take"] = lambda **arguments: {"state": "taken"}
-        lost.on["recover.begin"] = lambda **arguments: {"group": arguments["group"], "era": 2}
-        done = run("recover", *arguments, "--yes")
-        assert text in done.output, done.exception
-        assert [request["back"] for request in lost.told("recover.take")] == [True] * back
+        lost.on["recover.begin"] = lambda **arguments: {"group": arguments["group"], "node": "n1", "era": 2}
+        result = run("recover", *arguments, "--yes")
+        assert text in result.output, result.exception
+        assert [request["back"] for request in lost.requests("recover.take")] == [True] * back
 
     def test_nothing_goes_back_before_all_groups_are_known(self, lost: FakeCluster) -> None:
-        lost.holdings = {name: holding(name, "recovering") for name in NODES}
+        lost.logs = {name: replica_log(name, "recovering") for name in NODES}
         lost.world |= {"groups": len(lost.routes) + 1}
         error = run("recover", "--all", "--yes").exception
         assert isinstance(error, ClusterError) and "nothing was changed: PostgreSQL has" in str(error)
-        assert not lost.told("recover.take") and not lost.told("recover.begin")
+        assert not lost.requests("recover.take") and not lost.requests("recover.begin")
 
     def test_a_group_that_is_not_served_afterwards_is_an_error(self, lost: FakeCluster) -> None:
-        lost.on["recover.begin"] = lambda **arguments: {"era": 2}
+        lost.on["recover.begin"] = lambda **arguments: {"group": 1, "node": "n3", "era": 2}
         error = run("recover", "1", "--yes").exception
         assert isinstance(error, ClusterError)
         assert "has begun, but it is unavailable" in str(error) and "two disks were lost" in str(error)

@@ -1,0 +1,183 @@
+"""The operation that begins a new era for groups whose log is lost on a majority of their replicas."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from typing import Final, Literal
+
+from msgspec import field
+from msgspec.structs import replace
+
+from connserver.admin.client import Admin
+from connserver.admin.operations import Effect, operation
+from connserver.admin.polling import until
+from connserver.admin.recovery.rewind import RewindDecision, decide_rewind
+from connserver.admin.recovery.sources import RecoverySource
+from connserver.admin.recovery.survey import ARCHIVE_TIMEOUT_S, Survey, await_query
+from connserver.admin.roles import OPERATOR
+from connserver.admin.status import route_of
+from connserver.cluster.admin_api.base import AdminRecord
+from connserver.cluster.admin_api.recovery import (
+    ArchiveFailed,
+    ArchiveOwner,
+    ArchiveTaken,
+    BeginEra,
+    EraBegun,
+    TakeArchive,
+)
+from connserver.cluster.admin_api.status import GetStatus
+from connserver.errors import ClusterError
+
+TAKEOVER_TIMEOUT_S: Final = 660.0
+"""Includes deleting groups from the archive."""
+SERVING_TIMEOUT_S: Final = 30.0
+"""Time for a worker to load and serve a group."""
+
+
+@dataclass(frozen=True, slots=True)
+class RecoveryPlan:
+    """What a recovery will do. `owner` is the other cluster from which the archive is taken over, if any."""
+
+    sources: Sequence[RecoverySource]
+    owner: ArchiveOwner | None
+    rewind: RewindDecision
+
+    @property
+    def replaced_groups(self) -> list[int]:
+        """The groups that are deleted from the archive, and archived again from their logs."""
+        return [source.group for source in self.sources if source.replaces_archive]
+
+
+class RecoveredGroup(AdminRecord):
+    """A group in its new era. `primary` is "" if it is not served yet."""
+
+    group: int
+    node: str
+    source: Literal["archive", "log"] = field(name="from")
+    op: int
+    loss: str = field(name="missing")
+    era: int
+    primary: str
+
+
+class Recovered(AdminRecord):
+    """The groups whose new era has begun."""
+
+    groups: list[RecoveredGroup]
+
+
+class PartlyRecovered(ClusterError):
+    """Some groups have no new era, or are not served yet."""
+
+    def __init__(self, result: Recovered, failures: Sequence[str]) -> None:
+        super().__init__("\n".join(failures))
+        self.result = result
+
+
+@operation("recover", OPERATOR, Effect.DISRUPTS, in_console=False)
+def recover(
+    admin: Admin,
+    groups: Sequence[int] = (),
+    node: str | None = None,
+    from_archive: bool = False,
+    newest: bool = False,
+    *,
+    approve: Callable[[RecoveryPlan], None],
+    warn: Callable[[str], None],
+) -> Recovered:
+    """Recover `groups` or, without any, all groups that need it. Raises `PartlyRecovered`.
+
+    Nothing changes before `approve` has returned. An archive of another cluster is taken over first.
+    """
+    survey = Survey(admin, warn)
+    survey.refuse_isolated_node()
+    owner = survey.foreign_owner(groups[0] if groups else 0)
+    is_foreign = owner is not None
+    if is_foreign and groups:
+        raise ClusterError("the archive belongs to another cluster and is taken over as a whole: use --all")
+    sources = survey.choose_sources(groups, node=node, from_archive=from_archive, is_foreign=is_foreign)
+    if not sources:
+        return Recovered(groups=[])
+    plan = RecoveryPlan(sources, owner, decide_rewind(admin, sources, newest=newest, is_foreign=is_foreign))
+    approve(plan)
+    if is_foreign or plan.replaced_groups or plan.rewind.rewinds:
+        _take_archive(admin, plan)
+    return _begin_eras(admin, sources)
+
+
+def _take_archive(admin: Admin, plan: RecoveryPlan) -> None:
+    """Make the archive this cluster's, delete the groups that logs replace, and rewind the others."""
+    request = TakeArchive(
+        group=plan.sources[0].group,
+        node=plan.sources[0].node,
+        owner=None if plan.owner is None else plan.owner.cluster_id,
+        empty=plan.replaced_groups,
+        back=plan.rewind.rewinds,
+    )
+    reply: ArchiveTaken | ArchiveFailed | None = await_query(lambda: admin.call(request), TAKEOVER_TIMEOUT_S)
+    if not isinstance(reply, ArchiveTaken):
+        raise ClusterError(f"nothing was changed: {reply.error if reply else 'PostgreSQL is too slow'}")
+
+
+def _begin_eras(admin: Admin, sources: Sequence[RecoverySource]) -> Recovered:
+    """Begin all eras, then wait until the groups are served. One group's error does not stop the others."""
+    groups, failures = [], []
+    for source in sources:
+        try:
+            era = source.above[0] if source.keeps_era else _begin_era(admin, source).era
+        except ClusterError as error:
+            failures.append(f"group {source.group} has no new era: {error}")
+            continue
+        groups.append(
+            RecoveredGroup(
+                group=source.group,
+                node=source.node,
+                source="archive" if source.archive else "log",
+                op=source.op,
+                loss=source.loss,
+                era=era,
+                primary="",
+            )
+        )
+    for index, group in enumerate(groups):
+        try:
+            groups[index] = replace(group, primary=_wait_for_primary(admin, group.group))
+        except ClusterError as error:
+            failures.append(str(error))
+    if failures:
+        raise PartlyRecovered(Recovered(groups), failures)
+    return Recovered(groups)
+
+
+def _begin_era(admin: Admin, source: RecoverySource) -> EraBegun:
+    group = admin.call(GetStatus()).groups[source.group]
+    request = BeginEra(
+        group=source.group,
+        node=source.node,
+        archive=source.archive,
+        above=source.above,
+        # A node that has lost its disk may know only an earlier replica configuration.
+        roster=None if group.since is None else (*group.since, group.replicas),
+    )
+    reply: EraBegun | None = await_query(lambda: admin.call(request), ARCHIVE_TIMEOUT_S)
+    if reply is None:
+        raise ClusterError(
+            f"{source.node} could not read the archive of group {source.group} within "
+            f"{ARCHIVE_TIMEOUT_S:g} s; see the storage line of `cs-cluster status`, and try again"
+        )
+    return reply
+
+
+def _wait_for_primary(admin: Admin, group: int) -> str:
+    def primary() -> str | None:
+        route = route_of(admin, group)
+        return route.node if route.state == "ready" else None
+
+    if node := until(primary, SERVING_TIMEOUT_S):
+        return node
+    route = route_of(admin, group)
+    raise ClusterError(
+        f"the new era of group {group} has begun, but it is {route.state} after {SERVING_TIMEOUT_S:g} s: "
+        f"{route.reason}; see `cs-cluster status`"
+    )

@@ -1,0 +1,315 @@
+"""Chooses the source from which a group continues in a new era: a node's log, or the archive. No I/O.
+
+* Recovery is refused if the group can continue by itself, now or once a stopped node is started, because a
+  new era discards all other copies.
+* If an unreachable node may have the log, the archive is used only if the operator requests it.
+* The best log is the greatest by (era, log_view, head), not the longest: a longer log of an older view can
+  have entries that were never committed.
+* A complete log begins at op 0 and has entries, so it needs no archive. It is preferred to the archive of
+  another cluster, and to the cluster's own archive if the operator names its node. The group is then
+  archived again from the beginning.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from connserver.errors import ClusterError
+
+ACTIVE = ("normal", "view_change")
+"""States of a replica that has the group's log."""
+FORMING = ("blank", "forming")
+"""States of a replica of a new group, or of a new era that `recover` has begun."""
+ASKS_FOR_RECOVER = "`cs-cluster recover`"
+"""Part of the problem that a replica reports if it cannot continue by itself."""
+FOLLOWING = "following"
+"""The status of a learner, or of a replica that lacks the end of the log since a reconfiguration. It does not
+count towards a majority.
+"""
+FIRST_ERA = 1
+"""The era of a group that was never recovered."""
+
+
+@dataclass(frozen=True, slots=True)
+class LogState:
+    """The state of one node's replica of a group. `log_view` is negative if it has no log, and `problem` is
+    what it reports to the operator.
+    """
+
+    node: str
+    status: str
+    era: int
+    view: int
+    log_view: int
+    head: int
+    commit: int
+    base: int
+    problem: str = ""
+
+    @property
+    def has_log(self) -> bool:
+        """Whether it has a log of this era. This includes the node that began an era and waits for others,
+        but not a node that is still copying the log."""
+        return self.status in (*ACTIVE, *FORMING, FOLLOWING) and self.log_view >= 0
+
+    @property
+    def has_lost_log(self) -> bool:
+        """Whether it had a log and has lost it, as every replica without a log in an era after the first
+        has.
+        """
+        return not self.has_log and (self.status not in FORMING or self.era > FIRST_ERA)
+
+    @property
+    def is_complete(self) -> bool:
+        """Whether the group can continue from this log without an archive."""
+        return self.has_log and self.base == 0 and self.head > 0
+
+    @property
+    def rank(self) -> tuple[int, int, int]:
+        """The sort key of logs; the greatest is the best."""
+        return self.era, self.log_view, self.head
+
+    def fits(self, archive: Archive) -> bool:
+        """Whether everything in the archive is certainly part of this log.
+
+        Entries that a primary has committed are in every log of the same or a later view.
+        """
+        if archive.error or archive.era < self.era:
+            return True
+        if archive.era > self.era:
+            return False
+        return archive.op <= self.commit or (self.log_view >= archive.view and archive.op <= self.head)
+
+
+@dataclass(frozen=True, slots=True)
+class Archive:
+    """The state of a group in the archive: written by a primary of `view`, complete up to `op` of `era`.
+
+    `error` says why it could not be read. `is_foreign` means that it belongs to another cluster.
+    """
+
+    era: int = 0
+    view: int = 0
+    op: int = 0
+    error: str = ""
+    is_foreign: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class RecoverySource:
+    """The source from which a group continues: the log of `node`, or the archive, which `node` then loads.
+
+    The new era and view are greater than `above`, and the group continues after `op`. `loss` describes what
+    may be lost. With `keeps_era`, the group continues without a new era as soon as the cluster owns the
+    archive. With `replaces_archive`, the group is deleted from the archive and archived again from the log.
+    """
+
+    group: int
+    node: str
+    archive: bool
+    op: int
+    loss: str
+    above: tuple[int, int]
+    keeps_era: bool = False
+    replaces_archive: bool = False
+
+    @property
+    def description(self) -> str:
+        """The source as it is named in messages."""
+        return f"the archive, loaded by {self.node}" if self.archive else f"the log of {self.node}"
+
+
+def choose_source(
+    group: int,
+    replicas: Sequence[str],
+    states: Sequence[LogState],
+    archive: Archive,
+    *,
+    node: str | None = None,
+    from_archive: bool = False,
+    served: bool = False,
+) -> RecoverySource:
+    """Choose the source from which the group continues. The operator can select a `node` or the archive.
+
+    A group that is `served` needs no archive. Raises ClusterError if the group needs no new era, or if the
+    operator must do something else first.
+    """
+    if not states:
+        raise ClusterError(f"no node with a replica of group {group} can be reached; start {_join(replicas)}")
+    if archive.is_foreign and not from_archive:
+        return _choose_with_foreign_archive(group, replicas, states, archive, node=node, served=served)
+    unreachable, best = _unreachable(replicas, states), _best_log(states)
+    is_archive_ahead = best.has_log and not best.fits(archive)
+    _refuse_healthy(group, replicas, states, unreachable, is_archive_ahead=is_archive_ahead)
+    if node is not None:
+        named = _state_of(group, states, node)
+        replaces_archive = named.is_complete and not named.fits(archive)
+        return _from_log(group, named, archive, states, unreachable, replaces_archive=replaces_archive)
+    if not from_archive and unreachable and (not best.has_log or is_archive_ahead):
+        era = max(archive.era, *(state.era for state in states))
+        raise ClusterError(
+            f"no reachable node has the log of group {group} in era {era}, but {_join(unreachable)} may have "
+            f"it; start {'it' if len(unreachable) == 1 else 'them'} first, or continue from the archive with "
+            "--archive"
+        )
+    if from_archive or not best.has_log or is_archive_ahead:
+        return _from_archive(group, best, archive, states)
+    return _from_log(group, best, archive, states, unreachable)
+
+
+def _choose_with_foreign_archive(
+    group: int,
+    replicas: Sequence[str],
+    states: Sequence[LogState],
+    archive: Archive,
+    *,
+    node: str | None,
+    served: bool,
+) -> RecoverySource:
+    """Continue from the cluster's own log or, if the cluster is new, from the archive of the other one."""
+    with_log = [state for state in states if state.has_log]
+    unreachable = _unreachable(replicas, states)
+    best = max(with_log, key=lambda state: (state.is_complete, state.rank), default=None)
+    if node is not None:
+        best = _state_of(group, states, node)
+    if best is not None and (served or (best.is_complete and len(with_log) > len(replicas) // 2)):
+        loss = "it goes on, and is archived again"
+        return RecoverySource(group, best.node, False, best.head, loss, (best.era, best.view), True, True)
+    if best is not None and best.is_complete:
+        return _from_log(group, best, Archive(), states, unreachable, replaces_archive=True)
+    if best is not None and best.head:
+        raise ClusterError(
+            f"the archive belongs to another cluster, and the log of {best.node} has group {group} only "
+            f"after op {best.base}: restore a backup of PostgreSQL into a database of this cluster's own, or "
+            "continue with what the other cluster has made of the archive, with --archive"
+        )
+    if unreachable:
+        raise ClusterError(
+            f"no reachable node has a log of group {group}, but {_join(unreachable)} may have it; start "
+            f"{'it' if len(unreachable) == 1 else 'them'} first, or continue from the archive with --archive"
+        )
+    if best is not None and not archive.op:
+        return RecoverySource(group, best.node, False, 0, "it is new", (best.era, best.view), True)
+    return _from_archive(group, _best_log(states), archive, states)
+
+
+def _unreachable(replicas: Sequence[str], states: Sequence[LogState]) -> list[str]:
+    return [name for name in replicas if name not in {state.node for state in states}]
+
+
+def _best_log(states: Sequence[LogState]) -> LogState:
+    return max(states, key=lambda state: (state.has_log, state.rank))
+
+
+def _refuse_healthy(
+    group: int,
+    replicas: Sequence[str],
+    states: Sequence[LogState],
+    unreachable: Sequence[str],
+    *,
+    is_archive_ahead: bool,
+) -> None:
+    """Raise ClusterError if the group needs no new era."""
+    majority = len(replicas) // 2 + 1
+    with_log = [state.node for state in states if state.has_log and state.status != FOLLOWING]
+    without_log = [state.node for state in states if state.has_lost_log]
+    if is_archive_ahead and (len(with_log) >= majority or not unreachable):
+        return  # otherwise the reachable nodes may only be behind
+    if len(with_log) >= majority:
+        raise ClusterError(
+            f"a majority of the nodes of group {group} has its log ({', '.join(with_log)}), so there is "
+            "nothing to recover; if it is not served, `cs-cluster status` shows why"
+        )
+    if not without_log:
+        if any(ASKS_FOR_RECOVER in state.problem for state in states):
+            return
+        if unreachable:
+            raise ClusterError(
+                f"no reachable node has lost its log of group {group}; start {_join(unreachable)} first"
+            )
+        raise ClusterError(f"group {group} is being formed; `cs-cluster status` shows what it waits for")
+    if len(without_log) < majority and with_log:
+        raise ClusterError(
+            f"group {group} will continue by itself when {_join(unreachable)} is started; if that machine is "
+            "lost, start a new one with the same node name and an empty disk"
+        )
+
+
+def _state_of(group: int, states: Sequence[LogState], node: str) -> LogState:
+    for state in states:
+        if state.node == node and state.has_log:
+            return state
+    with_log = [state.node for state in states if state.has_log]
+    raise ClusterError(
+        f"{node} has no log of group {group}; nodes that have one: {', '.join(with_log) or 'none'}"
+    )
+
+
+def _from_log(
+    group: int,
+    state: LogState,
+    archive: Archive,
+    states: Sequence[LogState],
+    unreachable: Sequence[str],
+    *,
+    replaces_archive: bool = False,
+) -> RecoverySource:
+    if not state.fits(archive) and not replaces_archive:
+        raise ClusterError(
+            f"the archive of group {group} (op {archive.op}, era {archive.era}) does not fit the log of "
+            f"{state.node} (op {state.head}, era {state.era}); continue from the archive with --archive"
+        )
+    if not archive.error and archive.op < state.base:
+        raise ClusterError(
+            f"the log of {state.node} begins after op {state.base} of group {group}, but the archive ends at "
+            f"op {archive.op}; restore a newer backup of PostgreSQL first"
+        )
+    highest_commit = max(other.commit for other in states if other.era == state.era)
+    loss = f"everything up to op {state.head} is kept"
+    if highest_commit > state.head:
+        loss += f"; {highest_commit - state.head} committed operations after it are LOST"
+    else:
+        others = [other.node for other in states if not other.has_log] + list(unreachable)
+        loss += f"; later operations are lost if {_join(others)} had committed any" if others else ""
+    if archive.error:
+        loss += f". The archive could not be compared ({archive.error})"
+    era, view = _above(archive, states)
+    if replaces_archive and archive.era:
+        loss += f"; what the archive has of era {archive.era}, up to op {archive.op}, is LOST"
+        era += 1  # more than that of the log, although a majority may have it
+    return RecoverySource(
+        group, state.node, False, state.head, loss, (era, view), replaces_archive=replaces_archive
+    )
+
+
+def _from_archive(group: int, best: LogState, archive: Archive, states: Sequence[LogState]) -> RecoverySource:
+    if best.has_log and best.fits(archive) and not archive.error and archive.op < best.commit:
+        unarchived = best.commit - archive.op
+        raise ClusterError(
+            f"{best.node} has {unarchived} committed operations of group {group} that are not in the "
+            f"archive; `cs-cluster recover {group} --from {best.node}` keeps them"
+        )
+    if archive.error:
+        raise ClusterError(
+            f"no reachable node has a log of group {group}, and the archive cannot be read: {archive.error}"
+            if not best.has_log
+            else f"the archive of group {group} cannot be read: {archive.error}"
+        )
+    highest_commit = max((state.commit for state in states if state.era == archive.era), default=0)
+    loss = f"everything up to op {archive.op} is kept; "
+    if highest_commit > archive.op:
+        loss += f"{highest_commit - archive.op} committed operations after it are LOST"
+    else:
+        loss += "later operations are lost, usually those of less than a second"
+    return RecoverySource(group, best.node, True, archive.op, loss, _above(archive, states))
+
+
+def _above(archive: Archive, states: Sequence[LogState]) -> tuple[int, int]:
+    """Return the greatest era and view of any node or the archive. The new ones must be greater."""
+    eras, views = [state.era for state in states], [state.view for state in states]
+    return max(archive.era, *eras), max(archive.view, *views)
+
+
+def _join(names: Sequence[str]) -> str:
+    return " and ".join(names)

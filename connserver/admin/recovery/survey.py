@@ -1,0 +1,153 @@
+"""Asks the nodes about their logs and the archive, to find the source from which each group can continue."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from typing import Final, TypeVar
+
+from connserver.admin.client import Admin
+from connserver.admin.polling import until
+from connserver.admin.recovery.sources import (
+    ASKS_FOR_RECOVER,
+    Archive,
+    LogState,
+    RecoverySource,
+    choose_source,
+)
+from connserver.admin.status import live_nodes, route_of
+from connserver.cluster.admin_api.recovery import (
+    ArchiveFailed,
+    ArchiveOwner,
+    GroupArchive,
+    InspectReplica,
+    Pending,
+    ReplicaLog,
+)
+from connserver.cluster.admin_api.status import GetStatus
+from connserver.errors import ClusterError
+
+ARCHIVE_TIMEOUT_S: Final = 8.0
+OWNER_EXIT_TIMEOUT_S: Final = 3.0
+"""Longer than a node caches what it has read in the archive, so that a stale answer is not final."""
+
+ReplyT = TypeVar("ReplyT")
+
+
+def await_query(send: Callable[[], ReplyT | Pending], timeout_s: float) -> ReplyT | None:
+    """Repeat a request while its node queries PostgreSQL in the background. Return None on timeout."""
+
+    def final_reply() -> ReplyT | None:
+        reply = send()
+        return None if isinstance(reply, Pending) else reply
+
+    return until(final_reply, timeout_s)
+
+
+class Survey:
+    """Inspects the cluster for one recovery. `warn` is told about nodes and groups that are skipped."""
+
+    def __init__(self, admin: Admin, warn: Callable[[str], None]) -> None:
+        self._admin = admin
+        self._warn = warn
+
+    def refuse_isolated_node(self) -> None:
+        """Raise ClusterError if this node is cut off from the others, which may be serving all groups."""
+        nodes = self._admin.call(GetStatus()).nodes
+        if unreachable := [node.name for node in nodes if node.state == "unreachable"]:
+            raise ClusterError(
+                f"this node is isolated: it receives nothing from {' and '.join(unreachable)}, which may be "
+                "well and serve all groups. Repair the network of this host. If those machines are lost, "
+                "start new ones with the same node names first"
+            )
+
+    def foreign_owner(self, group: int) -> ArchiveOwner | None:
+        """Return the owner of the archive if it is another cluster. Raises ClusterError if that one runs."""
+        live = live_nodes(self._admin.call(GetStatus()))
+        archive = None
+        for node in [name for name in route_of(self._admin, group).replicas if name in live]:
+            with suppress(ClusterError):
+                archive = self._read_archive(group, node)
+                break
+        if not isinstance(archive, GroupArchive) or not archive.is_foreign:
+            return None
+        if archive.living and not until(lambda: self._has_owner_exited(group, node), OWNER_EXIT_TIMEOUT_S):
+            raise ClusterError(archive.living)
+        return archive.owner
+
+    def choose_sources(
+        self, groups: Sequence[int], *, node: str | None, from_archive: bool, is_foreign: bool
+    ) -> list[RecoverySource]:
+        """Choose a source for each of `groups` or, without any, for each group that is not served.
+
+        An archive that `is_foreign` is taken over as a whole, so every group must then have a source.
+        """
+        status = self._admin.call(GetStatus())
+        live = live_nodes(status)
+        sources = []
+        for group in groups or range(len(status.groups)):
+            replicas = route_of(self._admin, group).replicas
+            served = status.groups[group].state == "ready"
+            if not groups and served and not is_foreign:
+                continue
+            reachable = [name for name in replicas if name in live]
+            states, archive = self._inspect(group, reachable)
+            if not states and len(reachable) == len(replicas):
+                # Every log since the last move is lost, and the move's target nodes wait for it in vain.
+                others, archive = self._inspect(group, [name for name in live if name not in replicas])
+                states = [state for state in others if ASKS_FOR_RECOVER in state.problem]
+                replicas = [state.node for state in states] or replicas
+            try:
+                sources.append(
+                    choose_source(
+                        group, replicas, states, archive, node=node, from_archive=from_archive, served=served
+                    )
+                )
+            except ClusterError as error:
+                if groups or is_foreign:
+                    raise
+                self._warn(f"group {group} is not changed: {error}")
+        return sources
+
+    def _inspect(self, group: int, nodes: Sequence[str]) -> tuple[list[LogState], Archive]:
+        """Return the state of a group on those of `nodes` that answer, and in the archive."""
+        states, archive = [], Archive(error="no node has answered")
+        for node in nodes:
+            try:
+                log = self._admin.call(InspectReplica(group=group, node=node))
+            except ClusterError as error:
+                self._warn(f"{node} is ignored: {error}")
+                continue
+            states.append(
+                LogState(
+                    node,
+                    log.status,
+                    log.era,
+                    log.view,
+                    log.log_view,
+                    log.head,
+                    log.commit,
+                    log.base,
+                    log.problem,
+                )
+            )
+            if archive.error:
+                archive = self._archive_state(group, node, log)
+        return states, archive
+
+    def _archive_state(self, group: int, node: str, log: ReplicaLog) -> Archive:
+        reply = self._read_archive(group, node) if isinstance(log.archive, Pending) else log.archive
+        if reply is None:
+            return Archive(error=f"{node} could not read it within {ARCHIVE_TIMEOUT_S:g} s")
+        if isinstance(reply, ArchiveFailed):
+            return Archive(error=reply.error)
+        return Archive(reply.era, reply.view, reply.op, is_foreign=reply.is_foreign)
+
+    def _read_archive(self, group: int, node: str) -> GroupArchive | ArchiveFailed | None:
+        request = InspectReplica(group=group, node=node)
+        return await_query(lambda: self._admin.call(request).archive, ARCHIVE_TIMEOUT_S)
+
+    def _has_owner_exited(self, group: int, node: str) -> bool:
+        archive = self._read_archive(group, node)
+        # A failed query does not stop the recovery here: the takeover checks again in its transaction.
+        return isinstance(archive, ArchiveFailed) or (archive is not None and not archive.living)
