@@ -66,6 +66,10 @@ class Progress(Protocol):
         """Report how far the current step is, replacing the previous report."""
 
 
+def ignore(value: object) -> None:
+    """Do nothing. This is the default of optional callbacks."""
+
+
 @dataclass(frozen=True)
 class Operation(Generic[P, ResultT]):
     """An operation that requires `role`. An operation that builds on another calls the other's `function`,

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 
 import click
 
+from connserver.admin.plugins.check import plugin_problem
 from connserver.cli.find import load
 from connserver.cli.group_ports import described, next_ports
 from connserver.cli.host.deletions import deletions_at_start
@@ -19,7 +20,6 @@ from connserver.cli.host.outside import (
     storage_problem,
 )
 from connserver.cli.output import echo, json_option, print_json
-from connserver.cli.plugin_check import plugin_problem
 from connserver.errors import ConfigError, Fault
 
 if TYPE_CHECKING:

@@ -7,12 +7,11 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import threading
 import time
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import asdict
 from functools import partial
-from typing import TYPE_CHECKING, Final, TypeVar, cast
+from typing import TYPE_CHECKING, Final
 
 import click
 
@@ -24,33 +23,20 @@ from connserver.cli.host.progress import progress
 from connserver.cli.host.reporters import TerminalReporter
 from connserver.cli.host.watch import run_supervisor
 from connserver.cli.output import console, echo, json_option, print_json, words
-from connserver.cli.plugins.change import UNCHANGED, Change, Followed, apply, follow_files, groups_of
 from connserver.cli.typed_lines import can_answer, typed_lines
 from connserver.cluster.messages import ProcessRecord
 from connserver.devtools.plugin_output import Note, PageNotes, PluginOutput, Sources
-from connserver.devtools.saved_files import SavedFiles, written
+from connserver.devtools.reloader import ROLLBACK_WORD, TASK_MODULES, Reloader
 from connserver.errors import ClusterError
-from connserver.limits import COMPILER_S
-from connserver.native.build import sources_of
 from connserver.plugin.invisible_fields import InvisibleField
-from connserver.supervisor.events import LAST_LINE
 
 if TYPE_CHECKING:
-    from connserver.admin.client import Admin
     from connserver.config import ClusterConfig
     from connserver.devtools.pages import PageServer
     from connserver.supervisor.shell import Supervisor
 
-CHECK: Final = "plugin-check"
-CHECK_S: Final = 10.0
-"""Time for loading the plugins; workers would not wait longer either."""
-BEGIN_S: Final = 0.5
-BEGIN_ATTEMPTS: Final = 120
-"""Attempts, BEGIN_S apart, to reach the game after its start."""
 STABLE_S: Final = 2.0
 """How long gateways that crashed during the start must stay up before the page's address is printed."""
-BACK: Final = "back"
-"""What the author types to run the previous version again, if a reload has made stored data invisible."""
 MAX_LAG_MS: Final = 1_000
 """With much more, client libraries would take their gateway for dead."""
 STYLES: Final = {"error": "red", "warning": "yellow"}
@@ -139,9 +125,10 @@ def dev_command(context: click.Context, host: str, port: int, lag: int, yes: boo
         reloader = Reloader(config, reporter, output)
 
         async def companion(supervisor: Supervisor) -> None:
-            await asyncio.gather(output.run(), reloader.run(supervisor))
+            with typed_lines(reloader.on_line) if config.plugins else contextlib.nullcontext():
+                await asyncio.gather(output.run(), reloader.run(supervisor))
 
-        return run_supervisor(config, reporter, companion, {CHECK: "connserver.cli.plugins.check"})
+        return run_supervisor(config, reporter, companion, TASK_MODULES)
     finally:
         if pages is not None:
             pages.close()
@@ -150,7 +137,7 @@ def dev_command(context: click.Context, host: str, port: int, lag: int, yes: boo
 class DevReporter(TerminalReporter):
     """Shows the addresses of the page and the gateway instead of a table of processes.
 
-    `for_others`: other machines can connect, too. `runs_files`: the game runs the plugins as they are on
+    `for_others`: other machines can connect, too. `is_synced`: the game runs the plugins as they are on
     disk, or cannot. The start is complete only then.
     """
 
@@ -166,7 +153,7 @@ class DevReporter(TerminalReporter):
         self._pages = pages
         self._lag_ms = config.local.lag_ms
         self._for_others = for_others
-        self.runs_files = False
+        self.is_synced = False
         self._gateway_restarts = 0
         self._stable_at = 0.0
         self._early: list[Callable[[], None]] = []
@@ -178,7 +165,7 @@ class DevReporter(TerminalReporter):
         is_ready = super().starting(records)
         if restarts > self._gateway_restarts or (restarts and not is_ready):
             self._gateway_restarts, self._stable_at = restarts, time.monotonic() + STABLE_S
-        return is_ready and self.runs_files and time.monotonic() >= self._stable_at
+        return is_ready and self.is_synced and time.monotonic() >= self._stable_at
 
     def start_failure(self, records: Sequence[ProcessRecord]) -> str:
         """The web client is given all gateways, so it needs each of them, and their gossip processes."""
@@ -239,8 +226,8 @@ class DevReporter(TerminalReporter):
             console().print(words(str(one), STYLES["warning"]), soft_wrap=True)
         if can_answer():
             echo(
-                f"Keep it invisible? Then do nothing. Or type {BACK} and Enter: the previous version runs "
-                "until you save again."
+                f"Keep it invisible? Then do nothing. Or type {ROLLBACK_WORD} and Enter: the previous "
+                "version runs until you save again."
             )
 
     def plugin_note(self, note: Note, times: int) -> None:
@@ -251,179 +238,3 @@ class DevReporter(TerminalReporter):
         often = f" ({times} more times)" if times > 1 else ""
         text = "\n  ".join([note.text + often, *reversed(note.where)])
         console().print(words(text, STYLES.get(note.level, "")), soft_wrap=True)
-
-
-class Reloader:
-    """Watches the folders of the plugins, and reloads them in the running game.
-
-    `dev` always runs the plugins of cluster.toml as they are on disk, also if other versions are attached in
-    the stored state of the game.
-    """
-
-    def __init__(self, config: ClusterConfig, reporter: DevReporter, output: PluginOutput) -> None:
-        self._config = config
-        self._output = output
-        self._folders = {plugin.path: plugin.handler_timeout_ms for plugin in config.plugins}
-        self._reporter = reporter
-        self._reloading = asyncio.Lock()
-        """Held during a reload, so that the next one waits."""
-        self._asked: Sequence[str] = ()
-        """Plugins of which the last reload has made data invisible."""
-        self._going_back: asyncio.Future[None] | None = None
-
-    async def run(self, supervisor: Supervisor) -> None:
-        """Watch and reload until cancelled."""
-        if not self._folders:
-            self._reporter.runs_files = True
-            return
-        saved = SavedFiles(self._folders)
-        beginning = asyncio.ensure_future(self._begin())
-        try:
-            with typed_lines(self._answered):
-                await self._watch(supervisor, saved)
-        finally:
-            beginning.cancel()
-
-    async def _begin(self) -> None:
-        """Reload what was saved while the game did not run; `_watch` handles later changes."""
-        try:
-            await self._take_over()
-        finally:
-            self._reporter.runs_files = True
-
-    async def _take_over(self) -> None:
-        at_start = written(self._folders)
-        for _ in range(BEGIN_ATTEMPTS):
-            try:
-                async with self._reloading:
-                    if written(self._folders) != at_start:
-                        return  # a save may be incomplete now
-                    followed = await in_thread(self._follow)
-                if followed.changed and written(self._folders) == at_start:
-                    names = ", ".join(followed.changed)
-                    self._reloaded(
-                        f"{names}: reloaded, because files have changed since the last run", followed
-                    )
-            except NotServed:
-                await asyncio.sleep(BEGIN_S)
-                continue
-            except ClusterError as error:
-                if written(self._folders) == at_start:
-                    self._not_reloaded(error)
-            return
-
-    def _not_reloaded(self, problem: str | ClusterError) -> None:
-        self._reporter.reload(self._output.not_reloaded(str(problem).removesuffix(UNCHANGED)))
-
-    def _reloaded(self, text: str, followed: Followed) -> None:
-        """Report a reload."""
-        self._output.end_version()
-        self._reporter.reload(text)
-        self._asked = tuple(followed.invisible)
-        found = [one for fields in followed.invisible.values() for one in fields]
-        if found:
-            self._reporter.invisible(found)
-        for one in found:
-            self._output.invisible(str(one))
-
-    def _answered(self, line: str) -> None:
-        """The author has typed a line."""
-        if line == BACK and self._asked:
-            self._going_back = asyncio.ensure_future(self._go_back(self._asked))
-            self._asked = ()
-
-    async def _go_back(self, names: Sequence[str]) -> None:
-        """Run the previous versions of these plugins until the next save."""
-        at_start = written(self._folders)
-        try:
-            async with self._reloading:
-                if written(self._folders) != at_start:
-                    return  # saved again meanwhile
-                await in_thread(lambda: self._roll_back(names))
-        except ClusterError as error:
-            self._reporter.reload(str(error))
-            return
-        self._output.end_version()
-        self._reporter.reload(f"{', '.join(names)}: the previous version runs until you save again")
-
-    def _roll_back(self, names: Iterable[str]) -> None:
-        with self._served() as cluster:
-            for name in names:
-                apply(cluster, Change(action="rollback", name=name), groups_of(cluster, "all"))
-
-    def _follow(self) -> Followed:
-        """Make the game run the plugins as they are on disk; NotServed if a group has no primary."""
-        with self._served() as cluster:
-            return follow_files(cluster, self._folders)
-
-    @contextlib.contextmanager
-    def _served(self) -> Iterator[Admin]:
-        """The running game; NotServed if a group has no primary."""
-        from connserver.admin.client import Admin
-        from connserver.config import Locations
-
-        try:
-            cluster = Admin(self._config, Locations(self._config))
-        except ClusterError as error:
-            raise NotServed(str(error)) from None
-        with cluster:
-            for route in cluster.ask("routes")["routes"]:
-                if route["state"] != "ready":
-                    raise NotServed(route["reason"])
-            yield cluster
-
-    async def _watch(self, supervisor: Supervisor, saved: SavedFiles) -> None:
-        while True:
-            names = ", ".join(await saved.next())
-            # In a separate process, because loading a plugin runs its code.
-            compiling = any(sources_of(folder) for folder in self._folders)
-            problem = await supervisor.run_task(CHECK, CHECK_S + compiling * COMPILER_S)
-            problem = problem.partition(LAST_LINE)[2] or problem
-            if problem:
-                self._not_reloaded(problem)
-                continue
-            followed = Followed()
-            try:
-                async with self._reloading:
-                    followed = await in_thread(self._follow)
-            except NotServed:
-                # The game does not run, perhaps because of the old version: restart with the new files.
-                workers = tuple(record.name for record in supervisor.records() if record.role == "worker")
-                supervisor.restart(workers)
-            except ClusterError as error:
-                self._not_reloaded(error)
-                continue
-            self._reloaded(f"{names}: reloaded", followed)
-
-
-class NotServed(ClusterError):
-    """A group has no primary at the moment."""
-
-
-T = TypeVar("T")
-
-
-async def in_thread(work: Callable[[], T]) -> T:
-    """Run blocking work in a daemon thread, which does not delay the exit of this process."""
-    loop = asyncio.get_running_loop()
-    done: asyncio.Future[T] = loop.create_future()
-
-    def settle(result: T | None, error: BaseException | None) -> None:
-        if done.cancelled():
-            return
-        if error is not None:
-            done.set_exception(error)
-        else:
-            done.set_result(cast("T", result))
-
-    def run() -> None:
-        result, failure = None, None
-        try:
-            result = work()
-        except BaseException as error:
-            failure = error
-        with contextlib.suppress(RuntimeError):  # the loop has ended meanwhile
-            loop.call_soon_threadsafe(settle, result, failure)
-
-    threading.Thread(target=run, daemon=True).start()
-    return await done

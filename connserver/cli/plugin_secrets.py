@@ -1,30 +1,38 @@
-"""`cs-cluster secret`: sets, lists and removes the secrets that plugins read with `connserver.secret`.
-
-A value is encrypted here, so that no other process handles it in clear before a plugin asks for it. Each
-partition group stores a copy. All requests are idempotent, so an interrupted command is simply repeated.
-"""
+"""`cs-cluster secret`: sets, lists and removes the secrets that plugins read with `connserver.secret`."""
 
 from __future__ import annotations
 
 import os
-import secrets
 import sys
-import time
+from collections.abc import Sequence
 from datetime import UTC, datetime
+from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Final
 
 import click
 
-from connserver.admin.client import FAILOVER_TIMEOUT_S, Admin
-from connserver.admin.polling import until
-from connserver.cli.find import load
-from connserver.cli.output import ChangingText, console, echo, json_option, print_json, table
+from connserver.cli.find import admin
+from connserver.cli.output import (
+    Column,
+    TerminalProgress,
+    console,
+    echo,
+    json_option,
+    print_json,
+    record_table,
+)
 from connserver.cli.waiting import at_terminal
-from connserver.errors import OUTCOME_UNKNOWN, TRY_AGAIN, ClusterError
+from connserver.errors import ClusterError
 
 if TYPE_CHECKING:
+    from connserver.cluster.admin_api.plugins import SecretRow
     from connserver.config import ClusterConfig
+
+COLUMNS: Final[Sequence[Column[SecretRow]]] = (
+    ("name", lambda secret: secret.name),
+    ("updated (UTC)", lambda secret: f"{datetime.fromtimestamp(secret.updated, UTC):%Y-%m-%d %H:%M:%S}"),
+)
 
 
 @click.group("secret")
@@ -67,22 +75,14 @@ def set_command(context: click.Context, name: str, file: Path | None, as_json: b
       cs-cluster secret set PAY_SECRET
       cs-cluster secret set APP_STORE_KEY --file AuthKey.p8
     """
-    from connserver.cluster.feature_levels import Level
-    from connserver.config import Locations
-    from connserver.plugin.secret_cipher import encrypt
+    from connserver.admin.plugin_secrets import require_feature_level, set_secret
 
-    config = load(context)
-    with Admin(config, Locations(config)) as cluster:
-        if cluster.ask("status", verbose=True)["level"] < Level.PRIVACY:
-            raise ClusterError(
-                "secrets can be set when the upgrade is finished: run `cs-cluster upgrade --finish`. Until "
-                f"then, plugins get the environment variable {name} of `cs-cluster up`"
-            )
+    with admin(context) as cluster, TerminalProgress() as progress:
+        require_feature_level(cluster, name)
         value = _read_value(name, file)
-        ciphertext = encrypt(_prepare_key_file(config), name, value)
-        answers = ask_all_groups(cluster, "set", name=name, ciphertext=ciphertext, updated=time.time())
+        result = set_secret(cluster, name, value=value, show=progress.show, warn=partial(echo, err=True))
     if as_json:
-        print_json({"name": name, "groups": len(answers)})
+        print_json(result)
     else:
         echo(f"{name} is set.")
 
@@ -97,23 +97,19 @@ def list_command(context: click.Context, as_json: bool) -> None:
     Example:
       cs-cluster secret list
     """
-    from connserver.config import Locations
+    from connserver.admin.plugin_secrets import list_secrets
 
-    config = load(context)
-    with Admin(config, Locations(config)) as cluster:
-        rows = merged([answer["secrets"] for answer in ask_all_groups(cluster, "list")])
+    with admin(context) as cluster, TerminalProgress() as progress:
+        listing = list_secrets(cluster, show=progress.show)
     if as_json:
-        print_json({"secrets": rows})
-    elif not rows:
+        print_json(listing)
+    elif not listing.secrets:
         echo("No secrets are set.")
     else:
-        shown = [
-            (row["name"], f"{datetime.fromtimestamp(row['updated'], UTC):%Y-%m-%d %H:%M:%S}") for row in rows
-        ]
-        console().print(table(("name", "updated (UTC)"), shown))
-        for row in rows:
-            if row["problem"]:
-                echo(f"Warning: {row['problem']}.")
+        console().print(record_table(COLUMNS, listing.secrets))
+        for secret in listing.secrets:
+            if secret.problem:
+                echo(f"Warning: {secret.problem}.")
 
 
 @secret_command.command("remove")
@@ -127,15 +123,12 @@ def remove_command(context: click.Context, name: str, as_json: bool) -> None:
     Example:
       cs-cluster secret remove PAY_SECRET
     """
-    from connserver.config import Locations
+    from connserver.admin.plugin_secrets import remove_secret
 
-    config = load(context)
-    with Admin(config, Locations(config)) as cluster:
-        answers = ask_all_groups(cluster, "remove", name=name)
-    if not any(answer["removed"] for answer in answers):
-        raise ClusterError(f"there is no secret {name}; see `cs-cluster secret list`")
+    with admin(context) as cluster, TerminalProgress() as progress:
+        result = remove_secret(cluster, name, show=progress.show)
     if as_json:
-        print_json({"name": name, "groups": len(answers)})
+        print_json(result)
     else:
         echo(f"{name} is removed.")
 
@@ -159,82 +152,6 @@ def _read_value(name: str, file: Path | None) -> str:
     if not value:
         raise ClusterError(f"the value of {name} is empty; pass it on standard input or with --file")
     return value
-
-
-def _prepare_key_file(config: ClusterConfig) -> Path:
-    """The file with the cluster secret, which is created if a single machine does not have it yet."""
-    from connserver.cli import keygen
-    from connserver.config import Locations, is_one_machine
-    from connserver.plugin.secret_cipher import key_file
-
-    file = key_file(config)
-    if any(file.resolve().is_relative_to(plugin.path.resolve()) for plugin in config.plugins):
-        raise ClusterError(
-            f"{file} is inside a plugin's directory, which is stored in the database; give the plugin a "
-            "directory of its own, or set `cluster_secret_file` under [secrets] in local.toml"
-        )
-    if file.exists():
-        return file
-    if not is_one_machine(config.nodes):
-        raise ClusterError(
-            "plugin secrets are encrypted with the cluster secret, and this cluster runs without one. Run "
-            "`cs-cluster keygen`, stop all nodes, copy cluster.secret to every machine and start them again"
-        )
-    keygen.create(file, [secrets.token_urlsafe(32)])
-    if os.geteuid() == 0:  # the account that runs the cluster must be able to read it
-        owner = Locations(config).cluster_dir.stat()
-        os.chown(file, owner.st_uid, owner.st_gid)
-    echo(f"Created {file}, the key for secrets. Keep a copy: backups do not contain it.", err=True)
-    return file
-
-
-def ask_all_groups(cluster: Admin, action: str, **arguments: Any) -> list[Any]:
-    """Send a request to every group, including those that a split adds meanwhile; returns their answers."""
-    answers: list[Any] = []
-    progress = ChangingText()
-    try:
-        while len(answers) < (count := len(cluster.groups)):
-            progress.show(f"group {len(answers) + 1} of {count}")
-            answers.append(_ask_patiently(cluster, f"worker.secret.{action}", len(answers), arguments))
-    except ClusterError as error:
-        if not answers or action == "list":
-            raise
-        done = f"Only {len(answers)} of the partition groups have the change, so repeat this command"
-        raise ClusterError(f"{error}. {done}") from None
-    finally:
-        progress.clear()
-    return answers
-
-
-def _ask_patiently(cluster: Admin, command: str, group: int, arguments: dict[str, Any]) -> Any:
-    """Ask one group, and repeat the request while that group fails over."""
-
-    def ask() -> list[Any] | None:
-        try:
-            return [cluster.ask(command, group=group, **arguments)]
-        except ClusterError as error:
-            if TRY_AGAIN in str(error) or OUTCOME_UNKNOWN in str(error):  # admin replies have no codes
-                return None
-            raise
-
-    (answer,) = until(ask, FAILOVER_TIMEOUT_S) or [cluster.ask(command, group=group, **arguments)]
-    return answer
-
-
-def merged(groups: list[list[dict[str, Any]]]) -> list[dict[str, Any]]:
-    """One row per secret from the rows of all groups, with a `problem` if the groups disagree."""
-    by_name: dict[str, list[dict[str, Any]]] = {}
-    for rows in groups:
-        for row in rows:
-            by_name.setdefault(row["name"], []).append(row)
-    result = []
-    for name, copies in sorted(by_name.items()):
-        times = {copy["updated"] for copy in copies}
-        problem = next((copy["problem"] for copy in copies if copy["problem"]), "")
-        if len(copies) < len(groups) or len(times) > 1:
-            problem = f"a change of {name} has not reached all partition groups. Set or remove it again"
-        result.append({"name": name, "updated": max(times), "problem": problem})
-    return result
 
 
 def warn_if_unreadable(config: ClusterConfig, dsn: str) -> None:

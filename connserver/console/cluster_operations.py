@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Annotated, Any, Final, Literal
+from typing import Annotated, Final, Literal
 
 import msgspec
 
 from connserver.admin.operations import Group, Limit, Name
-from connserver.cli.host.deletions import room_deletions
 from connserver.console.caller import Answer, Caller
 from connserver.console.measures import methods_of, node_usage
 
@@ -57,77 +56,6 @@ def drill(
 
     plan, victim = prepare(caller.console.config, kill, group, load, seconds)
     return caller.start("drill", lambda job: carry_out(plan, victim, job))
-
-
-# --- plugins and failures -----------------------------------------------------------------------------------
-
-
-def plugin_list(caller: Caller) -> Answer:
-    from connserver.cli.plugins.folders import changed_on_disk
-
-    with caller.cluster() as cluster:
-        answer = cluster.ask("plugin.list")
-    return {**answer, "notes": changed_on_disk(answer["plugins"])}
-
-
-def plugin_reload(
-    caller: Caller, name: Name, path: Name | None = None, groups: Name = "all", *, only_check: bool = False
-) -> Answer:
-    from connserver.cli.plugins.change import apply, groups_of
-    from connserver.cli.plugins.folders import reload_of
-
-    deleted: list[str] = []
-
-    def count(kinds: list[tuple[str, float, float]]) -> None:
-        deleted.extend(room_deletions(caller.console.config, kinds))
-
-    with caller.cluster() as cluster:
-        change = reload_of(cluster, caller.console.config, name, path, groups)
-        done = apply(
-            cluster, change, groups_of(cluster, groups), only_check=only_check, on_shorter_kept_s=count
-        )
-    return done.document("check" if only_check else change.action) | ({"deletes": deleted} if deleted else {})
-
-
-def plugin_check(caller: Caller, name: Name, path: Name | None = None, groups: Name = "all") -> Answer:
-    found = dict(plugin_reload(caller, name, path, groups, only_check=True))
-    del found["way_back"]  # only a change finds it out
-    return found
-
-
-def plugin_attach(caller: Caller, path: Name, groups: Name = "all") -> Answer:
-    from connserver.cli.plugins.change import Change, package_of
-    from connserver.cli.plugins.folders import folder_of
-
-    folder = folder_of(path, caller.console.config)
-    change = Change(action="attach", package=package_of(folder), folder=str(folder.resolve()))
-    return _changed(caller, change, groups)
-
-
-def plugin_rollback(caller: Caller, name: Name, groups: Name = "all") -> Answer:
-    from connserver.cli.plugins.change import Change
-
-    return _changed(caller, Change(action="rollback", name=name), groups)
-
-
-def plugin_detach(caller: Caller, name: Name, groups: Name = "all") -> Answer:
-    from connserver.cli.plugins.change import Change
-
-    return _changed(caller, Change(action="detach", name=name), groups)
-
-
-def _changed(caller: Caller, change: Any, groups: str) -> Answer:
-    from connserver.cli.plugins.change import apply, groups_of
-
-    with caller.cluster() as cluster:
-        return apply(cluster, change, groups_of(cluster, groups)).document(change.action)
-
-
-def plugin_release(caller: Caller, incident: Name) -> Answer:
-    from connserver.cli.plugins.change import release
-
-    with caller.cluster() as cluster:
-        return {"released": release(cluster, incident)}
 
 
 def incident_list(caller: Caller, limit: Limit = 100) -> Answer:

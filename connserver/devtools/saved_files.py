@@ -27,10 +27,10 @@ SETTLE_S: Final = 0.1
 _is_of_editor = re.compile(r"4913|flycheck_.*|.*(~|\.py[cod]|\.sw.|___jb_\w+___)").fullmatch
 """Files that editors and Python write beside those of a plugin. Vim makes 4913 to see whether it can."""
 
-Written = dict[str, tuple[int, int]]
+Snapshot = dict[str, tuple[int, int]]
 
 
-def written(folders: Iterable[Path]) -> Written:
+def snapshot(folders: Iterable[Path]) -> Snapshot:
     """Path → when it was written, and its size, of each file of the plugins in these folders."""
     found = {}
     left = [os.fspath(folder) for folder in folders]
@@ -53,21 +53,21 @@ class SavedFiles:
 
     def __init__(self, folders: Iterable[Path]) -> None:
         self._folders = tuple(folders)
-        self._known = written(self._folders)
+        self._known = snapshot(self._folders)
 
     async def next(self) -> list[str]:
         """Wait until files have been saved, created or deleted, and return their names."""
         while True:
             begun, used = time.perf_counter(), time.thread_time()
-            found = written(self._folders)
+            found = snapshot(self._folders)
             if found == self._known:
                 took, used = time.perf_counter() - begun, time.thread_time() - used
                 await asyncio.sleep(max(POLL_INTERVAL_S, took, PAUSE * used))
                 continue
-            before: Written = {}
+            before: Snapshot = {}
             while found != before:
                 await asyncio.sleep(SETTLE_S)
-                before, found = found, written(self._folders)
+                before, found = found, snapshot(self._folders)
             changed = found.items() ^ self._known.items()
             self._known = found
             if changed:

@@ -8,7 +8,7 @@ from dataclasses import replace
 from math import inf
 from pathlib import Path
 from typing import Any
-from unittest.mock import MagicMock, Mock
+from unittest.mock import Mock
 
 import click
 import msgpack
@@ -16,11 +16,9 @@ import psycopg
 import pytest
 from click.testing import CliRunner, Result
 
-from connserver.cli import dev, group
+from connserver.cli import dev, group, plugins
 from connserver.cli.check import examine
 from connserver.cli.host import deletions, service, up
-from connserver.cli.plugins import change
-from connserver.cli.plugins import commands as plugin_commands
 from connserver.cli.recover import describe_deletion
 from connserver.cluster.messages import Image
 from connserver.config import ClusterConfig, Locations, Overrides, load_cluster
@@ -32,6 +30,7 @@ from connserver.supervisor.node_settings import write_settings
 from partition.objects.store import Store
 from partition.worker_state import WorkerState
 from tests.integration.cluster import new_cluster, wait_for
+from tests.support.plugin_cluster import PluginCluster
 
 pytestmark = pytest.mark.integration
 ADD_HISTORY = """
@@ -179,16 +178,12 @@ def test_apply_says_how_much_history_it_deletes_before_it_asks(postgres: str) ->
 def test_a_plugin_that_keeps_rooms_for_a_shorter_time_is_announced_before_it_runs(
     host: Host, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    plan = {"name": "game", "was": "2", "now": "1", "shorter_kept_s": [["match", inf, 600.0]]}
-    switch = Mock(return_value=[plan])
-    monkeypatch.setattr(plugin_commands, "admin", MagicMock())
-    monkeypatch.setattr(change, "groups_of", lambda cluster, text: [0])
-    monkeypatch.setattr(change, "running", lambda cluster, groups: [])
-    monkeypatch.setattr(change, "_check", lambda *arguments: plan)
-    monkeypatch.setattr(change, "_switch_all", switch)
+    cluster = PluginCluster(game="new")
+    cluster.config, cluster.plan_extras = host.last_run, {"shorter_kept_s": [["match", inf, 600.0]]}
+    monkeypatch.setattr(plugins, "admin", lambda context: cluster)
     monkeypatch.setattr(deletions, "is_attended", lambda: True)
     monkeypatch.setattr(click, "confirm", Mock(side_effect=click.Abort))
     declined = host.run("plugin", "rollback", "game")
     assert "kept_s of the room kind match from inf to 600 deletes 1 empty room " in declined.stderr
-    assert not switch.called
-    assert host.run("plugin", "rollback", "game", "--yes").exit_code == 0 and switch.called
+    assert not cluster.switched_groups
+    assert host.run("plugin", "rollback", "game", "--yes").exit_code == 0 and cluster.switched_groups

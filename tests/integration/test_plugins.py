@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from connserver.cli.plugins.change import Row, running
+from connserver.admin.plugins.change import GroupPlugin, running_plugins
 from connserver.protocol.ids import even_groups, named_id
 from tests.integration.cluster import Cluster, new_cluster, wait_for
 from tests.integration.crowd import Crowd
@@ -114,10 +114,10 @@ def rows(cluster: Cluster, name: str) -> list[dict[str, Any]]:
         return [row for row in admin.ask("plugin.list")["plugins"] if row["name"] == name]
 
 
-def now(cluster: Cluster, groups: int = GROUPS) -> list[Row]:
+def now(cluster: Cluster, groups: int = GROUPS) -> list[GroupPlugin]:
     """The versions that the primaries run."""
     with cluster.admin() as admin:
-        return running(admin, range(groups))
+        return running_plugins(admin, range(groups))
 
 
 @pytest.mark.timeout(700)
@@ -243,5 +243,5 @@ def test_a_plugin_that_was_repaired_in_its_folder_is_used_although_no_primary_ru
         needed.unlink()
         plugin_folder(folder, "toys", TOYS, version="3.0")
         made.up()
-        assert {row["version"] for row in now(made, 1)} == {"3.0"}
+        assert {row.version for row in now(made, 1)} == {"3.0"}
         assert made.down() == 0

@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from connserver.cli.plugins.change import running
+from connserver.admin.plugins.change import running_plugins
 from tests.integration.cluster import Cluster, new_cluster, wait_for
 from tests.integration.crowd import Crowd
 from tests.integration.voices import Voice, login, names_in_groups
@@ -141,8 +141,8 @@ def change_while_one_dies(cluster: Cluster, group: int, version: str, *command: 
         assert any(hint in told for hint in hints), told
         wait_for("a cluster in full", cluster.in_full, 40)
         with cluster.admin() as admin:
-            rows = running(admin, range(GROUPS))
-        left = [str(row["group"]) for row in rows if row["version"] != version]
+            rows = running_plugins(admin, range(GROUPS))
+        left = [str(row.group) for row in rows if row.version != version]
         assert "nothing was changed" not in told or len(left) == GROUPS, told
         if left:
             again = cluster.cli("plugin", *command, "--groups", ",".join(left), timeout_s=180)

@@ -99,7 +99,7 @@ class Detached:
         return process, os.fdopen(read, "rb")
 
     def _up(self, records: list[ProcessRecord], outlook: Outlook) -> int:
-        from connserver.cli.plugins.differing import show_differing
+        from connserver.cli.plugins import print_pending_reloads
 
         self._screen.clear()
         if self._quiet:
@@ -112,7 +112,7 @@ class Detached:
             for line in outlook.lines:
                 echo(line)
             if outlook == Outlook():
-                show_differing(self._config, command("plugin reload", self._config.file))
+                print_pending_reloads(self._config, command("plugin reload", self._config.file))
             if outlook.refused:
                 echo("The processes keep running, and connect as soon as that is repaired.")
         return int(bool(outlook.refused) or any(record.state == "failed" for record in records))

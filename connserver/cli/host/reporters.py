@@ -77,7 +77,7 @@ class TerminalReporter(Reporter):
 
     def up(self, records: Sequence[ProcessRecord]) -> None:
         """See Reporter."""
-        from connserver.cli.plugins.differing import show_differing
+        from connserver.cli.plugins import print_pending_reloads
 
         self._screen.clear()
         self._is_up = True
@@ -87,7 +87,7 @@ class TerminalReporter(Reporter):
             show_table(records, self._config.file, foreground=True)
             # In a thread, because the supervisor needs this one.
             arguments = self._config, self._reload
-            threading.Thread(target=show_differing, args=arguments, daemon=True).start()
+            threading.Thread(target=print_pending_reloads, args=arguments, daemon=True).start()
 
     def note(self, event: str, name: str, detail: str) -> None:
         """See Reporter."""

@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
+from connserver.admin.plugins.check import plugin_problem
 from connserver.cli.host.kept_state import state_problem
 from connserver.cli.host.outside import remember_file
-from connserver.cli.plugin_check import plugin_problem
 from connserver.config import ClusterConfig, ClusterSection, LocalConfig, NodeConfig
 from connserver.config.in_force import InForce, NodeSettings, store_settings
 from connserver.config.schema import PluginConfig
@@ -77,6 +77,6 @@ def test_plugins_are_loaded_as_workers_do(config: ClusterConfig, tmp_path: Path)
     )
     (folder / "main.py").write_text('from connserver import Plugin\nplugin = Plugin("ring", version="1")\n')
     changed = replace(config, plugins=(PluginConfig(path=folder),))
-    assert plugin_problem(changed) == ""
+    assert plugin_problem(changed) is None
     (folder / "main.py").write_text("import nothing_like_this\n")
     assert f"{folder / 'main.py'}:1: ModuleNotFoundError" in plugin_problem(changed)

@@ -19,7 +19,7 @@ from connserver.cli.short_form import argument_types, looks_typed, short_form, w
 from connserver.cli.talk import one_message
 from connserver.client.blocking import encoding_of
 from connserver.cluster.messages import ProcessRecord
-from connserver.devtools.saved_files import written
+from connserver.devtools.saved_files import snapshot
 from connserver.devtools.scaffold import GAMES, Game, is_game_name, scaffold
 from connserver.protocol.encodings import Encoding
 from connserver.runtime.process import describe_exit
@@ -267,7 +267,7 @@ class TestDevAndNew:
         file = tmp_path / path
         file.parent.mkdir(exist_ok=True)
         file.touch()
-        assert (str(file) in written([tmp_path])) is does
+        assert (str(file) in snapshot([tmp_path])) is does
 
     @pytest.mark.parametrize("template", GAMES)
     def test_every_template_is_filled_completely(self, tmp_path: Path, template: str) -> None:

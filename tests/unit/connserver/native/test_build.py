@@ -13,7 +13,7 @@ import msgpack
 import pytest
 from click.testing import CliRunner
 
-from connserver.cli.plugins.build import build_command
+from connserver.cli.plugins import build_command
 from connserver.errors import ConnServerError, PluginLoadError
 from connserver.native.build import (
     HERE,

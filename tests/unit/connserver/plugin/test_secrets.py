@@ -10,10 +10,13 @@ import pytest
 from click.testing import CliRunner
 
 from connserver import Context, HttpRequest, Plugin, Reply, secret
-from connserver.cli import keygen, plugin_secrets
+from connserver.admin import plugin_secrets
+from connserver.cli import keygen
+from connserver.cli.plugin_secrets import _read_value, set_command
+from connserver.cluster.admin_api.plugins import SetSecret
 from connserver.cluster.feature_levels import Level
 from connserver.config import load_cluster
-from connserver.errors import TRY_AGAIN, ClusterError
+from connserver.errors import ClusterError, Retryable
 from connserver.plugin.secret_cipher import decrypt, encrypt
 from connserver.plugin.secrets import SecretUnavailable
 from connserver.protocol.ids import even_groups
@@ -23,6 +26,7 @@ from partition.group.administration.plugin_secrets import EncryptedSecret, Plugi
 from partition.regrouping import regrouped
 from partition.serving.operator_requests import operate
 from partition.testing import TestWorld
+from tests.support.admin import FakeAdmin
 
 ONE_MACHINE = '[cluster]\nname = "x"\n[[nodes]]\nname = "n1"\n'
 
@@ -146,61 +150,63 @@ def test_no_key_file_is_created_where_it_would_do_harm(tmp_path: Path) -> None:
     ):
         (tmp_path / "cluster.toml").write_text(text)
         with pytest.raises(ClusterError, match=problem):
-            plugin_secrets._prepare_key_file(load_cluster(tmp_path / "cluster.toml"))
+            plugin_secrets.set_secret(FakeAdmin(load_cluster(tmp_path / "cluster.toml")), "A", value="x")
     assert not (tmp_path / "cluster.secret").exists()
 
 
 # --- the groups ---
 
 
-class Operator:
-    """What the commands use of `Admin`, for a TestWorld. `errors`: those of the next requests, by group."""
+class Operator(FakeAdmin):
+    """An `Admin` for a TestWorld. `errors` holds the error of the next request to each group."""
 
     def __init__(self) -> None:
+        super().__init__()
         self.world = TestWorld([], partitions=2)
         self.cluster = self.world._cluster
-        self.errors: dict[int, str] = {}
+        self.errors: dict[int, ClusterError] = {}
 
     @property
     def groups(self) -> list[Any]:
         return self.cluster.groups
 
-    def ask(self, command: str, *, group: int, **arguments: Any) -> Any:
+    def answer(self, command: str, arguments: dict[str, Any]) -> object:
+        group = arguments.pop("group")
         if group in self.errors:
-            raise ClusterError(self.errors.pop(group))
+            raise self.errors.pop(group)
         self.groups[group].secrets.decrypt = lambda name, ciphertext: ciphertext.decode()
-        answer = operate(self.groups[group], command, arguments, self.cluster.now)
+        result = operate(self.groups[group], command, arguments, self.cluster.now)
         self.cluster.settle()
-        return answer
+        return result
 
-    def run(self, action: str, **arguments: Any) -> list[Any]:
-        return plugin_secrets.ask_all_groups(self, action, **arguments)  # type: ignore[arg-type]
+    def set(self, name: str, ciphertext: bytes, updated: float) -> None:
+        request = partial(SetSecret, name=name, ciphertext=ciphertext, updated=updated)
+        plugin_secrets._call_all_groups(self, request, show=lambda text: None)
 
     def problems(self) -> dict[str, str]:
-        rows = plugin_secrets.merged([answer["secrets"] for answer in self.run("list")])
-        return {row["name"]: row["problem"] for row in rows}
+        return {secret.name: secret.problem for secret in plugin_secrets.list_secrets(self).secrets}
 
 
 def test_every_group_has_the_secrets_after_a_failover_a_split_and_a_restart() -> None:
     operator = Operator()
-    operator.errors[1] = f"group 1 is starting; {TRY_AGAIN}"
-    operator.run("set", name="A", ciphertext=b"value", updated=1.0)
+    operator.errors[1] = Retryable("group 1 is starting")
+    operator.set(name="A", ciphertext=b"value", updated=1.0)
     operator.cluster.split(1)
     operator.world.restart(seconds=1)
     assert operator.problems() == {"A": ""}
     assert [group.secrets.source()("A") for group in operator.groups] == ["value"] * 3
-    operator.run("remove", name="A")
+    assert plugin_secrets.remove_secret(operator, "A").groups == 3
     operator.world.restart(seconds=1)
     assert operator.problems() == {}
 
 
 def test_an_interrupted_change_is_reported() -> None:
     operator = Operator()
-    operator.run("set", name="A", ciphertext=b"old", updated=1.0)
+    operator.set(name="A", ciphertext=b"old", updated=1.0)
     for name in ("A", "B"):
-        operator.errors[1] = "group 1 is unavailable"
+        operator.errors[1] = ClusterError("group 1 is unavailable")
         with pytest.raises(ClusterError, match="Only 1 of the partition groups have the change"):
-            operator.run("set", name=name, ciphertext=b"new", updated=2.0)
+            operator.set(name=name, ciphertext=b"new", updated=2.0)
         assert "has not reached all partition groups" in operator.problems()[name]
 
 
@@ -211,14 +217,14 @@ def test_nothing_is_stored_that_the_previous_release_or_this_worker_cannot_read(
         operate(operator.groups[0], "worker.secret.set", arguments, 0.0)
     operator.cluster.set_level(Level.SPLIT)
     with pytest.raises(ValueError, match="upgrade --finish"):
-        operator.run("set", **arguments)
+        operator.set(**arguments)
     assert operator.problems() == {}
 
 
 @pytest.mark.parametrize("groups", [1, 2, 5])
 def test_a_restore_into_any_number_of_groups_keeps_the_secrets(groups: int) -> None:
     operator = Operator()
-    operator.run("set", name="A", ciphertext=b"value", updated=1.0)
+    operator.set(name="A", ciphertext=b"value", updated=1.0)
     stored = [image for group in operator.groups for image in group.store.images(StoredSecrets.KIND)]
     images = {
         image.oid: image for image in (*stored, *regrouped(stored, even_groups(2), even_groups(groups), 5))
@@ -231,7 +237,7 @@ def test_a_restore_into_any_number_of_groups_keeps_the_secrets(groups: int) -> N
 
 def test_a_value_is_never_taken_from_the_command_line() -> None:
     for arguments in (["PAY_SECRET=hunter2"], ["PAY_SECRET", "hunter2"]):
-        assert CliRunner().invoke(plugin_secrets.set_command, arguments).exit_code == 2
+        assert CliRunner().invoke(set_command, arguments).exit_code == 2
 
 
 @pytest.mark.parametrize(
@@ -240,4 +246,4 @@ def test_a_value_is_never_taken_from_the_command_line() -> None:
 def test_unusable_values_are_refused(tmp_path: Path, content: bytes, problem: str) -> None:
     (tmp_path / "value").write_bytes(content)
     with pytest.raises(ClusterError, match=problem):
-        plugin_secrets._read_value("A", tmp_path / "value")
+        _read_value("A", tmp_path / "value")

@@ -1,0 +1,142 @@
+"""Sets, lists and removes the secrets that plugins read with `connserver.secret`.
+
+A value is encrypted here, so no other process handles it in clear until a plugin asks for it. Each partition
+group stores a copy. All requests are idempotent, so an interrupted operation can simply be repeated.
+"""
+
+from __future__ import annotations
+
+import os
+import secrets
+import time
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import TypeVar
+
+from connserver.admin.client import FAILOVER_TIMEOUT_S, Admin
+from connserver.admin.operations import Effect, Name, ignore, operation
+from connserver.admin.polling import POLL_INTERVAL_S
+from connserver.admin.roles import OPERATOR, VIEWER
+from connserver.cli import keygen
+from connserver.cluster.admin_api.base import AdminRecord, Request
+from connserver.cluster.admin_api.plugins import ListSecrets, RemoveSecret, SecretRow, Secrets, SetSecret
+from connserver.cluster.admin_api.status import GetStatus
+from connserver.cluster.feature_levels import Level
+from connserver.config import ClusterConfig, Locations, is_one_machine
+from connserver.errors import ClusterError, OutcomeUnknown, Retryable
+
+ResultT = TypeVar("ResultT")
+
+
+class SecretChanged(AdminRecord):
+    """A secret that was set or removed, and the number of groups that have the change."""
+
+    name: str
+    groups: int
+
+
+def require_feature_level(admin: Admin, name: str) -> None:
+    """Raise ClusterError if the cluster cannot store secrets yet. Call it before prompting for a value."""
+    if admin.call(GetStatus()).level < Level.PRIVACY:
+        raise ClusterError(
+            "secrets can be set when the upgrade is finished: run `cs-cluster upgrade --finish`. Until "
+            f"then, plugins get the environment variable {name} of `cs-cluster up`"
+        )
+
+
+@operation("secret.set", OPERATOR, Effect.CHANGES, in_console=False)
+def set_secret(
+    admin: Admin,
+    name: Name,
+    *,
+    value: str,
+    show: Callable[[str], None] = ignore,
+    warn: Callable[[str], None] = ignore,
+) -> SecretChanged:
+    """Set or replace a secret. `warn` is called if a key file had to be created."""
+    from connserver.plugin.secret_cipher import encrypt
+
+    ciphertext, updated = encrypt(_ensure_key_file(admin.config, warn), name, value), time.time()
+    results = _call_all_groups(admin, lambda group: SetSecret(group, name, ciphertext, updated), show)
+    return SecretChanged(name, groups=len(results))
+
+
+@operation("secret.remove", OPERATOR, Effect.CHANGES, in_console=False)
+def remove_secret(admin: Admin, name: Name, *, show: Callable[[str], None] = ignore) -> SecretChanged:
+    """Remove a secret. Raises ClusterError if no group has it."""
+    results = _call_all_groups(admin, lambda group: RemoveSecret(group, name), show)
+    if not any(result.removed for result in results):
+        raise ClusterError(f"there is no secret {name}; see `cs-cluster secret list`")
+    return SecretChanged(name, groups=len(results))
+
+
+@operation("secret.list", VIEWER, Effect.READS, in_console=False)
+def list_secrets(admin: Admin, *, show: Callable[[str], None] = ignore) -> Secrets:
+    """List the secrets without their values. A secret on which the groups disagree has a `problem`."""
+    listings = _call_all_groups(admin, ListSecrets, show)
+    copies_by_name: dict[str, list[SecretRow]] = {}
+    for listing in listings:
+        for secret in listing.secrets:
+            copies_by_name.setdefault(secret.name, []).append(secret)
+    return Secrets([_merge(copies_by_name[name], len(listings)) for name in sorted(copies_by_name)])
+
+
+def _merge(copies: Sequence[SecretRow], group_count: int) -> SecretRow:
+    name, update_times = copies[0].name, {copy.updated for copy in copies}
+    problem = next((copy.problem for copy in copies if copy.problem), "")
+    if len(copies) < group_count or len(update_times) > 1:
+        problem = f"a change of {name} has not reached all partition groups. Set or remove it again"
+    return SecretRow(name, max(update_times), problem)
+
+
+def _ensure_key_file(config: ClusterConfig, warn: Callable[[str], None]) -> Path:
+    """Return the file with the cluster secret, creating it if a single-machine cluster has none yet."""
+    from connserver.plugin.secret_cipher import key_file
+
+    file = key_file(config)
+    if any(file.resolve().is_relative_to(plugin.path.resolve()) for plugin in config.plugins):
+        raise ClusterError(
+            f"{file} is inside a plugin's directory, which is stored in the database; give the plugin a "
+            "directory of its own, or set `cluster_secret_file` under [secrets] in local.toml"
+        )
+    if file.exists():
+        return file
+    if not is_one_machine(config.nodes):
+        raise ClusterError(
+            "plugin secrets are encrypted with the cluster secret, and this cluster runs without one. Run "
+            "`cs-cluster keygen`, stop all nodes, copy cluster.secret to every machine and start them again"
+        )
+    keygen.create(file, [secrets.token_urlsafe(32)])
+    if os.geteuid() == 0:  # the account that runs the cluster must be able to read it
+        owner = Locations(config).cluster_dir.stat()
+        os.chown(file, owner.st_uid, owner.st_gid)
+    warn(f"Created {file}, the key for secrets. Keep a copy: backups do not contain it.")
+    return file
+
+
+def _call_all_groups(
+    admin: Admin, request_for: Callable[[int], Request[ResultT]], show: Callable[[str], None]
+) -> list[ResultT]:
+    """Send a request to every group, including any that a split adds in the meantime."""
+    results: list[ResultT] = []
+    try:
+        while (group := len(results)) < (group_count := len(admin.groups)):
+            show(f"group {group + 1} of {group_count}")
+            results.append(_call_through_failover(admin, request_for(group)))
+    except ClusterError as error:
+        if not results or not request_for(0).command.mutates:
+            raise
+        raise ClusterError(
+            f"{error}. Only {len(results)} of the partition groups have the change, so repeat this command"
+        ) from None
+    return results
+
+
+def _call_through_failover(admin: Admin, request: Request[ResultT]) -> ResultT:
+    deadline = time.monotonic() + FAILOVER_TIMEOUT_S
+    while time.monotonic() < deadline:
+        with suppress(Retryable, OutcomeUnknown):
+            return admin.call(request)
+        time.sleep(POLL_INTERVAL_S)
+    return admin.call(request)

@@ -1,0 +1,351 @@
+"""Changes the plugins of a running cluster: validates a change everywhere, then switches group by group.
+
+* Every primary, and one backup per node, checks the change before the first group switches. If any of them
+  rejects it, nothing is changed.
+* If a worker crashes during the switch, its successor is asked whether the change committed, and makes it if
+  not.
+* If the change fails after some groups have switched, the error names those groups and the command that
+  completes the change.
+* If a group splits before it has switched, the new group gets the change as well.
+"""
+
+from __future__ import annotations
+
+import shlex
+import time
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
+from typing import Final, Literal, TypeAlias, TypeVar
+
+from msgspec.structs import asdict
+
+from connserver.admin.client import Admin
+from connserver.admin.polling import until
+from connserver.admin.status import route_of
+from connserver.cluster.admin_api.plugins import (
+    ChangePlugin,
+    CheckPluginChange,
+    GroupPlugins,
+    ListGroupPlugins,
+    PluginChanged,
+    PluginPlan,
+    PluginRow,
+)
+from connserver.cluster.admin_api.status import GetStatus
+from connserver.errors import OUTCOME_UNKNOWN, ClusterError, OutcomeUnknown, Retryable
+from connserver.plugin.invisible_fields import InvisibleField, merged
+from connserver.plugin.package import Package
+from connserver.plugin.reset_fields import ResetField, distinct
+from connserver.protocol.ids import Groups, object_id
+
+UNCHANGED: Final = "; nothing was changed"
+"""The end of the message of an error that left all groups as they were."""
+
+MAX_CRASHES: Final = 1
+"""How many worker crashes a request is retried after. The plugin itself may be causing them."""
+FAILOVER_TIMEOUT_S: Final = 10.0
+RETRY_INTERVAL_S: Final = 0.05
+
+ShorterRetention: TypeAlias = tuple[str, float, float]
+"""A room kind whose empty rooms will be deleted sooner, with its old and new `kept_s`."""
+
+T = TypeVar("T")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Change:
+    """A requested change. `name` is empty for an attach, because the package contains it."""
+
+    action: Literal["attach", "detach", "reload", "rollback"]
+    name: str = ""
+    package: Package | None = None
+    folder: str = ""
+    """The folder that the package was read from."""
+    timeout_ms: int | None = None
+
+    def request(self, group: int, revision: int) -> ChangePlugin:
+        """Return the request that applies this change to one revision of a group's plugin set."""
+        return ChangePlugin(
+            group=group,
+            action=self.action,
+            name=self.name,
+            code=self.package.data if self.package else b"",
+            folder=self.folder,
+            timeout_ms=self.timeout_ms,
+            revision=revision,
+        )
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class DataLossHandlers:
+    """Callbacks that run before the first group switches, if the change loses data. Raising cancels it."""
+
+    on_shorter_retention: Callable[[list[ShorterRetention]], None] = lambda kinds: None
+    on_resets: Callable[[list[ResetField]], None] = lambda fields: None
+    """Gets the fast and transient fields that will lose their values."""
+
+
+NO_HANDLERS: Final = DataLossHandlers()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Rollout:
+    """A completed change, or the prediction of a dry run."""
+
+    name: str
+    old_versions: list[str]
+    new_version: str
+    groups: list[int]
+    skipped_groups: list[int]
+    """The groups that already had the change."""
+    rollback_problem: str
+    """Why a rollback is impossible once the new version has written objects, or ""."""
+    took_ms: int
+    invisible: list[InvisibleField]
+    resets: list[ResetField]
+    unreachable_routes: list[str]
+    """The HTTP routes of a plugin that was attached to only some of the groups."""
+
+
+class GroupPlugin(PluginRow):
+    """A plugin, and the group whose primary runs it."""
+
+    group: int
+
+
+def all_groups(admin: Admin) -> list[int]:
+    """Return the numbers of all partition groups."""
+    return list(range(len(admin.groups)))
+
+
+def parse_groups(admin: Admin, text: str) -> list[int]:
+    """Parse the value of `--groups`. Raises ClusterError if a group does not exist."""
+    existing = all_groups(admin)
+    if text == "all":
+        return existing
+    try:
+        groups = sorted({int(part) for part in text.split(",")})
+    except ValueError:
+        raise ClusterError(f"--groups {text}: write all, or numbers such as 0,2") from None
+    if not all(group in existing for group in groups):
+        raise ClusterError(f"--groups {text}: the partition groups are 0 to {existing[-1]}")
+    return groups
+
+
+def running_plugins(admin: Admin, groups: Iterable[int]) -> list[GroupPlugin]:
+    """Return the plugins that the primaries of these groups run, with one row per plugin and group."""
+    return [
+        GroupPlugin(**asdict(plugin), group=group)
+        for group in groups
+        for plugin in _read_plugin_set(admin, group).plugins
+    ]
+
+
+def roll_out(
+    admin: Admin,
+    change: Change,
+    groups: Sequence[int],
+    handlers: DataLossHandlers = NO_HANDLERS,
+    *,
+    dry_run: bool = False,
+) -> Rollout:
+    """Make a change in these groups. After a ClusterError nothing has changed, unless its message says so."""
+    started_at, group_count = time.monotonic(), len(admin.groups)
+    skipped = _groups_with_change(admin, change, groups)
+    checked_nodes: set[str] = set()
+    plans = {group: _check(admin, change, group, checked_nodes) for group in groups if group not in skipped}
+    if shorter := {kind for plan in plans.values() for kind in plan.shorter_kept_s}:
+        handlers.on_shorter_retention(sorted(shorter))
+    resets = distinct(ResetField(**asdict(reset)) for plan in plans.values() for reset in plan.resets)
+    if resets:
+        handlers.on_resets(resets)
+    switched = [] if dry_run else _switch_all(admin, change, plans, group_count)
+    results: Sequence[PluginPlan] = switched or list(plans.values())
+    is_partial_attach = change.action == "attach" and len(groups) < len(admin.groups)
+    return Rollout(
+        name=results[-1].name,
+        old_versions=sorted({result.was for result in results}),
+        new_version=results[-1].now,
+        groups=list(plans),
+        skipped_groups=skipped,
+        rollback_problem=next((result.way_back for result in switched if result.way_back), ""),
+        took_ms=round((time.monotonic() - started_at) * 1000),
+        invisible=_invisible_fields(results),
+        resets=resets,
+        unreachable_routes=switched[-1].paths if switched and is_partial_attach else [],
+    )
+
+
+def preview(admin: Admin, change: Change, groups: Sequence[int]) -> list[InvisibleField]:
+    """Return the fields that a change would make invisible in the first of these groups.
+
+    Raises ClusterError if the change would be rejected. This is cheaper than a dry run: it asks only the
+    first group's primary, and one primary for each kind with fixed options that has objects elsewhere.
+    """
+    first, *others = groups
+    all_nodes = {node.name for node in admin.call(GetStatus()).nodes}
+    plan = _check(admin, change, first, all_nodes)
+    group_by_kind = {kind: group for group in others for kind in _read_plugin_set(admin, group).fixed_kinds}
+    for group in set(group_by_kind.values()):
+        _check(admin, change, group, all_nodes)
+    return _invisible_fields([plan])
+
+
+def _invisible_fields(plans: Iterable[PluginPlan]) -> list[InvisibleField]:
+    return merged(InvisibleField.of(asdict(field)) for plan in plans for field in plan.invisible)
+
+
+# --- checking ---
+
+
+def _groups_with_change(admin: Admin, change: Change, groups: Sequence[int]) -> list[int]:
+    """Return the groups in which an earlier, interrupted attempt has already made the change."""
+    plugins = running_plugins(admin, groups)
+    changed: set[int] = set()
+    if change.action == "detach":
+        changed = set(groups) - {plugin.group for plugin in plugins if plugin.name == change.name}
+    elif change.package is not None and change.timeout_ms is None:
+        changed = {plugin.group for plugin in plugins if plugin.digest == change.package.digest}
+    # If no group needs the change, skip none, so that a worker rejects it with the reason.
+    return [] if changed == set(groups) else sorted(changed)
+
+
+def _check(admin: Admin, change: Change, group: int, checked_nodes: set[str]) -> PluginPlan:
+    """Check a change on the group's primary and on its backups outside `checked_nodes`, which it extends.
+
+    Returns the primary's plan.
+    """
+    _wait_until_served(admin, group)
+    route = route_of(admin, group)
+    if route.state != "ready":
+        raise ClusterError(f"group {group} is {route.state}: {route.reason}{UNCHANGED}")
+    unchecked = {node.name for node in admin.call(GetStatus()).nodes if node.state == "alive"} - checked_nodes
+    backups = [node for node in route.replicas if node != route.node and node in unchecked]
+    # Given the revision, a backup that has not yet applied the previous change asks for a retry.
+    arguments = asdict(change.request(group, _read_plugin_set(admin, group).revision))
+    for node in [*backups, route.node]:
+        try:
+            plan = _with_retries(admin, group, partial(admin.call, CheckPluginChange(node=node, **arguments)))
+        except ClusterError as error:
+            raise _unchanged(error, f"group {group} on {node}") from None
+        checked_nodes.add(node)
+    return plan
+
+
+def _read_plugin_set(admin: Admin, group: int) -> GroupPlugins:
+    try:
+        return _with_retries(admin, group, lambda: admin.call(ListGroupPlugins(group=group)))
+    except ClusterError as error:
+        raise _unchanged(error, f"while reading the plugins of group {group}") from None
+
+
+def _unchanged(error: ClusterError, where: str) -> ClusterError:
+    """Reword the error of a read-only request, whose outcome is known even if the worker crashed."""
+    reason = str(error).removesuffix(UNCHANGED).partition(f"; {OUTCOME_UNKNOWN}")[0]
+    return ClusterError(f"{reason} ({where}){UNCHANGED}")
+
+
+# --- switching ---
+
+
+def _switch_all(
+    admin: Admin, change: Change, plans: dict[int, PluginPlan], group_count: int
+) -> list[PluginChanged]:
+    """Make a checked change in one group after another.
+
+    `group_count` is the number of groups before the check. Newer groups that lack the change join `plans`.
+    """
+    switched: list[PluginChanged] = []
+    while len(switched) < len(plans):
+        groups = list(plans)
+        for group in groups[len(switched) :]:
+            try:
+                switched.append(_switch(admin, change, group, plans[group]))
+            except ClusterError as error:
+                if not switched:
+                    raise
+                raise _partial_failure(change, groups, len(switched), error) from None
+        _add_split_groups(admin, plans, group_count)
+    return switched
+
+
+def _add_split_groups(admin: Admin, plans: dict[int, PluginPlan], group_count: int) -> None:
+    """Add a plan for each group that split off from a planned group before that group switched."""
+    groups = admin.groups
+    for child in range(group_count, len(groups)):
+        parent = Groups(groups.firsts[:child]).of(object_id(groups.firsts[child], 0))
+        if child in plans or parent not in plans:
+            continue
+        has_change = False
+        with suppress(ClusterError):  # the attempt to switch the group reports the problem
+            has_change = _read_plugin_set(admin, child).revision > plans[parent].revision
+        if not has_change:
+            plans[child] = plans[parent]
+
+
+def _switch(admin: Admin, change: Change, group: int, plan: PluginPlan) -> PluginChanged:
+    """Make the change in one group exactly once. Workers reject it unless they have the plan's revision."""
+    was_sent = False
+
+    def attempt() -> PluginChanged:
+        nonlocal was_sent
+        # The worker may have crashed between the commit and its reply.
+        if was_sent and _has_committed(admin.call(ListGroupPlugins(group=group)), plan):
+            return PluginChanged(**asdict(plan), way_back="", paths=[])
+        was_sent = True
+        return admin.call(change.request(group, plan.revision))
+
+    try:
+        return _with_retries(admin, group, attempt)
+    except OutcomeUnknown as error:
+        raise OutcomeUnknown(f"{error} (group {group}; `cs-cluster plugin list` shows what runs)") from None
+    except ClusterError as error:
+        raise ClusterError(f"{error} (group {group})") from None
+
+
+def _has_committed(plugin_set: GroupPlugins, plan: PluginPlan) -> bool:
+    digest = next((plugin.digest for plugin in plugin_set.plugins if plugin.name == plan.name), "")
+    return plugin_set.revision == plan.revision + 1 and digest == plan.digest
+
+
+def _partial_failure(change: Change, groups: Sequence[int], count: int, error: ClusterError) -> ClusterError:
+    """Return the error for a change that succeeded only in the first `count` groups."""
+    changed, remaining = ", ".join(map(str, groups[:count])), ",".join(map(str, groups[count:]))
+    arguments = shlex.quote(change.folder) if change.action == "attach" else change.name
+    if change.action == "reload":
+        arguments += f" {shlex.quote(change.folder)}"
+    if change.timeout_ms is not None:
+        arguments += f" --handler-timeout-ms {change.timeout_ms}"
+    others = "not in the others"
+    if isinstance(error, OutcomeUnknown):
+        others = f"perhaps in group {groups[count]}; if so, leave that one out of the next command"
+    return ClusterError(
+        f"{error}. The {change.action} was done in group {changed} and {others}. "
+        f"Continue with `cs-cluster plugin {change.action} {arguments} --groups {remaining}`"
+    )
+
+
+# --- failovers ---
+
+
+def _with_retries(admin: Admin, group: int, request: Callable[[], T]) -> T:
+    """Send an idempotent request, and retry it during a failover and after MAX_CRASHES worker crashes."""
+    crashes, deadline = 0, time.monotonic() + FAILOVER_TIMEOUT_S
+    while True:
+        _wait_until_served(admin, group)
+        try:
+            return request()
+        except Retryable:  # for example, the routing table still names a worker that has exited
+            if time.monotonic() >= deadline:
+                raise
+            time.sleep(RETRY_INTERVAL_S)
+        except OutcomeUnknown:
+            if crashes >= MAX_CRASHES:
+                raise
+            crashes, deadline = crashes + 1, time.monotonic() + FAILOVER_TIMEOUT_S
+
+
+def _wait_until_served(admin: Admin, group: int) -> None:
+    until(lambda: route_of(admin, group).state == "ready", FAILOVER_TIMEOUT_S)

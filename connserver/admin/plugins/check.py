@@ -1,0 +1,68 @@
+"""Checks that workers can load the plugins of a configuration, for `cs-cluster check` and `dev`.
+
+Loading a plugin runs its code, so it happens in a separate process. Run as a program, this module reads the
+configuration from standard input, and reports a problem as its last line, with exit status 1.
+"""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Final
+
+from connserver.config import ClusterConfig
+from connserver.config.serialization import from_text, to_text
+from connserver.errors import PluginLoadError
+
+LOAD_TIMEOUT_S: Final = 30.0
+
+
+def plugin_problem(config: ClusterConfig) -> str | None:
+    """Load the plugins in a separate process, and return the reason if that fails."""
+    command = [sys.executable, "-P", "-m", __name__]
+    try:
+        process = subprocess.run(
+            command,
+            input=to_text(config),
+            capture_output=True,
+            text=True,
+            timeout=LOAD_TIMEOUT_S,
+            check=False,
+        )
+    except subprocess.TimeoutExpired:
+        return f"loading the plugins took more than {LOAD_TIMEOUT_S:g} s"
+    if process.returncode == 0:
+        return None
+    lines = process.stderr.strip().splitlines()
+    return lines[-1] if lines else f"loading the plugins failed with exit status {process.returncode}"
+
+
+def load_as_workers_do(config: ClusterConfig, staging_folder: Path) -> None:
+    """Load each group's plugins into this process, from staged copies. Raises PluginLoadError."""
+    from partition.versions.version_manager import new_version_manager
+
+    group_by_plugin_set = {
+        tuple(plugin.in_group(group) for plugin in config.plugins): group
+        for group in range(config.cluster.partition_groups)
+    }
+    for group in group_by_plugin_set.values():
+        versions = new_version_manager(config, staging_folder, group)
+        versions.load_configured()
+        versions.load(None, {})
+
+
+def summarize(error: PluginLoadError) -> str:
+    """Return an error as one line. Of a compiler's output, that is the first error."""
+    message = str(error)
+    errors = [line for line in message.splitlines() if "error: " in line or "undefined reference" in line]
+    return errors[0].strip() if errors else message.replace("\n", " ")
+
+
+if __name__ == "__main__":
+    try:
+        with TemporaryDirectory() as temporary_folder:
+            load_as_workers_do(from_text(sys.stdin.read()), Path(temporary_folder))
+    except PluginLoadError as load_error:
+        sys.exit(summarize(load_error))

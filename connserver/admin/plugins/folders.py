@@ -1,0 +1,153 @@
+"""Finds the source folders of plugins on this machine, and compares them with the code that runs.
+
+The code of a group's plugins is part of its replicated state, so editing the files has no effect, not even
+after a restart, until the plugin is reloaded.
+"""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Iterable, Sequence
+from pathlib import Path
+
+from msgspec.structs import replace
+
+from connserver.admin.client import Admin
+from connserver.admin.plugins.change import (
+    UNCHANGED,
+    Change,
+    all_groups,
+    parse_groups,
+    preview,
+    running_plugins,
+)
+from connserver.cluster.admin_api.plugins import PluginRow
+from connserver.config import ClusterConfig
+from connserver.errors import ClusterError, PluginLoadError
+from connserver.plugin.package import Package, pack
+
+
+def pack_folder(folder: Path) -> Package:
+    """Pack a plugin's folder. Raises ClusterError if it is invalid."""
+    try:
+        return pack(folder.resolve())
+    except PluginLoadError as error:
+        raise ClusterError(str(error)) from None
+
+
+def plugin_name(folder: Path) -> str:
+    """Return the name of the plugin in a folder. Raises ClusterError if its plugin.toml is invalid."""
+    from partition.callbacks.manifest import read_manifest
+
+    try:
+        return read_manifest(folder, built=False).name
+    except PluginLoadError as error:
+        raise ClusterError(str(error)) from None
+
+
+def find_folder(path: str, config: ClusterConfig) -> Path:
+    """Resolve a PATH|NAME argument: either that folder, or plugins/NAME beside cluster.toml."""
+    if Path(path).is_dir():
+        return Path(path)
+    beside_config = config.file.parent / "plugins" / path
+    if "/" not in path and beside_config.is_dir():
+        return beside_config
+    raise ClusterError(f"there is no folder {path}, and no plugins/{path} beside cluster.toml")
+
+
+def plan_reload(
+    admin: Admin, name: str, path: str | None, groups: str, timeout_ms: int | None = None
+) -> Change:
+    """Return the change that reloads a plugin from `path`, or else from the folder it was loaded from."""
+    folder = _source_folder(admin, name, groups) if path is None else find_folder(path, admin.config)
+    package = pack_folder(folder)
+    return Change(
+        action="reload", name=name, package=package, folder=str(folder.resolve()), timeout_ms=timeout_ms
+    )
+
+
+def _source_folder(admin: Admin, name: str, groups: str) -> Path:
+    plugins = running_plugins(admin, parse_groups(admin, groups))
+    folders = sorted({plugin.folder for plugin in plugins if plugin.name == name})
+    if not folders:
+        _reject_folder_as_name(name, plugins)
+        raise ClusterError(f"plugin {name} is not attached in these groups; see `cs-cluster plugin list`")
+    if len(folders) > 1:
+        raise ClusterError(
+            f"plugin {name} was loaded from {' and '.join(folders)}; name one: "
+            f"`cs-cluster plugin reload {name} PATH`"
+        )
+    if not Path(folders[0]).is_dir():
+        raise ClusterError(
+            f"plugin {name} was loaded from {folders[0]}, which is not on this machine; name a folder: "
+            f"`cs-cluster plugin reload {name} PATH`"
+        )
+    return Path(folders[0])
+
+
+def _reject_folder_as_name(name: str, plugins: Sequence[PluginRow]) -> None:
+    """Raise ClusterError with the correct command if `name` is a folder that contains a plugin."""
+    folder = Path(name)
+    if not (folder / "plugin.toml").is_file():
+        return
+    attached_name = next((plugin.name for plugin in plugins if plugin.folder == str(folder.resolve())), None)
+    arguments = attached_name or f"NAME {shlex.quote(name)}"
+    names = ", ".join(sorted({plugin.name for plugin in plugins})) or "none"
+    raise ClusterError(
+        f"{name} is a directory, not the name of an attached plugin ({names}); run "
+        f"`cs-cluster plugin reload {arguments}`"
+    )
+
+
+def describe_modified_sources(plugins: Sequence[PluginRow]) -> list[str]:
+    """Return a hint for each running plugin whose source folder has changed since it was loaded."""
+    lines = []
+    for folder, name in sorted({(plugin.folder, plugin.name) for plugin in plugins}):
+        if not folder or not Path(folder).is_dir():
+            continue
+        try:
+            digest = pack_folder(Path(folder)).digest
+        except ClusterError as error:
+            lines.append(f"{name}: {error}")
+            continue
+        if any(plugin.folder == folder and plugin.digest != digest for plugin in plugins):
+            lines.append(
+                f"{folder} has changed since it was loaded; `cs-cluster plugin reload {name}` loads it"
+            )
+    return lines
+
+
+def describe_pending_reloads(admin: Admin, folders: Iterable[Path], reload_command: str) -> list[str]:
+    """Describe each of these folders that differs from the running code, and the effect of reloading it.
+
+    `reload_command` is the command to suggest, without its arguments.
+    """
+    lines = []
+    plugins = running_plugins(admin, all_groups(admin))
+    for folder in folders:
+        try:
+            name, package = plugin_name(folder), pack_folder(folder)
+        except ClusterError:
+            continue  # a cluster can run without the files
+        copies = [plugin for plugin in plugins if plugin.name == name]
+        outdated_groups = [plugin.group for plugin in copies if plugin.digest != package.digest]
+        if outdated_groups:
+            is_source = {plugin.folder for plugin in copies} == {str(folder.resolve())}
+            arguments = name if is_source else f"{name} {shlex.quote(str(folder))}"
+            lines.append(
+                f"plugin {name}: its files differ from the version that runs; "
+                f"`{reload_command} {arguments}` takes them over"
+            )
+            change = Change(action="reload", name=name, package=package, folder=str(folder.resolve()))
+            lines += _describe_effects(admin, change, outdated_groups)
+    return lines
+
+
+def _describe_effects(admin: Admin, change: Change, groups: Sequence[int]) -> list[str]:
+    """Describe why a reload would be rejected, or else which fields it would make invisible."""
+    try:
+        invisible = preview(admin, change, groups)
+    except ClusterError as error:
+        return [f"  but that would fail: {str(error).removesuffix(UNCHANGED)}"]
+    # The preview counts the objects of only one group.
+    return [f"  then {replace(field, objects=None) if len(groups) > 1 else field}" for field in invisible]

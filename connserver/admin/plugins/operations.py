@@ -1,0 +1,179 @@
+"""Lists, attaches, reloads, rolls back and detaches plugins, and ends quarantines.
+
+`groups` is "all", or comma-separated numbers such as "0,2".
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from msgspec import UNSET, UnsetType, field
+from msgspec.structs import replace
+
+from connserver.admin.client import Admin
+from connserver.admin.operations import Effect, Name, ignore, operation
+from connserver.admin.plugins.change import (
+    NO_HANDLERS,
+    Change,
+    DataLossHandlers,
+    Rollout,
+    all_groups,
+    parse_groups,
+    roll_out,
+)
+from connserver.admin.plugins.folders import describe_modified_sources, find_folder, pack_folder, plan_reload
+from connserver.admin.roles import OPERATOR, VIEWER
+from connserver.cli.host.deletions import room_deletions
+from connserver.cluster.admin_api.base import AdminRecord
+from connserver.cluster.admin_api.plugins import (
+    ClusterPlugins,
+    InvisibleFieldRow,
+    ListPlugins,
+    QuarantineReleased,
+    ReleaseQuarantine,
+)
+from connserver.errors import ClusterError
+from connserver.plugin.reset_fields import ResetField
+
+
+class PluginListing(ClusterPlugins):
+    """The plugins of all workers. `notes` names the source folders that changed after they were loaded."""
+
+    notes: list[str]
+
+
+class ChangeReport(AdminRecord, kw_only=True, omit_defaults=True):
+    """A `Rollout` as operators see it. A dry run has the action "check" and no `way_back`."""
+
+    action: str
+    plugin: str
+    was: list[str]
+    now: str
+    groups: list[int]
+    same: list[int]
+    way_back: str | UnsetType = UNSET
+    took_ms: int
+    invisible: list[InvisibleFieldRow]
+    resets: list[ResetField] = field(default_factory=list)
+    deletes: list[str] = field(default_factory=list)
+    """Sentences about the empty rooms that a shorter `kept_s` deletes."""
+
+
+@operation("plugin.list", VIEWER, Effect.READS)
+def list_plugins(admin: Admin) -> PluginListing:
+    """List the plugins of every running worker."""
+    listing = admin.call(ListPlugins())
+    return PluginListing(listing.plugins, listing.more, notes=describe_modified_sources(listing.plugins))
+
+
+@operation("plugin.attach", OPERATOR, Effect.DISRUPTS)
+def attach_plugin(
+    admin: Admin,
+    path: Name,
+    groups: Name = "all",
+    *,
+    timeout_ms: int | None = None,
+    handlers: DataLossHandlers = NO_HANDLERS,
+    warn: Callable[[str], None] = ignore,
+) -> ChangeReport:
+    """Attach the plugin in a folder. `warn` is called if its HTTP routes will not be served."""
+    folder = find_folder(path, admin.config)
+    change = Change(
+        action="attach", package=pack_folder(folder), folder=str(folder.resolve()), timeout_ms=timeout_ms
+    )
+    rollout = roll_out(admin, change, parse_groups(admin, groups), handlers)
+    if routes := rollout.unreachable_routes:
+        warn(f"{', '.join(routes)}: found only when all groups have the plugin, not just some")
+    return _report("attach", rollout)
+
+
+@operation("plugin.reload", OPERATOR, Effect.DISRUPTS)
+def reload_plugin(
+    admin: Admin,
+    name: Name,
+    path: Name | None = None,
+    groups: Name = "all",
+    *,
+    timeout_ms: int | None = None,
+    handlers: DataLossHandlers | None = None,
+) -> ChangeReport:
+    """Reload a plugin from `path`, or from its source folder.
+
+    Without `handlers` to announce them beforehand, deletions are listed in the report.
+    """
+    deletes: list[str] = []
+    handlers = handlers or _collecting_deletions(admin, deletes, ignore)
+    change = plan_reload(admin, name, path, groups, timeout_ms)
+    rollout = roll_out(admin, change, parse_groups(admin, groups), handlers)
+    return replace(_report("reload", rollout), deletes=deletes)
+
+
+@operation("plugin.check", OPERATOR, Effect.READS)  # not for viewers, because it runs the code in `path`
+def check_reload(
+    admin: Admin,
+    name: Name,
+    path: Name | None = None,
+    groups: Name = "all",
+    *,
+    show: Callable[[str], None] = ignore,
+) -> ChangeReport:
+    """Report what `reload_plugin` would do, without changing anything."""
+    deletes: list[str] = []
+    handlers = _collecting_deletions(admin, deletes, show)
+    change = plan_reload(admin, name, path, groups)
+    rollout = roll_out(admin, change, parse_groups(admin, groups), handlers, dry_run=True)
+    return replace(_report("check", rollout), way_back=UNSET, deletes=deletes)
+
+
+@operation("plugin.rollback", OPERATOR, Effect.DISRUPTS)
+def roll_back_plugin(
+    admin: Admin, name: Name, groups: Name = "all", *, handlers: DataLossHandlers = NO_HANDLERS
+) -> ChangeReport:
+    """Switch a plugin to the version that ran before its last reload or rollback."""
+    change = Change(action="rollback", name=name)
+    return _report("rollback", roll_out(admin, change, parse_groups(admin, groups), handlers))
+
+
+@operation("plugin.detach", OPERATOR, Effect.DISRUPTS)
+def detach_plugin(
+    admin: Admin, name: Name, groups: Name = "all", *, handlers: DataLossHandlers = NO_HANDLERS
+) -> ChangeReport:
+    """Detach a plugin. Its objects and timers are kept."""
+    change = Change(action="detach", name=name)
+    return _report("detach", roll_out(admin, change, parse_groups(admin, groups), handlers))
+
+
+@operation("plugin.release", OPERATOR, Effect.CHANGES)
+def release_quarantine(admin: Admin, incident: Name) -> QuarantineReleased:
+    """Let the methods that were quarantined under an incident id run again."""
+    released = [
+        method
+        for group in all_groups(admin)
+        for method in admin.call(ReleaseQuarantine(group=group, incident=incident)).released
+    ]
+    if not released:
+        raise ClusterError(f"nothing is quarantined under {incident}; `cs-cluster status` shows what is")
+    return QuarantineReleased(released)
+
+
+def _collecting_deletions(
+    admin: Admin, sentences: list[str], show: Callable[[str], None]
+) -> DataLossHandlers:
+    return DataLossHandlers(
+        on_shorter_retention=lambda kinds: sentences.extend(room_deletions(admin.config, kinds))
+    )
+
+
+def _report(action: str, rollout: Rollout) -> ChangeReport:
+    return ChangeReport(
+        action=action,
+        plugin=rollout.name,
+        was=rollout.old_versions,
+        now=rollout.new_version,
+        groups=rollout.groups,
+        same=rollout.skipped_groups,
+        way_back=rollout.rollback_problem,
+        took_ms=rollout.took_ms,
+        invisible=[InvisibleFieldRow(**invisible.row()) for invisible in rollout.invisible],
+        resets=rollout.resets,
+    )

@@ -1,0 +1,372 @@
+"""`cs-cluster plugin`: creates and builds plugins, and manages those of a running cluster."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+import click
+
+from connserver.cli.find import admin
+from connserver.cli.host.deletions import announce, yes_option
+from connserver.cli.output import (
+    Column,
+    TerminalProgress,
+    console,
+    echo,
+    json_option,
+    print_json,
+    record_table,
+)
+from connserver.cli.screen import as_typed
+from connserver.errors import ClusterError
+
+if TYPE_CHECKING:
+    from connserver.admin.plugins.change import DataLossHandlers, ShorterRetention
+    from connserver.admin.plugins.operations import ChangeReport
+    from connserver.cluster.admin_api.plugins import WorkerPlugin
+    from connserver.config import ClusterConfig
+    from connserver.plugin.reset_fields import ResetField
+
+DIGEST_CHARS: Final = 8
+
+COLUMNS: Final[Sequence[Column[WorkerPlugin]]] = (
+    ("plugin", lambda row: row.name),
+    ("version", lambda row: row.version),
+    ("digest", lambda row: row.digest[:DIGEST_CHARS]),
+    ("node", lambda row: row.node),
+    ("group", lambda row: row.group),
+    ("role", lambda row: "primary" if row.primary else "backup"),
+    ("state", lambda row: row.state),
+    (
+        "previous",
+        lambda row: f"{row.previous} ({row.previous_digest[:DIGEST_CHARS]})" if row.previous else "",
+    ),
+)
+
+groups_option = click.option(
+    "--groups", default="all", metavar="all|0,2", show_default=True, help="Partition groups to change."
+)
+timeout_option = click.option(
+    "--handler-timeout-ms",
+    "timeout_ms",
+    type=click.IntRange(10, 60_000),
+    help="Time limit for the plugin's handlers. Default: the value in cluster.toml.",
+)
+
+
+@click.group("plugin")
+def plugin_command() -> None:
+    """Manage the plugins of the running cluster without disconnecting clients.
+
+    The code of an attached plugin is stored with the objects of each partition group, so restarted workers
+    and other nodes run the same version until you reload or detach it.
+
+    \b
+    Examples:
+      cs-cluster plugin list
+      cs-cluster plugin attach plugins/world
+      cs-cluster plugin reload world
+      cs-cluster plugin rollback world
+    """
+
+
+@plugin_command.command("build")
+@click.argument("folder", type=click.Path(exists=True, file_okay=False, path_type=Path))
+@click.argument("words", nargs=-1)
+@json_option
+def build_command(folder: Path, words: tuple[str, ...], as_json: bool) -> None:
+    """Compile the C++ plugin in FOLDER.
+
+    Compiles *.cpp, *.cc and *.cxx in FOLDER and FOLDER/src into the library named in plugin.toml, then loads
+    the library once to verify it. The compiler is $CXX, or else g++ or clang++. WORDS after -- are passed to
+    the compiler, for example libraries and macro definitions.
+
+    \b
+    Examples:
+      cs-cluster plugin build plugins/world_native
+      cs-cluster plugin build mygame -- -DNDEBUG -lz
+    """
+    from connserver.native.build import build_plugin, host_library, sources_of
+    from partition.callbacks.loader import load_manifest
+    from partition.callbacks.manifest import read_manifest
+
+    manifest = read_manifest(folder, built=False)
+    if manifest.language != "c++":
+        raise ClusterError(f"{folder} is a plugin in {manifest.language}, which needs no build")
+    library, output = build_plugin(manifest.folder, manifest.entry, words)
+    host = host_library()
+    plugin = load_manifest(manifest)
+    if as_json:
+        print_json(
+            {
+                "name": plugin.name,
+                "version": plugin.version,
+                "library": str(library),
+                "host": str(host),
+                "sources": [str(path) for path in sources_of(manifest.folder)],
+                "methods": sorted(method.name for method in plugin.methods),
+                "said": output,
+            }
+        )
+        return
+    if output:
+        echo(output, err=True)
+    echo(f"{library}: {plugin.name} {plugin.version}, {len(plugin.methods)} methods")
+
+
+@plugin_command.command("list")
+@json_option
+@click.pass_context
+def list_command(context: click.Context, as_json: bool) -> None:
+    """List the plugins on every worker.
+
+    Shows each plugin's version, code digest, state and previous version.
+
+    \b
+    Example:
+      cs-cluster plugin list --json
+    """
+    from connserver.admin.plugins.operations import list_plugins
+
+    with admin(context) as cluster:
+        listing = list_plugins(cluster)
+    if as_json:
+        print_json({"plugins": listing.plugins, "more": listing.more})
+        return
+    console().print(record_table(COLUMNS, listing.plugins))
+    for note in listing.notes:
+        echo(as_typed(note))
+
+
+@plugin_command.command("attach")
+@click.argument("path", metavar="PATH|NAME")
+@groups_option
+@timeout_option
+@json_option
+@click.pass_context
+def attach_command(
+    context: click.Context, path: str, groups: str, timeout_ms: int | None, as_json: bool
+) -> None:
+    """Attach a plugin to the running cluster.
+
+    PATH is the plugin's directory; NAME is short for plugins/NAME next to cluster.toml. Every node and group
+    first validates the plugin in a separate process. If any of them rejects it, nothing changes.
+
+    \b
+    Examples:
+      cs-cluster plugin attach plugins/world
+      cs-cluster plugin attach chat --groups 0,2
+    """
+    from connserver.admin.plugins.operations import attach_plugin
+
+    warnings: list[str] = []
+    with admin(context) as cluster:
+        handlers = _announcing_losses(cluster.config, yes=True)  # `attach` has no --yes, so it never asks
+        report = attach_plugin(
+            cluster, path, groups, timeout_ms=timeout_ms, handlers=handlers, warn=warnings.append
+        )
+    _print_report(report, as_json, warnings)
+
+
+@plugin_command.command("detach")
+@click.argument("name")
+@groups_option
+@json_option
+@click.pass_context
+def detach_command(context: click.Context, name: str, groups: str, as_json: bool) -> None:
+    """Detach plugin NAME.
+
+    Its objects and timers are kept until it is attached again.
+
+    \b
+    Example:
+      cs-cluster plugin detach world
+    """
+    from connserver.admin.plugins.operations import detach_plugin
+
+    with admin(context) as cluster:
+        report = detach_plugin(cluster, name, groups, handlers=_announcing_losses(cluster.config, yes=False))
+    _print_report(report, as_json)
+
+
+@plugin_command.command("reload")
+@click.argument("name")
+@click.argument("path", required=False, metavar="[PATH]")
+@groups_option
+@timeout_option
+@yes_option
+@json_option
+@click.pass_context
+def reload_command(
+    context: click.Context,
+    name: str,
+    path: str | None,
+    groups: str,
+    timeout_ms: int | None,
+    yes: bool,
+    as_json: bool,
+) -> None:
+    """Hot-reload plugin NAME from its directory, or from PATH.
+
+    The switch happens between two calls, and the old version is kept for `rollback`. If the new version fails
+    to load, the old one keeps running. Use --groups to deploy the new version to some groups only.
+
+    \b
+    Examples:
+      cs-cluster plugin reload world
+      cs-cluster plugin reload world ../world-2.1 --groups 1
+    """
+    from connserver.admin.plugins.operations import reload_plugin
+
+    with admin(context) as cluster:
+        handlers = _announcing_losses(cluster.config, yes=yes)
+        report = reload_plugin(cluster, name, path, groups, timeout_ms=timeout_ms, handlers=handlers)
+    _print_report(report, as_json)
+
+
+@plugin_command.command("check")
+@click.argument("name")
+@click.argument("path", required=False, metavar="[PATH]")
+@groups_option
+@json_option
+@click.pass_context
+def check_command(context: click.Context, name: str, path: str | None, groups: str, as_json: bool) -> None:
+    """Show what `plugin reload` would do (a dry run).
+
+    Every node and group tests the files against its stored objects. The exit status is 1 if any of them would
+    reject the plugin.
+
+    \b
+    Examples:
+      cs-cluster plugin check world
+      cs-cluster plugin check world ../world-2.1
+    """
+    from connserver.admin.plugins.operations import check_reload
+
+    with admin(context) as cluster, TerminalProgress() as progress:
+        report = check_reload(cluster, name, path, groups, show=progress.show)
+    if as_json:
+        print_json(report)
+        return
+    echo(f"{_describe_versions(report)} is possible")
+    for field in report.invisible:
+        echo(field.text)
+    for line in (*(reset.text for reset in report.resets), *report.deletes):
+        echo(line)
+
+
+@plugin_command.command("rollback")
+@click.argument("name")
+@groups_option
+@yes_option
+@json_option
+@click.pass_context
+def rollback_command(context: click.Context, name: str, groups: str, yes: bool, as_json: bool) -> None:
+    """Roll plugin NAME back to the version before its last reload.
+
+    The rollback is rejected if that version cannot read the stored objects. A second rollback switches
+    forward again.
+
+    \b
+    Example:
+      cs-cluster plugin rollback world
+    """
+    from connserver.admin.plugins.operations import roll_back_plugin
+
+    with admin(context) as cluster:
+        report = roll_back_plugin(cluster, name, groups, handlers=_announcing_losses(cluster.config, yes=yes))
+    _print_report(report, as_json)
+
+
+@plugin_command.command("release")
+@click.argument("incident")
+@json_option
+@click.pass_context
+def release_command(context: click.Context, incident: str, as_json: bool) -> None:
+    """Release a quarantined method so that it can run again.
+
+    INCIDENT is the incident under which the method was quarantined. Fix the plugin first.
+
+    \b
+    Example:
+      cs-cluster plugin release n1-4f09a1c2
+    """
+    from connserver.admin.plugins.operations import release_quarantine
+
+    with admin(context) as cluster:
+        result = release_quarantine(cluster, incident)
+    if as_json:
+        print_json(result)
+        return
+    for row in result.released:
+        echo(f"{row.method} of plugin {row.plugin or '?'} {row.version} can run again")
+
+
+@plugin_command.command("new")
+@click.argument("path", metavar="NAME")
+@json_option
+def new_command(path: str, as_json: bool) -> None:
+    """Create a minimal plugin in a new directory NAME.
+
+    \b
+    Example:
+      cs-cluster plugin new fishing
+      cs-cluster plugin attach fishing
+    """
+    from connserver.cli.new import write_folder
+    from connserver.devtools.scaffold import scaffold_plugin
+
+    folder, written = write_folder(path, "NAME", lambda folder: scaffold_plugin(folder.name, folder))
+    if as_json:
+        print_json({"plugin": folder.name, "files": [str(file) for file in written]})
+        return
+    for file in written:
+        echo(f"  {file}")
+
+
+def print_pending_reloads(config: ClusterConfig, reload_command: str) -> None:
+    """After a start, name the configured plugins whose files differ from the running code."""
+    from connserver.admin.client import Admin
+    from connserver.admin.plugins.folders import describe_pending_reloads
+    from connserver.config import Locations
+
+    folders = [plugin.path for plugin in config.plugins]
+    with suppress(ClusterError), Admin(config, Locations(config)) as cluster:
+        for line in describe_pending_reloads(cluster, folders, reload_command):
+            echo(line)
+
+
+def _announcing_losses(config: ClusterConfig, *, yes: bool) -> DataLossHandlers:
+    """Return handlers that print which data a change loses, and ask for confirmation at a terminal."""
+    from connserver.admin.plugins.change import DataLossHandlers
+    from connserver.cli.host.deletions import room_deletions
+
+    def on_shorter_retention(kinds: list[ShorterRetention]) -> None:
+        deletions = room_deletions(config, kinds)
+        announce(deletions, "Change the plugin and delete this data?", yes=yes)
+
+    def on_resets(resets: list[ResetField]) -> None:
+        announce([reset.text for reset in resets], "Change the plugin and lose these values?", yes=yes)
+
+    return DataLossHandlers(on_shorter_retention=on_shorter_retention, on_resets=on_resets)
+
+
+def _print_report(report: ChangeReport, as_json: bool, warnings: Sequence[str] = ()) -> None:
+    if as_json:
+        print_json(report)
+        return
+    echo(f"{_describe_versions(report)}, in {report.took_ms} ms")
+    if report.same:
+        echo(f"group {', '.join(map(str, report.same))}: nothing to change")
+    if report.way_back:
+        echo(f"A rollback is impossible once this version has written objects: {report.way_back}")
+    for line in (*(field.text for field in report.invisible), *warnings):
+        echo(line)
+
+
+def _describe_versions(report: ChangeReport) -> str:
+    old, groups = " and ".join(report.was) or "–", ", ".join(map(str, report.groups))
+    return f"{report.plugin}: {old} → {report.now or '–'} in group {groups}"

@@ -1,1 +1,0 @@
-"""`cs-cluster plugin`: `commands` has the subcommands, `change` carries out a change in all groups."""

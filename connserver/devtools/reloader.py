@@ -1,0 +1,265 @@
+"""Hot reload for `cs-cluster dev`: keeps the running game in sync with the plugin files on disk."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from concurrent.futures import Future
+from contextlib import contextmanager
+from dataclasses import dataclass, field, replace
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Final, Protocol, TypeVar
+
+from connserver.admin.client import Admin
+from connserver.admin.plugins.change import (
+    UNCHANGED,
+    Change,
+    DataLossHandlers,
+    all_groups,
+    roll_out,
+    running_plugins,
+)
+from connserver.admin.plugins.folders import pack_folder, plugin_name
+from connserver.cluster.admin_api.status import ListRoutes
+from connserver.config import ClusterConfig, Locations
+from connserver.devtools.plugin_output import PluginOutput
+from connserver.devtools.saved_files import SavedFiles, Snapshot, snapshot
+from connserver.errors import ClusterError
+from connserver.limits import COMPILER_S
+from connserver.native.build import sources_of
+from connserver.plugin.invisible_fields import InvisibleField
+from connserver.plugin.reset_fields import ResetField
+from connserver.supervisor.events import LAST_LINE
+
+if TYPE_CHECKING:
+    from connserver.supervisor.shell import Supervisor
+
+CHECK_TASK: Final = "plugin-check"
+TASK_MODULES: Final = {CHECK_TASK: "connserver.devtools.prepare_plugins"}
+"""The tasks that the reloader asks the supervisor to run."""
+CHECK_TIMEOUT_S: Final = 10.0
+"""Workers would not wait any longer for plugins to load."""
+INITIAL_SYNC_INTERVAL_S: Final = 0.5
+INITIAL_SYNC_ATTEMPTS: Final = 120
+ROLLBACK_WORD: Final = "back"
+"""What the developer types to restore the previous version after a reload has made stored data invisible."""
+
+T = TypeVar("T")
+
+
+class NotServed(ClusterError):
+    """A group has no primary at the moment."""
+
+
+@dataclass(frozen=True, slots=True)
+class Synced:
+    """The plugins whose code a sync changed, and the stored fields that each of them no longer declares."""
+
+    changed: Sequence[str] = ()
+    invisible: Mapping[str, Sequence[InvisibleField]] = field(default_factory=dict)
+
+
+class ReloadReporter(Protocol):
+    """Shows the results of reloads to the developer."""
+
+    is_synced: bool
+    """Set once the game runs the files on disk, or the first attempt to load them has failed."""
+
+    def reload(self, text: str) -> None:
+        """Report the result of a reload."""
+
+    def invisible(self, fields: Sequence[InvisibleField]) -> None:
+        """Report the stored data that a reload has made invisible."""
+
+
+class Reloader:
+    """Watches the plugins' folders, and reloads the plugins in the running game.
+
+    `dev` always runs the plugins of cluster.toml as they are on disk, even if the game's stored state has
+    other versions attached.
+    """
+
+    def __init__(self, config: ClusterConfig, reporter: ReloadReporter, output: PluginOutput) -> None:
+        self._config = config
+        self._output = output
+        self._folders = {plugin.path: plugin.handler_timeout_ms for plugin in config.plugins}
+        self._reporter = reporter
+        self._reload_lock = asyncio.Lock()
+        self._rollback_candidates: Sequence[str] = ()
+        """The plugins in which the last reload made data invisible."""
+        self._rollback: asyncio.Future[None] | None = None
+
+    async def run(self, supervisor: Supervisor) -> None:
+        """Watch and reload until cancelled."""
+        if not self._folders:
+            self._reporter.is_synced = True
+            return
+        saved_files = SavedFiles(self._folders)
+        initial_sync = asyncio.ensure_future(self._sync_at_start())
+        try:
+            while True:
+                await self._reload(supervisor, await saved_files.next())
+        finally:
+            initial_sync.cancel()
+
+    def on_line(self, line: str) -> None:
+        """Handle a line that the developer has typed."""
+        if line == ROLLBACK_WORD and self._rollback_candidates:
+            self._rollback = asyncio.ensure_future(self._roll_back(self._rollback_candidates))
+            self._rollback_candidates = ()
+
+    async def _sync_at_start(self) -> None:
+        """Reload the files that were edited while the game was not running."""
+        try:
+            files = snapshot(self._folders)
+            for _ in range(INITIAL_SYNC_ATTEMPTS):
+                try:
+                    return await self._sync_unless_saved(files)
+                except NotServed:
+                    await asyncio.sleep(INITIAL_SYNC_INTERVAL_S)
+        finally:
+            self._reporter.is_synced = True
+
+    async def _sync_unless_saved(self, files: Snapshot) -> None:
+        """Sync and report the result, unless a file is saved in the meantime.
+
+        That save may be only half written, and `run` reloads and reports it when it is complete.
+        """
+        try:
+            async with self._reload_lock:
+                if snapshot(self._folders) != files:
+                    return
+                synced = await _in_daemon_thread(self._sync)
+        except NotServed:
+            raise
+        except ClusterError as error:
+            if snapshot(self._folders) == files:
+                self._report_failure(error)
+            return
+        if synced.changed and snapshot(self._folders) == files:
+            names = ", ".join(synced.changed)
+            self._report_reload(f"{names}: reloaded, because files have changed since the last run", synced)
+
+    async def _reload(self, supervisor: Supervisor, saved_names: Sequence[str]) -> None:
+        may_compile = any(sources_of(folder) for folder in self._folders)
+        problem = await supervisor.run_task(CHECK_TASK, CHECK_TIMEOUT_S + may_compile * COMPILER_S)
+        if problem:
+            self._report_failure(problem.partition(LAST_LINE)[2] or problem)
+            return
+        synced = Synced()
+        try:
+            async with self._reload_lock:
+                synced = await _in_daemon_thread(self._sync)
+        except NotServed:
+            # The old version may be what keeps the workers from starting, so restart them with the new files.
+            supervisor.restart(
+                tuple(record.name for record in supervisor.records() if record.role == "worker")
+            )
+        except ClusterError as error:
+            self._report_failure(error)
+            return
+        self._report_reload(f"{', '.join(saved_names)}: reloaded", synced)
+
+    async def _roll_back(self, names: Sequence[str]) -> None:
+        """Run the previous versions of these plugins until the next save."""
+        files = snapshot(self._folders)
+        try:
+            async with self._reload_lock:
+                if snapshot(self._folders) != files:
+                    return  # a newer save supersedes the rollback
+                await _in_daemon_thread(lambda: self._switch_to_previous(names))
+        except ClusterError as error:
+            self._reporter.reload(str(error))
+            return
+        self._output.end_version()
+        self._reporter.reload(f"{', '.join(names)}: the previous version runs until you save again")
+
+    def _report_failure(self, problem: str | ClusterError) -> None:
+        self._reporter.reload(self._output.not_reloaded(str(problem).removesuffix(UNCHANGED)))
+
+    def _report_reload(self, text: str, synced: Synced) -> None:
+        self._output.end_version()
+        self._reporter.reload(text)
+        self._rollback_candidates = tuple(synced.invisible)
+        invisible_fields = [invisible for fields in synced.invisible.values() for invisible in fields]
+        if invisible_fields:
+            self._reporter.invisible(invisible_fields)
+        for invisible in invisible_fields:
+            self._output.invisible(str(invisible))
+
+    def _switch_to_previous(self, names: Iterable[str]) -> None:
+        with self._connect() as admin:
+            for name in names:
+                roll_out(admin, Change(action="rollback", name=name), all_groups(admin))
+
+    def _sync(self) -> Synced:
+        with self._connect() as admin:
+            return sync_plugins(admin, self._folders)
+
+    @contextmanager
+    def _connect(self) -> Iterator[Admin]:
+        """Connect to the running game. Raises NotServed if a group has no primary."""
+        try:
+            admin = Admin(self._config, Locations(self._config))
+        except ClusterError as error:
+            raise NotServed(str(error)) from None
+        with admin:
+            for route in admin.call(ListRoutes()).routes:
+                if route.state != "ready":
+                    raise NotServed(route.reason)
+            yield admin
+
+
+def sync_plugins(admin: Admin, timeout_ms_by_folder: Mapping[Path, int]) -> Synced:
+    """Make every group run exactly the plugins in these folders, with these handler time limits.
+
+    A plugin that was loaded from another folder is reloaded from its current one. Raises ClusterError at the
+    first rejection, and instead of a reload that would reset fast or transient fields.
+    """
+    groups = all_groups(admin)
+    running = running_plugins(admin, groups)
+    folders = {plugin_name(folder): folder for folder in timeout_ms_by_folder}
+    # Pack everything first, so that nothing is detached while a folder is unreadable.
+    packages = {name: pack_folder(folder) for name, folder in folders.items()}
+    changed: list[str] = []
+    invisible: dict[str, Sequence[InvisibleField]] = {}
+    for name in dict.fromkeys(plugin.name for plugin in running if plugin.name not in folders):
+        changed.append(roll_out(admin, Change(action="detach", name=name), groups).name)
+    for name, folder in folders.items():
+        package, source, timeout_ms = packages[name], str(folder.resolve()), timeout_ms_by_folder[folder]
+        change = Change(action="reload", name=name, package=package, folder=source, timeout_ms=timeout_ms)
+        copies = [plugin for plugin in running if plugin.name == name]
+        outdated = [plugin for plugin in copies if (plugin.digest, plugin.folder) != (package.digest, source)]
+        if not copies:
+            invisible[name] = roll_out(admin, replace(change, action="attach", name=""), groups).invisible
+        elif outdated:
+            handlers = DataLossHandlers(on_resets=partial(_reject_resets, name))
+            invisible[name] = roll_out(
+                admin, change, [plugin.group for plugin in outdated], handlers
+            ).invisible
+        if not copies or any(plugin.digest != package.digest for plugin in outdated):
+            changed.append(name)
+    return Synced(changed, {name: fields for name, fields in invisible.items() if fields})
+
+
+def _reject_resets(name: str, resets: list[ResetField]) -> None:
+    """Cancel the reload, because saving a file must not wreck a running match."""
+    problems = ". ".join(reset.text for reset in resets)
+    raise ClusterError(f"{problems}. To accept the loss, run `cs-cluster plugin reload {name} --yes`")
+
+
+async def _in_daemon_thread(work: Callable[[], T]) -> T:
+    """Run blocking work in a thread that, unlike those of `asyncio.to_thread`, does not delay the exit."""
+    future: Future[T] = Future()
+    future.set_running_or_notify_cancel()  # so that cancelling the caller leaves this future to the thread
+
+    def run() -> None:
+        try:
+            future.set_result(work())
+        except BaseException as error:
+            future.set_exception(error)
+
+    threading.Thread(target=run, daemon=True).start()
+    return await asyncio.wrap_future(future)

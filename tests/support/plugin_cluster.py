@@ -1,0 +1,78 @@
+"""A fake cluster for tests of plugin changes."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from msgspec.structs import replace
+
+from connserver.admin.plugins.change import GroupPlugin
+from connserver.cluster.admin_api.status import RoutingTable
+from connserver.errors import OUTCOME_UNKNOWN_CHECK_FIRST, ClusterError, OutcomeUnknown
+from connserver.plugin.invisible_fields import InvisibleField
+from connserver.protocol.ids import even_groups
+from tests.support.admin import FakeAdmin
+from tests.support.status import NODES, cluster_status, node_status, route
+
+LIST, CHECK, SWITCH = "worker.plugin.rows", "replica.plugin.check", "worker.plugin.set"
+RESET = {"kind": "toy", "field": "parts", "text": "kind toy: the current values of parts do not fit"}
+
+
+class PluginCluster(FakeAdmin):
+    """Two groups with primaries on n1 and n2, which run the plugins in `digests`."""
+
+    def __init__(self, **digests: str) -> None:
+        super().__init__()
+        self.plugins = [
+            GroupPlugin(name, "1.0", digest, "attached", "", "", f"/{name}", group)
+            for name, digest in digests.items()
+            for group in range(2)
+        ]
+        self.revision = 4
+        self.first_partitions = even_groups(2).firsts
+        self.dead_nodes: set[str] = set()
+        self.fixed_kinds: list[str] = []
+        self.invisible: list[InvisibleField] = []
+        self.plan_extras: dict[str, object] = {}
+        """Optional keys of a plan, which workers of release 4ef248e do not send."""
+        self.requests: list[tuple[str, int, str]] = []
+        """The command, group and node of each check and switch."""
+        self.rejects: set[tuple[str, int, str]] = set()
+        self.crashes_at: tuple[str, int] | None = None
+        self.crashes_left = 99
+        self.on_request: Callable[[str, dict[str, Any]], None] = lambda command, arguments: None
+
+    @property
+    def switched_groups(self) -> list[int]:
+        return [group for command, group, _ in self.requests if command == SWITCH]
+
+    def set_folder(self, name: str, folder: object) -> None:
+        self.plugins = [replace(row, folder=str(folder)) if row.name == name else row for row in self.plugins]
+
+    def answer(self, command: str, arguments: dict[str, Any]) -> object:
+        if command == "status":
+            nodes = [node_status(name, "dead" if name in self.dead_nodes else "alive") for name in NODES]
+            return cluster_status(nodes=nodes)
+        if command == "routes":
+            firsts = enumerate(self.first_partitions)
+            return RoutingTable(
+                [route(n, node=NODES[n], first_partition=first) for n, first in firsts], version=1
+            )
+        group = arguments["group"]
+        request = command, group, arguments.get("node", NODES[group])
+        if command != LIST:
+            self.requests.append(request)
+        self.on_request(command, arguments)
+        if self.crashes_at == (command, group) and self.crashes_left:
+            self.crashes_left -= 1
+            raise OutcomeUnknown(f"the worker died before it answered; {OUTCOME_UNKNOWN_CHECK_FIRST}")
+        if request in self.rejects:
+            raise ClusterError("it says no; nothing was changed")
+        if command == LIST:
+            plugins = [row for row in self.plugins if row.group == group]
+            return {"revision": self.revision, "plugins": plugins, "fixed_kinds": self.fixed_kinds}
+        assert arguments["revision"] == 4
+        plan = {"name": "toys", "was": "1.0", "now": "2.0", "digest": "", "revision": 4, **self.plan_extras}
+        plan["invisible"] = [field.row() for field in self.invisible]
+        return plan | ({"way_back": "", "paths": ["POST /ring"]} if command == SWITCH else {})

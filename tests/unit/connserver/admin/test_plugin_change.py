@@ -1,0 +1,255 @@
+"""Plugin changes are checked everywhere first, and then made group by group."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+import pytest
+from msgspec.structs import replace
+
+from connserver.admin.plugins.change import Change, parse_groups, roll_out
+from connserver.admin.plugins.folders import describe_pending_reloads, pack_folder, plan_reload
+from connserver.devtools.reloader import sync_plugins
+from connserver.errors import ClusterError, OutcomeUnknown, Retryable
+from connserver.plugin.invisible_fields import InvisibleField
+from tests.support.plugin_cluster import CHECK, LIST, SWITCH, PluginCluster
+from tests.support.plugin_folders import plugin_folder
+
+BOTH_GROUPS = (0, 1)
+DETACH = Change(action="detach", name="toys")
+
+
+def test_every_node_and_group_checks_a_change_before_the_first_switches() -> None:
+    cluster = PluginCluster(toys="d")
+    rollout = roll_out(cluster, DETACH, BOTH_GROUPS)
+    assert cluster.requests == [
+        (CHECK, 0, "n2"),
+        (CHECK, 0, "n3"),
+        (CHECK, 0, "n1"),
+        (CHECK, 1, "n2"),
+        (SWITCH, 0, "n1"),
+        (SWITCH, 1, "n2"),
+    ]
+    assert (rollout.name, rollout.old_versions, rollout.new_version, rollout.groups) == (
+        "toys",
+        ["1.0"],
+        "2.0",
+        [0, 1],
+    )
+
+
+@pytest.mark.parametrize("lacks_change", [False, True])
+def test_a_group_that_splits_off_during_a_rollout_gets_the_change_once(lacks_change: bool) -> None:
+    cluster = PluginCluster(toys="d")
+
+    def split(command: str, arguments: dict[str, Any]) -> None:
+        if command == SWITCH:
+            cluster.first_partitions = (0, 32_768, 16_384)
+            cluster.revision = 4 if lacks_change else 5  # the new group's plugins, before or after the change
+
+    cluster.on_request = split
+    rollout = roll_out(cluster, DETACH, BOTH_GROUPS)
+    changed = cluster.switched_groups
+    assert changed == rollout.groups == ([0, 1, 2] if lacks_change else [0, 1])
+
+
+def test_routes_are_reported_as_unreachable_if_only_some_groups_get_the_plugin() -> None:
+    attach = Change(action="attach")
+    assert roll_out(PluginCluster(), attach, [1]).unreachable_routes == ["POST /ring"]
+    assert roll_out(PluginCluster(), attach, BOTH_GROUPS).unreachable_routes == []
+    assert roll_out(PluginCluster(toys="d"), DETACH, [1]).unreachable_routes == []
+
+
+def test_dead_nodes_are_ignored() -> None:
+    cluster = PluginCluster(toys="d")
+    cluster.dead_nodes = {"n3"}
+    roll_out(cluster, DETACH, BOTH_GROUPS)
+    assert not any(node == "n3" for _, _, node in cluster.requests)
+
+
+@pytest.mark.parametrize(("group", "node"), [(0, "n3"), (0, "n1"), (1, "n2")])
+def test_after_one_refusal_nothing_is_changed(group: int, node: str) -> None:
+    cluster = PluginCluster(toys="d")
+    cluster.rejects = {(CHECK, group, node)}
+    with pytest.raises(ClusterError) as caught:
+        roll_out(cluster, DETACH, BOTH_GROUPS)
+    assert str(caught.value) == f"it says no (group {group} on {node}); nothing was changed"
+    assert not cluster.switched_groups
+
+
+def test_a_partial_change_names_the_changed_groups_and_the_next_command(tmp_path: Path) -> None:
+    folder = plugin_folder(tmp_path / "toys", "toys", "")
+    cluster = PluginCluster(toys="d")
+    cluster.rejects = {(SWITCH, 1, "n2")}
+    change = Change(action="reload", name="toys", package=pack_folder(folder), folder=str(folder))
+    with pytest.raises(ClusterError) as caught:
+        roll_out(cluster, change, BOTH_GROUPS)
+    message = str(caught.value)
+    assert "The reload was done in group 0 and not in the others" in message
+    assert f"`cs-cluster plugin reload toys {folder} --groups 1`" in message
+    cluster.rejects = {(SWITCH, 0, "n1")}
+    with pytest.raises(ClusterError, match=r"it says no; nothing was changed \(group 0\)"):
+        roll_out(cluster, change, BOTH_GROUPS)
+
+
+@pytest.mark.parametrize("command", [LIST, CHECK])
+@pytest.mark.parametrize("group", [0, 1])
+def test_a_worker_that_crashes_at_a_check_has_changed_nothing(command: str, group: int) -> None:
+    cluster = PluginCluster(toys="d")
+    cluster.crashes_at = command, group
+    with pytest.raises(
+        ClusterError, match=rf"died before it answered \(.*group {group}.*; nothing was changed$"
+    ):
+        roll_out(cluster, DETACH, BOTH_GROUPS)
+
+
+def test_a_worker_that_crashes_at_a_change_may_have_made_it() -> None:
+    cluster = PluginCluster(toys="d")
+    cluster.crashes_at = SWITCH, 0
+    with pytest.raises(ClusterError, match=r"may or may not .* \(group 0; `cs-cluster plugin list` shows"):
+        roll_out(cluster, DETACH, BOTH_GROUPS)
+    cluster.crashes_at = SWITCH, 1
+    with pytest.raises(
+        ClusterError, match=r"was done in group 0 and perhaps in group 1.* detach toys --groups 1"
+    ):
+        roll_out(cluster, DETACH, BOTH_GROUPS)
+
+
+@pytest.mark.parametrize("command", [LIST, CHECK, SWITCH])
+@pytest.mark.parametrize("group", [0, 1])
+def test_one_crash_of_a_worker_does_not_abort_a_change(command: str, group: int) -> None:
+    cluster = PluginCluster(toys="d")
+    cluster.crashes_at, cluster.crashes_left = (command, group), 1
+    assert roll_out(cluster, DETACH, BOTH_GROUPS).groups == [0, 1]
+    assert cluster.switched_groups == ([0, 1] if command != SWITCH else sorted([0, 1, group]))
+
+
+@pytest.mark.parametrize("command", [LIST, CHECK, SWITCH])
+def test_requests_are_repeated_while_routes_name_an_exited_worker(command: str) -> None:
+    cluster = PluginCluster(toys="d")
+    failures = iter(range(5))
+
+    def fail(requested: str, arguments: dict[str, Any]) -> None:
+        if (requested, arguments["group"]) == (command, 0) and next(failures, None) is not None:
+            raise Retryable("group 0 has no primary worker on n1")
+
+    cluster.on_request = fail
+    assert roll_out(cluster, DETACH, BOTH_GROUPS).groups == [0, 1]
+    assert next(failures, None) is None
+
+
+def test_a_change_is_not_repeated_if_its_worker_crashed_after_it() -> None:
+    cluster = PluginCluster(toys="d")
+
+    def commit_and_crash(command: str, arguments: dict[str, Any]) -> None:
+        if command == SWITCH and cluster.revision == 4:
+            cluster.revision, cluster.plugins = 5, []
+            raise OutcomeUnknown("the worker died before it answered")
+
+    cluster.on_request = commit_and_crash
+    assert roll_out(cluster, DETACH, [0]).new_version == "2.0"
+    assert cluster.switched_groups == [0]
+
+
+def test_a_rollback_is_not_repeated_if_its_reply_is_lost() -> None:
+    """A second rollback would switch forward again."""
+    cluster = PluginCluster(toys="new")
+
+    def commit_without_reply(command: str, arguments: dict[str, Any]) -> None:
+        if command == SWITCH and cluster.revision == 4:
+            cluster.revision = 5
+            cluster.plugins[0] = replace(cluster.plugins[0], digest="")
+            raise OutcomeUnknown("the worker of group 0 did not answer within 30 s")
+
+    cluster.on_request = commit_without_reply
+    assert roll_out(cluster, Change(action="rollback", name="toys"), [0]).groups == [0]
+    assert cluster.switched_groups == [0]
+
+
+def test_groups_that_have_the_change_already_are_skipped(tmp_path: Path) -> None:
+    folder = plugin_folder(tmp_path / "toys", "toys", "")
+    package = pack_folder(folder)
+    cluster = PluginCluster(toys="d")
+    cluster.plugins[0] = replace(cluster.plugins[0], digest=package.digest)
+    rollout = roll_out(
+        cluster, Change(action="reload", name="toys", package=package, folder=str(folder)), BOTH_GROUPS
+    )
+    assert (rollout.groups, rollout.skipped_groups) == ([1], [0])
+    del cluster.plugins[1]
+    rollout = roll_out(cluster, DETACH, BOTH_GROUPS)
+    assert (rollout.groups, rollout.skipped_groups) == ([0], [1])
+
+
+def test_a_start_names_plugins_whose_files_differ_from_the_running_code(tmp_path: Path) -> None:
+    names = ("toys", "same", "moved")
+    folders = [plugin_folder(tmp_path / name, name, "") for name in names]
+    cluster = PluginCluster(toys="old", same=pack_folder(folders[1]).digest, moved="old")
+    for folder in folders[:2]:
+        cluster.set_folder(folder.name, folder)
+    lines = describe_pending_reloads(cluster, [*folders, tmp_path / "nowhere"], "cs plugin reload")
+    assert len(lines) == 2
+    assert lines[0].startswith("plugin toys: its files differ") and "`cs plugin reload toys`" in lines[0]
+    assert f"`cs plugin reload moved {folders[2]}`" in lines[1]
+
+
+def test_invisible_fields_are_reported_before_and_after_a_change(tmp_path: Path) -> None:
+    folder = plugin_folder(tmp_path / "toys", "toys", "")
+    cluster = PluginCluster(toys="old")
+    cluster.invisible = [InvisibleField("toy", "colour", 2, 1)]
+    both = [InvisibleField("toy", "colour", 4, 1)]
+    change = Change(action="reload", name="toys", package=pack_folder(folder), folder=str(folder))
+    assert roll_out(cluster, change, [0, 1], dry_run=True).invisible == both
+    _, what = describe_pending_reloads(cluster, [folder], "cs plugin reload")
+    assert "toy: colour" in what and "stays stored, and" in what  # one group does not know the number of all
+    assert not cluster.switched_groups
+    assert sync_plugins(cluster, {folder: 250}).invisible == {"toys": both}
+
+
+def test_a_start_reports_that_the_group_with_the_objects_would_refuse_a_changed_option(
+    tmp_path: Path,
+) -> None:
+    cluster = PluginCluster(toys="old")
+    cluster.fixed_kinds = ["laps-ranking"]
+    cluster.rejects = {(CHECK, 1, "n2")}
+    folder = plugin_folder(tmp_path / "toys", "toys", "")
+    _, why = describe_pending_reloads(cluster, [folder], "cs plugin reload")
+    assert why == "  but that would fail: it says no (group 1 on n2)"
+
+
+def test_backups_check_a_change_with_the_revision_of_the_primary() -> None:
+    """A backup that has not applied the change before this one would judge by the old plugins."""
+    cluster = PluginCluster(toys="d")
+    behind = iter(range(3))
+
+    def lag(command: str, arguments: dict[str, Any]) -> None:
+        if arguments.get("node") == "n3" and next(behind, None) is not None:
+            assert arguments["revision"] == cluster.revision
+            raise Retryable("this replica has not applied the last change yet")
+
+    cluster.on_request = lag
+    assert roll_out(cluster, DETACH, BOTH_GROUPS).groups == [0, 1]
+    assert next(behind, None) is None
+
+
+@pytest.mark.parametrize(("text", "groups"), [("all", [0, 1]), ("1", [1]), ("1,0,1", [0, 1])])
+def test_the_groups_option_is_parsed(text: str, groups: list[int]) -> None:
+    assert parse_groups(PluginCluster(), text) == groups
+
+
+@pytest.mark.parametrize("text", ["", "x", "2", "-1", "0,"])
+def test_invalid_groups_are_refused(text: str) -> None:
+    with pytest.raises(ClusterError, match="--groups"):
+        parse_groups(PluginCluster(), text)
+
+
+def test_reloading_a_directory_suggests_the_name(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (tmp_path / "plugin").mkdir()
+    (tmp_path / "plugin" / "plugin.toml").touch()
+    monkeypatch.chdir(tmp_path)
+    cluster = PluginCluster(toys="a")
+    with pytest.raises(ClusterError, match=r"is a directory.*\(toys\).*reload NAME plugin`"):
+        plan_reload(cluster, "plugin", None, "all")
+    cluster.set_folder("toys", (tmp_path / "plugin").resolve())
+    with pytest.raises(ClusterError, match="`cs-cluster plugin reload toys`"):
+        plan_reload(cluster, "plugin", None, "all")

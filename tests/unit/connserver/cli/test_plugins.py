@@ -1,0 +1,83 @@
+"""The output and the questions of `cs-cluster plugin`."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+
+import pytest
+from click.testing import CliRunner, Result
+
+from connserver.cli import plugins
+from connserver.cli.host import deletions
+from tests.support.plugin_cluster import RESET, PluginCluster
+from tests.support.plugin_folders import plugin_folder
+
+
+def run_resetting_command(
+    monkeypatch: pytest.MonkeyPatch, folder: Path, line: str, answer: str | None
+) -> tuple[Result, bool]:
+    """Run a command that would reset a field, at a terminal unless `answer` is None.
+
+    Returns its result and whether it changed the plugins.
+    """
+    cluster = PluginCluster(toys="old")
+    cluster.plan_extras = {"resets": [RESET]}
+    plugin_folder(folder, "toys", "")
+    monkeypatch.setattr(plugins, "admin", lambda context: cluster)
+    if answer is not None:
+        monkeypatch.setattr(deletions, "is_attended", lambda: True)
+    arguments = [str(folder) if word == "PATH" else word for word in line.split()]
+    result = CliRunner().invoke(plugins.plugin_command, arguments, input=answer, catch_exceptions=False)
+    return result, bool(cluster.switched_groups)
+
+
+@pytest.mark.parametrize(
+    ("line", "answer", "asks", "exit_code"),
+    [
+        ("reload toys PATH", None, False, 0),
+        ("rollback toys", None, False, 0),
+        ("reload toys PATH --yes", "n", False, 0),
+        ("attach PATH", "n", False, 0),
+        ("reload toys PATH", "y", True, 0),
+        ("reload toys PATH", "n", True, 1),
+        ("rollback toys", "n", True, 1),
+    ],
+)
+def test_a_reset_is_printed_and_needs_confirmation_only_at_a_terminal(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, line: str, answer: str | None, asks: bool, exit_code: int
+) -> None:
+    result, switched = run_resetting_command(monkeypatch, tmp_path, line, answer)
+    assert result.stderr.count(RESET["text"]) == 1
+    assert ("lose these values?" in result.stderr) == asks
+    assert (result.exit_code, switched) == (exit_code, exit_code == 0)
+
+
+def test_check_reports_a_reset_without_failing(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    result, switched = run_resetting_command(monkeypatch, tmp_path, "check toys PATH", "n")
+    assert RESET["text"] in result.stdout and result.exit_code == 0 and not switched
+    result, _ = run_resetting_command(monkeypatch, tmp_path, "check toys PATH --json", None)
+    assert json.loads(result.stdout)["resets"] == [RESET]
+
+
+def test_attach_prints_the_versions_and_then_the_unreachable_routes(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    cluster, folder = PluginCluster(), str(plugin_folder(tmp_path, "toys", ""))
+    monkeypatch.setattr(plugins, "admin", lambda context: cluster)
+    result = CliRunner().invoke(plugins.plugin_command, ["attach", folder, "--groups", "1"])
+    summary, warning = result.stdout.splitlines()
+    assert summary.startswith("toys: 1.0 → 2.0 in group 1, in ")
+    assert warning.startswith("POST /ring: found only when all groups have the plugin")
+    assert cluster.audited == [("plugin.attach", {"path": folder, "groups": "1"}, "")]
+
+
+@pytest.mark.parametrize(("command", "extra_keys"), [("reload", {"way_back"}), ("check", set())])
+def test_json_keys_of_a_change(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, command: str, extra_keys: set[str]
+) -> None:
+    monkeypatch.setattr(plugins, "admin", lambda context: PluginCluster(toys="old"))
+    folder = str(plugin_folder(tmp_path, "toys", ""))
+    result = CliRunner().invoke(plugins.plugin_command, [command, "toys", folder, "--json"])
+    keys = {"action", "plugin", "was", "now", "groups", "same", "took_ms", "invisible"}
+    assert json.loads(result.stdout).keys() == keys | extra_keys

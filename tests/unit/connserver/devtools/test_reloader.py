@@ -1,0 +1,124 @@
+"""Hot reload keeps the running game in sync with the files on disk."""
+
+from __future__ import annotations
+
+import asyncio
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from connserver.admin.plugins.folders import pack_folder
+from connserver.devtools.reloader import NotServed, Reloader, Synced, sync_plugins
+from connserver.errors import ClusterError
+from connserver.plugin.invisible_fields import InvisibleField
+from tests.support.plugin_cluster import RESET, PluginCluster
+from tests.support.plugin_folders import plugin_folder
+
+
+def messages_at_start(folder: Path, sync: Any) -> list[str]:
+    """The messages of a start at which `sync` updates the game."""
+    messages: list[str] = []
+    config = SimpleNamespace(plugins=[SimpleNamespace(path=folder, handler_timeout_ms=250)])
+    output = SimpleNamespace(not_reloaded=lambda text: None, end_version=lambda: None)
+    reloader = Reloader(config, SimpleNamespace(reload=messages.append), output)  # type: ignore[arg-type]
+    reloader._sync = sync  # type: ignore[method-assign]
+    asyncio.run(reloader._sync_at_start())
+    return messages
+
+
+def test_changed_plugins_are_reported(tmp_path: Path) -> None:
+    (tmp_path / "game.py").write_text("1")
+    assert messages_at_start(tmp_path, lambda: Synced(["game"])) == [
+        "game: reloaded, because files have changed since the last run"
+    ]
+    assert messages_at_start(tmp_path, Synced) == []
+
+
+def test_a_save_before_the_game_is_served_is_left_to_the_watcher(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("connserver.devtools.reloader.INITIAL_SYNC_INTERVAL_S", 0)
+    attempts = []
+
+    def not_served() -> Synced:
+        attempts.append(1)
+        (tmp_path / "game.py").write_text("saved meanwhile")
+        raise NotServed("nobody")
+
+    assert messages_at_start(tmp_path, not_served) == []
+    assert len(attempts) == 1
+
+
+def test_a_save_during_the_update_is_left_to_the_watcher(tmp_path: Path) -> None:
+    def sync() -> Synced:
+        (tmp_path / "game.py").write_text("saved meanwhile")
+        return Synced(["game"])
+
+    assert messages_at_start(tmp_path, sync) == []
+
+
+def test_a_typed_answer_brings_the_previous_version_back_once(tmp_path: Path) -> None:
+    messages: list[Any] = []
+    config = SimpleNamespace(plugins=[SimpleNamespace(path=tmp_path, handler_timeout_ms=250)])
+    output = SimpleNamespace(invisible=lambda text: None, end_version=lambda: None)
+    reporter = SimpleNamespace(reload=messages.append, invisible=messages.append)
+    reloader = Reloader(config, reporter, output)  # type: ignore[arg-type]
+    reloader._switch_to_previous = lambda names: messages.append(names)  # type: ignore[method-assign]
+    lost = [InvisibleField("toy", "colour", 2, 1)]
+
+    async def answers() -> None:
+        reloader.on_line("back")
+        reloader._report_reload("main.py: reloaded", Synced(["toys"], {"toys": lost}))
+        for line in ("what?", "back", "back"):
+            reloader.on_line(line)
+        assert reloader._rollback is not None
+        await reloader._rollback
+        reloader._report_reload("main.py: reloaded", Synced(["toys"]))
+        reloader.on_line("back")
+
+    asyncio.run(answers())
+    again = "toys: the previous version runs until you save again"
+    assert messages == ["main.py: reloaded", lost, ("toys",), again, "main.py: reloaded"]
+
+
+def test_a_sync_detaches_nothing_while_a_plugin_cannot_be_read(tmp_path: Path) -> None:
+    cluster = PluginCluster(gone="x")
+    with pytest.raises(ClusterError):
+        sync_plugins(cluster, {tmp_path / "nowhere": 250})
+    assert cluster.requests == []
+
+
+def test_a_sync_attaches_reloads_and_detaches_plugins_as_on_disk(tmp_path: Path) -> None:
+    toys = plugin_folder(tmp_path / "toys", "toys", "")
+    pets = plugin_folder(tmp_path / "pets", "pets", "")
+    same = plugin_folder(tmp_path / "same", "same", "")
+    cluster = PluginCluster(toys="old", same=pack_folder(same).digest, gone="x")
+    for folder in (toys, same):
+        cluster.set_folder(folder.name, folder)
+    sync_plugins(cluster, {toys: 250, pets: 250, same: 250})
+    changes = cluster.switched_groups
+    assert changes == [0, 1] * 3  # gone is detached, toys reloaded, pets attached; same stays
+
+
+def test_a_sync_reloads_a_plugin_that_was_loaded_from_another_folder(tmp_path: Path) -> None:
+    """Detaching it first would leave the game without rules if the new files are refused."""
+    here = plugin_folder(tmp_path / "here", "toys", "")
+    for digest, changed in (("old", ["toys"]), (pack_folder(here).digest, [])):
+        cluster = PluginCluster(toys=digest)
+        sent: list[dict[str, Any]] = []
+        cluster.on_request = lambda command, arguments, sent=sent: sent.append(arguments)
+        assert sync_plugins(cluster, {here: 250}).changed == changed
+        assert {(each["action"], each["folder"]) for each in sent if "action" in each} == {
+            ("reload", str(here))
+        }
+        assert cluster.switched_groups == [0, 1]
+
+
+def test_a_sync_keeps_the_previous_version_instead_of_resetting_a_field(tmp_path: Path) -> None:
+    cluster = PluginCluster(toys="old")
+    cluster.plan_extras = {"resets": [RESET]}
+    with pytest.raises(ClusterError, match=r"parts do not fit.*`cs-cluster plugin reload toys --yes`"):
+        sync_plugins(cluster, {plugin_folder(tmp_path, "toys", ""): 250})
+    assert not cluster.switched_groups
