@@ -313,7 +313,7 @@ def _limits(place: tuple[str, int]) -> Mapping[str, Any]:
 def _logins(
     config: ClusterConfig | None, given: dict[str, Any] | None, run: str, clients: int
 ) -> Sequence[Mapping[str, Any]]:
-    from connserver.cli.tokens import guest_tokens
+    from connserver.admin.tokens import guest_tokens
     from connserver.devtools.bench.job import PREFIX
 
     if given is not None or config is None:

@@ -13,7 +13,7 @@ from typing import Any, Final
 
 import click
 
-from connserver.cli.history.times import Duration
+from connserver.admin.times import Duration
 from connserver.cli.output import console, echo, json_option, print_json, table
 from connserver.cli.people import user_command
 from connserver.cli.world import World, open_world

@@ -15,7 +15,7 @@ import click
 from connserver.admin.client import RetryingAdmin
 from connserver.cli import output
 from connserver.cli.find import admin, load
-from connserver.cli.history.times import Moment
+from connserver.admin.times import Moment
 from connserver.cli.output import echo, json_option, on_one_line, print_json
 from connserver.cli.world import find_object, open_world
 from connserver.protocol.ids import named_id, parse_oid
@@ -216,7 +216,7 @@ def history_command(context: click.Context, oid: str, at: datetime | None, limit
       cs-cluster object history 00fe800000000001 --at 2h
     """
     from connserver.cli.history.listing import show_changes, state_of
-    from connserver.cli.history.reading import open_history
+    from connserver.admin.history.reading import open_history
     from connserver.config import Locations
 
     try:

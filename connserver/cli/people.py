@@ -12,12 +12,12 @@ from connserver.admin.calls import list_parked_calls
 from connserver.admin.client import RetryingAdmin
 from connserver.admin.rooms import close_room, get_room
 from connserver.auth.player_keys import player_of
-from connserver.cli.account_names import account_of, find_account
+from connserver.admin.accounts import account_of, find_account
 from connserver.cli.find import admin, load
-from connserver.cli.history.times import Moment
+from connserver.admin.times import Moment
 from connserver.cli.output import console, counted, echo, json_option, print_json, table
 from connserver.cli.screen import as_typed
-from connserver.cli.tokens import signed
+from connserver.admin.tokens import signed
 from connserver.cli.world import World, open_world
 from connserver.client.keeping import new_key
 from connserver.errors import ClusterError
@@ -330,7 +330,7 @@ def user_history_command(
       cs-cluster user history alice --at 2h
     """
     from connserver.cli.history.listing import show_changes, state_of
-    from connserver.cli.history.reading import open_history
+    from connserver.admin.history.reading import open_history
     from connserver.config import Locations
 
     config = load(context)

@@ -16,7 +16,7 @@ import click
 from connserver.admin.client import Admin
 from connserver.admin.roles import login_name
 from connserver.admin.rooms import stored_room_name
-from connserver.cli.account_names import CURSOR_PREFIX, find_account, name_kind, search_accounts
+from connserver.admin.accounts import CURSOR_PREFIX, find_account, name_kind, search_accounts
 from connserver.cli.find import load
 from connserver.errors import ClusterError
 from connserver.protocol.ids import format_oid, is_oid, named_id, parse_oid

@@ -16,8 +16,8 @@ from connserver.console.jobs import Job, Jobs
 from connserver.console.live import LiveStatus
 
 if TYPE_CHECKING:
-    from connserver.cli.history.plan import Plan
-    from connserver.cli.history.reading import HistoryReader
+    from connserver.admin.history.plan import Plan
+    from connserver.admin.history.reading import HistoryReader
     from connserver.cli.history.undo import Undos
     from connserver.config import ClusterConfig, Locations
 
@@ -79,7 +79,7 @@ class Caller:
     @contextmanager
     def history(self) -> Iterator[tuple[World, HistoryReader]]:
         """The world, and the history of its objects."""
-        from connserver.cli.history.reading import open_history
+        from connserver.admin.history.reading import open_history
 
         config, locations = self.console.config, self.console.locations
         with RetryingAdmin(config, locations) as cluster, open_history(config, locations, cluster) as history:

@@ -159,7 +159,7 @@ def object_call(caller: Caller, object: Name, method: Name, fields: Fields = {})
 
 def object_history(caller: Caller, oid: Name, at: Name | None = None, limit: Limit = 50) -> Answer:
     from connserver.cli.history.listing import as_document, state_of
-    from connserver.cli.history.times import past_moment
+    from connserver.admin.times import past_moment
 
     number, _ = find_object(oid)
     moment = None if at is None else past_moment(at)
@@ -174,7 +174,7 @@ def user_history(
     caller: Caller, user: Name, at: Name | None = None, since: Name | None = None, limit: Limit = 50
 ) -> Answer:
     from connserver.cli.history.listing import as_document, state_of
-    from connserver.cli.history.times import past_moment
+    from connserver.admin.times import past_moment
 
     moment, begin = (None if text is None else past_moment(text) for text in (at, since))
     with caller.history() as (world, history):
@@ -197,9 +197,9 @@ def undo_plan(
 ) -> Answer:
     """Plan an undo; `undo_run` then does exactly what the operator has seen."""
     from connserver.cli.history.listing import as_row
-    from connserver.cli.history.plan import Options
+    from connserver.admin.history.plan import Options
     from connserver.cli.history.plan_output import as_document
-    from connserver.cli.history.times import past_moment
+    from connserver.admin.times import past_moment
 
     if (action is None) == (user is None) or (user is None) != (since is None):
         raise ValueError("specify either `user` and `since`, or `action`")

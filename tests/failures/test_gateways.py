@@ -15,7 +15,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from connserver.cli.tokens import signed
+from connserver.admin.tokens import signed
 from connserver.client import Client, RoomMessage
 from connserver.client.blocking import Client as Line
 from connserver.errors import ClusterError

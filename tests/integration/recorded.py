@@ -9,8 +9,8 @@ from random import Random
 from typing import Any
 from unittest.mock import patch
 
-from connserver.cli.history.declarations import Declarations
-from connserver.cli.history.reading import BOUNDS, HistoryReader
+from connserver.admin.history.declarations import Declarations
+from connserver.admin.history.reading import BOUNDS, HistoryReader
 from connserver.cluster.messages import Image
 from connserver.storage.connection import connect
 from connserver.storage.ownership import ArchiveAccess

@@ -10,7 +10,7 @@ import psycopg
 import pytest
 
 from connserver.cli.history.listing import in_words
-from connserver.cli.history.reading import HistoryReader, fields_of, title
+from connserver.admin.history.reading import HistoryReader, fields_of, title
 from connserver.cli.moderation import judge
 from connserver.cluster.messages import Cause, Image
 from connserver.errors import ClusterError

@@ -12,10 +12,10 @@ from uuid import UUID
 import pytest
 
 from connserver import Context, HttpRequest, Object, Plugin, sensitive
-from connserver.cli.history.declarations import Declarations
+from connserver.admin.history.declarations import Declarations
 from connserver.cli.history.listing import as_document as history_document
 from connserver.cli.history.listing import state_of
-from connserver.cli.history.plan import Options, Plan
+from connserver.admin.history.plan import Options, Plan
 from connserver.cli.history.plan_output import as_document, show, summary
 from connserver.cli.history.undo import Undos
 from connserver.errors import ClusterError

@@ -5,7 +5,7 @@ from __future__ import annotations
 import http.client
 import json
 
-from connserver.cli.tokens import signed
+from connserver.admin.tokens import signed
 from connserver.config import load_cluster
 from tests.integration.cluster import Cluster
 

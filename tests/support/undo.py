@@ -10,8 +10,8 @@ from typing import Any, cast
 from unittest.mock import patch
 
 from connserver.admin.client import Admin
-from connserver.cli.history import reading as history_reading
-from connserver.cli.history.declarations import Declarations
+from connserver.admin.history import reading as history_reading
+from connserver.admin.history.declarations import Declarations
 from connserver.cli.history.undo import Undos
 from connserver.protocol.ids import even_groups
 from partition.serving.operator_requests import operate

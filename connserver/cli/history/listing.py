@@ -6,9 +6,9 @@ from collections.abc import Sequence
 from datetime import datetime
 from typing import Any
 
-from connserver.cli.history.differences import differences
-from connserver.cli.history.reading import Change, HistoryReader, fields_of, title
-from connserver.cli.history.times import shown_moment
+from connserver.admin.history.differences import differences
+from connserver.admin.history.reading import Change, HistoryReader, fields_of, title
+from connserver.admin.times import shown_moment
 from connserver.cli.output import console, echo, print_json, table
 from connserver.cluster.messages import Image
 from connserver.errors import ClusterError

@@ -6,11 +6,11 @@ from collections.abc import Sequence
 from typing import Any
 from uuid import UUID
 
-from connserver.cli.history.differences import differences
+from connserver.admin.history.differences import differences
 from connserver.cli.history.listing import as_row, show_changes
-from connserver.cli.history.plan import Plan, Undoing
-from connserver.cli.history.reading import Change, fields_of, title
-from connserver.cli.history.times import shown_moment
+from connserver.admin.history.plan import Plan, Undoing
+from connserver.admin.history.reading import Change, fields_of, title
+from connserver.admin.times import shown_moment
 from connserver.cli.output import console, echo, table
 from connserver.protocol.ids import format_oid
 from partition.objects.kinds import NAME

@@ -14,7 +14,7 @@ import click
 from connserver.admin.client import Admin, RetryingAdmin
 from connserver.admin.roles import login_name
 from connserver.cli.find import load
-from connserver.cli.history.times import Moment, begin_of_action, shown_moment
+from connserver.admin.times import Moment, begin_of_action, shown_moment
 from connserver.cli.output import echo, json_option, print_json
 from connserver.cli.waiting import confirm
 from connserver.cli.world import World
@@ -23,8 +23,8 @@ from connserver.errors import ClusterError
 from connserver.protocol.ids import named_id, parse_oid
 
 if TYPE_CHECKING:
-    from connserver.cli.history.plan import Options, Plan
-    from connserver.cli.history.reading import Change, HistoryReader
+    from connserver.admin.history.plan import Options, Plan
+    from connserver.admin.history.reading import Change, HistoryReader
     from connserver.config import ClusterConfig, Locations
 
 DAY_S: Final = 86_400
@@ -92,7 +92,7 @@ def undo_command(
       cs-cluster undo --user alice --since 2h --counter wood --except 0197e2b1-7c5e-7d21-9a04-3f1b2c7de8a1
       cs-cluster undo --action 0197e2b1-7c5e-7d21-9a04-3f1b2c7de8a1
     """
-    from connserver.cli.history.plan import Options
+    from connserver.admin.history.plan import Options
     from connserver.cli.history.plan_output import as_document, show, summary
     from connserver.config import Locations
 
@@ -143,10 +143,10 @@ class Undos:
     ) -> tuple[Plan, list[Change]]:
         """The plan, and what others have done with the same objects since then: of the same callback the last
         change of each object."""
-        from connserver.cli.history.payments import find_payments
-        from connserver.cli.history.plan import Options, plan_undo
-        from connserver.cli.history.reading import open_history
-        from connserver.cli.history.unfinished import unfinished_actions
+        from connserver.admin.history.payments import find_payments
+        from connserver.admin.history.plan import Options, plan_undo
+        from connserver.admin.history.reading import open_history
+        from connserver.admin.history.unfinished import unfinished_actions
         from partition.group.administration.undos import MAX_ACTIONS
 
         options = options or Options()
@@ -196,7 +196,7 @@ class Undos:
         """Let the cluster carry the plan out; returns the id of the undo. ClusterError if it is refused."""
         from msgpack import packb
 
-        from connserver.cli.history.reversals import reversal_of
+        from connserver.admin.history.reversals import reversal_of
         from connserver.protocol.records import asdict
         from partition.callbacks.causes import new_action
         from partition.group.administration.undos import MAX_OBJECTS
@@ -229,8 +229,8 @@ class Undos:
 
         The workers check the objects again, but they cannot see the history.
         """
-        from connserver.cli.history.payments import payments_among
-        from connserver.cli.history.reading import open_history
+        from connserver.admin.history.payments import payments_among
+        from connserver.admin.history.reading import open_history
 
         changes = [row for rows in plan.undone for row in rows]
         with open_history(self._config, self._locations, self._cluster) as history:

@@ -9,10 +9,10 @@ from random import Random
 from types import SimpleNamespace
 from typing import Any
 
-from connserver.cli.history.declarations import Declarations
-from connserver.cli.history.payments import Payments
-from connserver.cli.history.plan import Options, plan_undo
-from connserver.cli.history.reversals import reversal_of
+from connserver.admin.history.declarations import Declarations
+from connserver.admin.history.payments import Payments
+from connserver.admin.history.plan import Options, plan_undo
+from connserver.admin.history.reversals import reversal_of
 from connserver.cluster.messages import AdminRequest
 from connserver.protocol.ids import GroupId, named_id
 from connserver.protocol.records import asdict

@@ -9,8 +9,8 @@ import pytest
 from click.testing import CliRunner
 
 from connserver.cli import group
-from connserver.cli.history import differences as wording
-from connserver.cli.history.times import read_moment
+from connserver.admin.history import differences as wording
+from connserver.admin.times import read_moment
 from partition.objects.masking import Masking
 
 NOW = datetime(2026, 5, 4, 12, 30, tzinfo=UTC)

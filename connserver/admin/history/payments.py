@@ -12,8 +12,8 @@ from dataclasses import dataclass, field
 from typing import Final
 from uuid import UUID
 
-from connserver.cli.history.reading import Change, HistoryReader
-from connserver.cli.history.times import begin_of_action
+from connserver.admin.history.reading import Change, HistoryReader
+from connserver.admin.times import begin_of_action
 from partition.callbacks.causes import is_payment
 
 MAX_TIMER_CHAIN: Final = 400

@@ -16,11 +16,11 @@ from uuid import UUID
 
 from msgpack import packb
 
-from connserver.cli.history.declarations import Declarations
-from connserver.cli.history.ordering import newest_first
-from connserver.cli.history.payments import Payments
-from connserver.cli.history.reading import Change, Past, fields_of, title
-from connserver.cli.history.timers import add_timer_targets, timer_of
+from connserver.admin.history.declarations import Declarations
+from connserver.admin.history.ordering import newest_first
+from connserver.admin.history.payments import Payments
+from connserver.admin.history.reading import Change, Past, fields_of, title
+from connserver.admin.history.timers import add_timer_targets, timer_of
 from connserver.cluster.messages import Image
 from connserver.protocol.records import replace as replace_image
 from partition.archive.redaction import MARK, REDACTED

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from typing import Final
 from uuid import UUID
 
-from connserver.cli.history.reading import HistoryReader
+from connserver.admin.history.reading import HistoryReader
 from connserver.protocol.ids import LOCALS, object_id
 from connserver.protocol.records import record_reader
 from connserver.storage.kept_calls import CURSOR, OUTBOX_MESSAGE

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from connserver.cli.history.plan import Undoing
-from connserver.cli.history.reading import fields_of
+from connserver.admin.history.plan import Undoing
+from connserver.admin.history.reading import fields_of
 from partition.group.messaging.operations import Reversal
 from partition.objects.kinds import NAME, TIMER
 from partition.objects.undo_steps import context_of, intermediate_state

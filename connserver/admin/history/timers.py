@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any
 
-from connserver.cli.history.reading import Change, Past, fields_of
+from connserver.admin.history.reading import Change, Past, fields_of
 from partition.archive.former_states import is_erased
 from partition.objects.kinds import TIMER
 

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 from uuid import UUID
 
 from connserver.admin.client import Admin
-from connserver.cli.history.declarations import Declarations
+from connserver.admin.history.declarations import Declarations
 from connserver.cli.host.backup import READ_MOMENT
 from connserver.cluster.messages import Image
 from connserver.errors import ClusterError

@@ -17,11 +17,11 @@ from uuid import UUID
 import msgpack
 import pytest
 
-from connserver.cli.history.declarations import Declarations
-from connserver.cli.history.payments import Payments
-from connserver.cli.history.plan import Options, plan_undo
-from connserver.cli.history.reading import Change
-from connserver.cli.history.reversals import reversal_of
+from connserver.admin.history.declarations import Declarations
+from connserver.admin.history.payments import Payments
+from connserver.admin.history.plan import Options, plan_undo
+from connserver.admin.history.reading import Change
+from connserver.admin.history.reversals import reversal_of
 from connserver.cluster.messages import Image
 from partition.objects.undo_links import Conflict
 from partition.objects.undo_steps import Expectation, Step
