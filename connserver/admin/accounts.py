@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Final
 
 from connserver.admin.client import Admin
+from connserver.admin.methods import find_parts, part_name
 from connserver.auth.player_keys import is_player_name
-from connserver.errors import ClusterError
+from connserver.cluster.admin_api.objects import GetObject, ListObjects, StoredObject
+from connserver.errors import NotFound
 from connserver.limits import ADMIN_ROWS
 from connserver.protocol.ids import format_oid, named_id
 from connserver.protocol.names import ACCOUNT_NAME_KIND, TAKE_ACCOUNT_NAME, folded
@@ -26,64 +28,55 @@ class Account:
 
     @property
     def oid(self) -> int:
-        """The ID of the object that holds the password."""
+        """The id of the object that holds the password."""
         return named_id(name_kind(self.part), self.name)
-
-
-def account_parts(cluster: Admin, group: int) -> list[str]:
-    """Return the `Accounts` parts that a group runs. There is at most one, because it checks logins."""
-    ending = f".{TAKE_ACCOUNT_NAME}"
-    methods = cluster.ask("worker.internals", group=group, ending=ending)["methods"]
-    return [method.removesuffix(ending) for method in methods]
 
 
 def name_kind(part: str) -> str:
     """Return the kind of the objects that hold a part's account names."""
-    return f"{part.partition('.')[2]}-{ACCOUNT_NAME_KIND}"
+    return f"{part_name(part)}-{ACCOUNT_NAME_KIND}"
 
 
-def find_account(cluster: Admin, typed: str) -> Account | None:
+def find_account(admin: Admin, account_name: str) -> Account | None:
     """Return the account with this name, in any letter case, or None."""
-    name = folded(typed)
+    name = folded(account_name)
     if is_player_name(name):
         return None  # else a player could register another user's login name and receive that user's roles
-    for part in account_parts(cluster, cluster.groups.of(named_id("user", typed))):
+    for part in find_parts(admin, admin.group_of("user", account_name), TAKE_ACCOUNT_NAME):
         try:
-            stored = cluster.ask("object.get", oid=format_oid(named_id(name_kind(part), name)))
-        except ClusterError as error:
-            if not str(error).startswith("not_found"):
-                raise
-        else:
-            return _account(part, stored)
+            return _account(part, admin.call(GetObject(oid=format_oid(named_id(name_kind(part), name)))))
+        except NotFound:
+            continue
     return None
 
 
-def account_of(cluster: Admin, user: str) -> Account | None:
+def account_of(admin: Admin, user: str) -> Account | None:
     """Return the account of the user with this login name, or None. This scans all accounts."""
     cursor = CURSOR_PREFIX
     while cursor:
-        accounts, cursor = _search(cluster, user, cursor, ADMIN_ROWS)
+        accounts, cursor = _search(admin, user, cursor, ADMIN_ROWS)
         for account in accounts:
             if account.user == user:
                 return account
     return None
 
 
-def search_accounts(cluster: Admin, text: str, cursor: str, limit: int) -> tuple[list[Account], str]:
+def search_accounts(admin: Admin, text: str, cursor: str, limit: int) -> tuple[list[Account], str]:
     """Return a page of the accounts whose names contain `text`, and the next page's cursor or ""."""
     text = folded(text)
-    accounts, cursor = _search(cluster, text, cursor, limit)
+    accounts, cursor = _search(admin, text, cursor, limit)
     return [account for account in accounts if text in account.name], cursor
 
 
-def _search(cluster: Admin, text: str, cursor: str, limit: int) -> tuple[list[Account], str]:
-    for part in account_parts(cluster, 0) if text else ():
-        after = cursor.removeprefix(CURSOR_PREFIX)
-        page = cluster.ask("object.list", kind=name_kind(part), search=text, after=after, limit=limit)
-        accounts = [_account(part, stored) for stored in page["objects"]]
-        return accounts, CURSOR_PREFIX + page["next"] if page["next"] else ""
-    return [], ""
+def _search(admin: Admin, text: str, cursor: str, limit: int) -> tuple[list[Account], str]:
+    """Like `search_accounts`, but `text` may occur in any field."""
+    parts = find_parts(admin, 0, TAKE_ACCOUNT_NAME) if text else []
+    if not parts:
+        return [], ""
+    part, after = parts[0], cursor.removeprefix(CURSOR_PREFIX)  # only one part can check logins
+    page = admin.call(ListObjects(kind=name_kind(part), search=text, after=after, limit=limit))
+    return [_account(part, row) for row in page.rows], CURSOR_PREFIX + page.next if page.next else ""
 
 
-def _account(part: str, stored: dict[str, Any]) -> Account:
-    return Account(part, stored.get("name", ""), stored["fields"].get("player", ""))
+def _account(part: str, stored: StoredObject) -> Account:
+    return Account(part, stored.name, stored.fields.get("player", ""))

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from msgspec import UNSET, UnsetType
 from msgspec.structs import asdict
 
 from connserver.admin.client import Admin
-from connserver.admin.operations import Effect, Name, operation
+from connserver.admin.operations import Effect, Limit, Name, Text, operation
+from connserver.admin.paging import read_page
 from connserver.admin.roles import OPERATOR, VIEWER
 from connserver.cluster.admin_api.base import AdminRecord
 from connserver.cluster.admin_api.players import CloseRoom, ListMembers, ListRooms, RoomRow
@@ -17,6 +19,21 @@ class Room(RoomRow):
     """A room, and the group that owns it."""
 
     group: int
+
+
+class Rooms(AdminRecord):
+    """A page of rooms."""
+
+    rooms: list[Room]
+    next: str
+
+
+class Members(AdminRecord):
+    """The sorted names of a room's members or spectators. `next` is set if they are one page of a listing."""
+
+    room: str
+    members: list[str]
+    next: str | UnsetType = UNSET
 
 
 class ClosedRoom(AdminRecord):
@@ -35,6 +52,46 @@ def get_room(admin: Admin, room: Name) -> Room:
         if row.room == name:  # an earlier release ignores `room` and lists all rooms
             return Room(**asdict(row), group=group)
     raise NotFound(f"there is no room {name}")
+
+
+@operation("room.list", VIEWER, Effect.READS)
+def list_rooms(admin: Admin, search: Text = "", after: Text = "", limit: Limit = 100) -> Rooms:
+    """Return a page of the rooms whose names contain `search`."""
+    page = read_page(
+        admin,
+        lambda group, cursor, count: ListRooms(group=group, search=search, after=cursor, limit=count),
+        after,
+        limit,
+    )
+    return Rooms([Room(**asdict(row), group=group) for group, row in page.rows], page.next)
+
+
+def all_rooms(admin: Admin) -> list[Room]:
+    """Return all rooms, sorted by name."""
+    rooms = (
+        Room(**asdict(row), group=group)
+        for group in admin.groups
+        for row in admin.rows(ListRooms(group=group))
+    )
+    return sorted(rooms, key=lambda room: room.room)
+
+
+@operation("room.who", VIEWER, Effect.READS)
+def list_members(
+    admin: Admin, room: Name, after: Text = "", limit: Limit = 100, spectators: bool = False
+) -> Members:
+    """Return a page of a room's members, or of its spectators."""
+    name = stored_room_name(admin, room)
+    group = admin.group_of("room", name)
+    page = admin.call(ListMembers(group=group, room=name, spectators=spectators, after=after, limit=limit))
+    return Members(name, page.rows, page.next)
+
+
+def all_members(admin: Admin, room: str, *, spectators: bool = False) -> Members:
+    """Return all members of a room, or all its spectators."""
+    name = stored_room_name(admin, room)
+    request = ListMembers(group=admin.group_of("room", name), room=name, spectators=spectators)
+    return Members(name, list(admin.rows(request)))
 
 
 @operation("room.close", OPERATOR, Effect.DISRUPTS)

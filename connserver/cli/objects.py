@@ -1,23 +1,21 @@
-"""`cs-cluster object …`: shows and changes objects of the running world.
-
-A write is executed by the group's primary like an operation of a plugin.
-"""
+"""`cs-cluster object …`: shows and changes the objects of the running cluster."""
 
 from __future__ import annotations
 
 import json
 import shlex
-from datetime import datetime
-from typing import Any
 
 import click
 
-from connserver.admin.client import RetryingAdmin
+from connserver.admin.changes import object_history
+from connserver.admin.objects import call_object, delete_object, list_objects, parse_object, put_object
 from connserver.cli import output
-from connserver.cli.find import admin, load
-from connserver.admin.times import Moment
+from connserver.cli.find import admin
+from connserver.cli.history import print_history
 from connserver.cli.output import echo, json_option, on_one_line, print_json
-from connserver.cli.world import find_object, open_world
+from connserver.cli.time_options import PastTime
+from connserver.cluster.admin_api.base import GameFields
+from connserver.cluster.admin_api.objects import GetObject
 from connserver.protocol.ids import named_id, parse_oid
 from connserver.protocol.model import unique_map
 
@@ -49,9 +47,9 @@ def get_command(context: click.Context, oid: str, as_json: bool) -> None:
       cs-cluster object get 00fe800000000001
     """
     with admin(context) as cluster:
-        answer = cluster.ask("object.get", oid=oid)
+        stored = cluster.call(GetObject(oid=oid))
     # Always JSON: a table would not show an object better.
-    print_json(answer, pretty=not as_json)
+    print_json(stored, pretty=not as_json)
 
 
 @object_command.command("list")
@@ -86,15 +84,15 @@ def list_command(
     """
     if kind is None and not search:
         raise click.UsageError("write --kind, --search or both")
-    with open_world(context) as world:
-        answer = world.objects(kind or "", search, after, limit, group)
+    with admin(context) as cluster:
+        page = list_objects(cluster, kind or "", search, after, limit, group=group)
     if as_json:
-        print_json(answer)
+        print_json(page)
         return
-    for row in answer["objects"]:
-        print_json(row, pretty=False)
-    if answer["next"]:
-        echo(f"there are more objects; continue with --after {answer['next']}", err=True)
+    for stored in page.rows:
+        print_json(stored, pretty=False)
+    if page.next:
+        echo(f"there are more objects; continue with --after {page.next}", err=True)
 
 
 @object_command.command("put")
@@ -116,10 +114,10 @@ def put_command(
       cs-cluster object put 00fe800000000001 --kind player '{"gold": 5}'
       cs-cluster object put new --kind thing '{"zone": "z0", "name": "lamp"}'
     """
-    values = _json_object(fields)
-    with open_world(context) as world:
-        answer = world.put(oid, kind, values, near)
-    print_json(answer, pretty=not as_json)
+    values = _parse_fields(fields)
+    with admin(context) as cluster:
+        written = put_object(cluster, oid, kind, values, near)
+    print_json(written, pretty=not as_json)
 
 
 @object_command.command("delete")
@@ -137,22 +135,21 @@ def delete_command(context: click.Context, oid: str, as_json: bool) -> None:
     Example:
       cs-cluster object delete 00fe800000000001
     """
-    with open_world(context) as world:
+    with admin(context) as cluster:
         if as_json or not output.at_terminal():
-            print_json(world.delete(oid), pretty=not as_json)
+            print_json(delete_object(cluster, oid), pretty=not as_json)
             return
-        target = world.cluster.ask("object.get", oid=oid)
-        world.delete(oid)
-        print_json(target)
-        label = f"the {target['kind']} object {target['oid']}"
-        name = target.get("name", "")
-        if name and parse_oid(target["oid"]) == named_id("user", name):  # a plugin may name the kind
-            echo(
-                "This was a user, whose data is still in the history; "
-                f"`cs-cluster user delete {on_one_line(shlex.quote(name))} --force` erases it.",
-                err=True,
-            )
-    echo(f"Deleted {label}.")
+        target = cluster.call(GetObject(oid=oid))
+        delete_object(cluster, oid)
+    print_json(target)
+    # A user is recognized by id, because a plugin may give the kind of users another name.
+    if target.name and parse_oid(target.oid) == named_id("user", target.name):
+        echo(
+            "This was a user, whose data is still in the history; "
+            f"`cs-cluster user delete {on_one_line(shlex.quote(target.name))} --force` erases it.",
+            err=True,
+        )
+    echo(f"Deleted the {target.kind} object {target.oid}.")
 
 
 @object_command.command("call")
@@ -171,29 +168,19 @@ def call_command(context: click.Context, object_: str, method: str, fields: str,
     Example:
       cs-cluster object call user:ann gems.reward '{"gold": 5}'
     """
-    arguments = _json_object(fields)
+    arguments = _parse_fields(fields)
     try:
-        oid, name = find_object(object_)
+        parse_object(object_)
     except ValueError as error:
         raise click.BadParameter(str(error), param_hint="OBJECT") from None
-    with open_world(context) as world:
-        answer = world.call(oid, name, method, arguments)
-    print_json(answer, pretty=not as_json)
-
-
-def _json_object(text: str) -> dict[str, Any]:
-    try:
-        found = json.loads(text.removeprefix("\ufeff"), object_pairs_hook=unique_map)
-    except ValueError as error:
-        raise click.BadParameter(f"invalid JSON: {error}", param_hint="JSON") from None
-    if not isinstance(found, dict):
-        raise click.BadParameter('must be a JSON object, such as {"gold": 5}', param_hint="JSON")
-    return found
+    with admin(context) as cluster:
+        result = call_object(cluster, object_, method, arguments)
+    print_json(result, pretty=not as_json)
 
 
 @object_command.command("history")
 @click.argument("oid")
-@click.option("--at", type=Moment(), help="Show the object as it was at this time.")
+@click.option("--at", type=PastTime(), help="Show the object as it was at this time.")
 @click.option(
     "--limit",
     type=click.IntRange(1, 10_000),
@@ -203,7 +190,7 @@ def _json_object(text: str) -> dict[str, Any]:
 )
 @json_option
 @click.pass_context
-def history_command(context: click.Context, oid: str, at: datetime | None, limit: int, as_json: bool) -> None:
+def history_command(context: click.Context, oid: str, at: str | None, limit: int, as_json: bool) -> None:
     """Show an object's change history, or its state at a past time.
 
     Lists who changed the object OID, when, and how. Requires `history_days` under [storage].
@@ -215,19 +202,20 @@ def history_command(context: click.Context, oid: str, at: datetime | None, limit
       cs-cluster object history 00fe800000000001
       cs-cluster object history 00fe800000000001 --at 2h
     """
-    from connserver.cli.history.listing import show_changes, state_of
-    from connserver.admin.history.reading import open_history
-    from connserver.config import Locations
-
     try:
-        number = parse_oid(oid)
+        parse_oid(oid)
     except ValueError as error:
         raise click.BadParameter(str(error), param_hint="OID") from None
-    config = load(context)
-    locations = Locations(config)
-    with RetryingAdmin(config, locations) as cluster, open_history(config, locations, cluster) as history:
-        if at is not None:
-            print_json(state_of(history, number, at), pretty=not as_json)
-            return
-        changes, is_more = history.last_changes(number, limit)
-    show_changes(changes, is_more=is_more, as_json=as_json)
+    with admin(context) as cluster:
+        history = object_history(cluster, oid, at, limit)
+    print_history(history, as_json=as_json)
+
+
+def _parse_fields(text: str) -> GameFields:
+    try:
+        fields = json.loads(text.removeprefix("\ufeff"), object_pairs_hook=unique_map)
+    except ValueError as error:
+        raise click.BadParameter(f"invalid JSON: {error}", param_hint="JSON") from None
+    if not isinstance(fields, dict):
+        raise click.BadParameter('must be a JSON object, such as {"gold": 5}', param_hint="JSON")
+    return fields

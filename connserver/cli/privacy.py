@@ -1,29 +1,26 @@
-"""`cs-cluster user delete` and `export`: erases a user, or collects everything that is stored about one."""
+"""`cs-cluster user export` and `delete`: prints or erases everything that is stored about a user."""
 
 from __future__ import annotations
 
 import json
-import time
-from collections.abc import Callable
 from textwrap import shorten
-from typing import Any, Final
+from typing import Final
 
 import click
 
-from connserver.cli import moderation  # noqa: F401  # adds its commands to the group
+from connserver.admin.client import Admin
+from connserver.admin.objects import get_object
+from connserver.admin.privacy import all_erasures, erase_user, export_user, find_erasure, wait_for_erasure
+from connserver.admin.users import User, find_user, login_name_of
+from connserver.cli.find import admin
 from connserver.cli.output import echo, json_option, print_json
-from connserver.cli.people import user_command
 from connserver.cli.waiting import confirm
-from connserver.cli.world import World, open_world
+from connserver.cluster.admin_api.players import Erasure
 from connserver.errors import ClusterError
 from connserver.protocol.conversion import to_text
-from connserver.protocol.ids import format_oid, named_id, parse_oid
 
-__all__ = ["erase", "export", "user_command"]
-
-POLL_S: Final = 0.1
-SUMMARY_CHARS: Final = 200
-LISTED: Final = 10
+MAX_SUMMARY_CHARS: Final = 200
+MAX_LISTED_ERASURES: Final = 10
 ONLY_LOGIN_NAMES: Final = "A deleted user can be found only by login name, not by account name."
 PHASES: Final = {
     "rooms": "ending the sessions and removing messages from rooms",
@@ -32,59 +29,7 @@ PHASES: Final = {
 }
 
 
-def export(world: World, user: str) -> dict[str, Any]:
-    """Collect the data of a user, by login name; see `partition.callbacks.exports`."""
-    from connserver.cluster.feature_levels import Level
-    from partition.callbacks.arguments import NAME_ARGUMENT
-    from partition.callbacks.exports import COLLECT, value_of
-
-    if world.cluster.ask("status", verbose=True)["level"] < Level.PRIVACY:
-        raise ClusterError(
-            "users cannot be exported during an upgrade: run `cs-cluster upgrade --finish` first"
-        )
-    collected = world.call(named_id("user", user), "", COLLECT, {})
-    document: dict[str, Any] = collected["export"]
-    for call in collected["pending"]:
-        arguments = dict(call["arguments"])
-        name = arguments.pop(NAME_ARGUMENT, "")
-        result = world.call(parse_oid(call["target"]), name, call["method"], arguments, if_exists=True)
-        document["data"][call["section"]][call["key"]] = value_of(result["returned"])
-    return document
-
-
-def unfinished(world: World, user: str) -> dict[str, Any] | None:
-    """The `phase` and `problem` of a user's erasure; None if none is in progress."""
-    erasures = world.cluster.ask("worker.erasures", group=world.home("user", user), user=user)["erasures"]
-    return erasures[-1] if erasures else None
-
-
-def erase(
-    world: World, user: str, *, wait_s: float, progress: Callable[[str], None] = lambda text: None
-) -> dict[str, Any]:
-    """Erase a user, by login name, and wait for that as `wait_for_erasure` does."""
-    world.cluster.ask("worker.erase", group=world.home("user", user), user=user, operator=world.operator)
-    return wait_for_erasure(world, user, wait_s, progress)
-
-
-def wait_for_erasure(
-    world: World, user: str, wait_s: float, progress: Callable[[str], None]
-) -> dict[str, Any]:
-    """Wait until an erasure is `done`. After `wait_s`, return its `phase` and `problem` instead."""
-    deadline, reported = time.monotonic() + wait_s, ""
-    while (erasure := unfinished(world, user)) is not None:
-        if time.monotonic() >= deadline:
-            return {**erasure, "done": False}
-        if (text := _describe(erasure)) != reported:
-            progress(reported := text)
-        time.sleep(POLL_S)
-    return {"user": user, "done": True}
-
-
-def _describe(erasure: dict[str, Any]) -> str:
-    return PHASES[erasure["phase"]] + (f" (waiting: {erasure['problem']})" if erasure["problem"] else "")
-
-
-@user_command.command("export")
+@click.command("export")
 @click.argument("user", metavar="NAME")
 @click.pass_context
 def export_command(context: click.Context, user: str) -> None:
@@ -94,11 +39,12 @@ def export_command(context: click.Context, user: str) -> None:
     Example:
       cs-cluster user export alice > alice.json
     """
-    with open_world(context) as world:
-        print_json(export(world, world.user(user)["user"]))
+    with admin(context) as cluster:
+        export = export_user(cluster, user)
+    print_json(export)
 
 
-@user_command.command("delete")
+@click.command("delete")
 @click.argument("user", metavar="NAME")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @click.option(
@@ -127,54 +73,55 @@ def delete_command(
     Example:
       cs-cluster user delete alice
     """
-
-    def progress(text: str) -> None:
-        echo(text, err=True)
-
-    with open_world(context) as world:
-        name = world.stored_name(user)
-        exists = world.exists(name)
-        is_following = not exists and unfinished(world, name) is not None
-        if is_following:
-            result = wait_for_erasure(world, name, wait_s, progress)
-        elif exists or force:
-            confirm(f"{_losses(world, name)} This cannot be undone. Erase {name}?", yes=yes)
-            progress(f"erasing {name}; if this command is interrupted, repeat it with that login name")
-            result = erase(world, name, wait_s=wait_s, progress=progress)
+    with admin(context) as cluster:
+        name = login_name_of(cluster, user)
+        stored = find_user(cluster, name)
+        is_resuming = stored is None and find_erasure(cluster, name) is not None
+        if is_resuming:
+            result = wait_for_erasure(cluster, name, wait_s, _print_phase)
+        elif stored is not None or force:
+            confirm(f"{_describe_loss(cluster, name, stored)} This cannot be undone. Erase {name}?", yes=yes)
+            echo(f"erasing {name}; if this command is interrupted, repeat it with that login name", err=True)
+            result = erase_user(cluster, name, must_exist=False, timeout_s=wait_s, on_change=_print_phase)
         else:
-            raise ClusterError(_explain_missing(world, user))
+            raise ClusterError(_explain_missing(cluster, user))
     if as_json:
         print_json(result)
-    elif result["done"] and (exists or is_following):
+    elif result.done and (stored is not None or is_resuming):
         echo(f"{name} is erased; backups that were made earlier still contain the user's data")
-    elif result["done"]:
+    elif result.done:
         echo(f"erased what was stored under the login name {name}, which may be nothing. {ONLY_LOGIN_NAMES}")
-    if not result["done"]:
+    if isinstance(result, Erasure):
         raise ClusterError(
-            f"the erasure of {name} continues in the cluster: {_describe(result)}. "
+            f"the erasure of {name} continues in the cluster: {_describe_phase(result)}. "
             f"Run `cs-cluster user delete {name}` again to follow it"
         )
 
 
-def _explain_missing(world: World, user: str) -> str:
-    pending = [
-        erasure["user"]
-        for group in world.cluster.groups
-        for erasure in world.cluster.ask("worker.erasures", group=group)["erasures"]
-    ]
-    if pending:
-        return f"there is no user {user}. These login names are being erased: {', '.join(pending[:LISTED])}"
+COMMANDS: Final = (export_command, delete_command)
+
+
+def _print_phase(erasure: Erasure) -> None:
+    echo(_describe_phase(erasure), err=True)
+
+
+def _describe_phase(erasure: Erasure) -> str:
+    return PHASES[erasure.phase] + (f" (waiting: {erasure.problem})" if erasure.problem else "")
+
+
+def _explain_missing(cluster: Admin, user: str) -> str:
+    if erasures := all_erasures(cluster):
+        names = ", ".join(erasure.user for erasure in erasures[:MAX_LISTED_ERASURES])
+        return f"there is no user {user}. These login names are being erased: {names}"
     return (
         f"there is no user {user}. To erase what is left of a deleted user, add --force. {ONLY_LOGIN_NAMES}"
     )
 
 
-def _losses(world: World, user: str) -> str:
-    """What the erasure deletes, for the confirmation."""
-    if not world.exists(user):
-        return f"There is no user {user}; this deletes what is left under that name. {ONLY_LOGIN_NAMES}"
-    fields = world.cluster.ask("object.get", oid=format_oid(named_id("user", user)))["fields"]
-    summary = shorten(
-        json.dumps(fields, ensure_ascii=False, default=to_text), SUMMARY_CHARS, placeholder=" …"
-    )
-    return f"This deletes {user} {summary}, with all data that plugins keep about the user, and its history."
+def _describe_loss(cluster: Admin, name: str, stored: User | None) -> str:
+    """Say what the erasure deletes, for the confirmation."""
+    if stored is None:
+        return f"There is no user {name}; this deletes what is left under that name. {ONLY_LOGIN_NAMES}"
+    fields = json.dumps(get_object(cluster, stored.oid).fields, ensure_ascii=False, default=to_text)
+    summary = shorten(fields, MAX_SUMMARY_CHARS, placeholder=" …")
+    return f"This deletes {name} {summary}, with all data that plugins keep about the user, and its history."

@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Annotated, Final, Literal
+from typing import Annotated, Any, Final, Literal
 
 import msgspec
 
+from connserver.admin.client import Admin
 from connserver.admin.operations import Group, Limit, Name
+from connserver.cluster.admin_api.base import to_document
+from connserver.cluster.admin_api.status import GetWorkerUsage, ListRoutes
 from connserver.console.caller import Answer, Caller
 from connserver.console.measures import methods_of, node_usage
+from connserver.errors import ClusterError
 
 DRILL_S: Final = 60
 """Longest drill, because its whole course is sent to the page once a second."""
@@ -23,14 +27,26 @@ def live(caller: Caller) -> Answer:
     return {"status": caller.console.status.get(), "jobs": caller.console.jobs.documents()}
 
 
+def _worker_usage(cluster: Admin) -> list[dict[str, Any]]:
+    """Return the usage of each group. One that does not answer has the reason in `error`."""
+    rows = []
+    for route in cluster.call(ListRoutes()).routes:
+        row = {"node": route.node, "group": route.group, "error": ""}
+        try:
+            rows.append({**row, **to_document(cluster.call(GetWorkerUsage(group=route.group)))})
+        except ClusterError as error:
+            rows.append({**row, "error": str(error)})
+    return rows
+
+
 def resources(caller: Caller) -> Answer:
-    with caller.world() as world:
-        return {"nodes": node_usage(world.cluster), "workers": world.usage()}
+    with caller.cluster() as cluster:
+        return {"nodes": node_usage(cluster), "workers": _worker_usage(cluster)}
 
 
 def method_list(caller: Caller) -> Answer:
-    with caller.world() as world:
-        return {"methods": methods_of(world.usage())}
+    with caller.cluster() as cluster:
+        return {"methods": methods_of(_worker_usage(cluster))}
 
 
 def backup(caller: Caller, file: Name) -> Answer:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import cached_property
 from types import SimpleNamespace
 from typing import Any, Final, get_type_hints
@@ -12,9 +12,9 @@ from typing import Any, Final, get_type_hints
 import msgspec
 
 from connserver.admin.operations import Effect, Operation, all_operations, operator_parameters
-from connserver.admin.roles import MODERATOR, OPERATOR, VIEWER
+from connserver.admin.roles import OPERATOR, VIEWER
+from connserver.admin.undo import prepare_undo, run_undo
 from connserver.console import cluster_operations as on_cluster
-from connserver.console import world_operations as on_world
 from connserver.console.caller import Caller
 
 
@@ -78,41 +78,27 @@ def _local(name: str, role: str, function: Callable[..., object], *, harms: bool
     return ConsoleOperation(name, role, harms, function, function)
 
 
+def _plan_undo(caller: Caller, /, **arguments: Any) -> object:
+    with caller.cluster() as admin:
+        return caller.console.undo_plans.add(prepare_undo.function(admin, **arguments))
+
+
+def _run_undo(caller: Caller, plan: int) -> object:
+    with caller.cluster() as admin:
+        return {"undo": str(run_undo.function(admin, plan=caller.console.undo_plans.take(plan)))}
+
+
 _LOCAL: Final = (
+    replace(console_operation(prepare_undo), run=_plan_undo),
+    replace(console_operation(run_undo), function=_run_undo, run=_run_undo),
     _local("status", VIEWER, on_cluster.status),
     _local("live", VIEWER, on_cluster.live),
     _local("resources", VIEWER, on_cluster.resources),
     _local("method.list", VIEWER, on_cluster.method_list),
-    _local("user.list", VIEWER, on_world.user_list),
-    _local("user.get", VIEWER, on_world.user_get),
-    _local("user.history", VIEWER, on_world.user_history),
-    _local("session.list", VIEWER, on_world.session_list),
-    _local("room.list", VIEWER, on_world.room_list),
-    _local("room.who", VIEWER, on_world.room_who),
-    _local("kind.list", VIEWER, on_world.kind_list),
-    _local("object.list", VIEWER, on_world.object_list),
-    _local("object.get", VIEWER, on_world.object_get),
-    _local("object.history", VIEWER, on_world.object_history),
-    _local("undo.plan", VIEWER, on_world.undo_plan),
     _local("incident.list", VIEWER, on_cluster.incident_list),
     _local("logs.incident", VIEWER, on_cluster.logs_incident),
     _local("logs", VIEWER, on_cluster.logs),
     _local("operator.history", VIEWER, on_cluster.operator_history),
-    _local("user.reports", VIEWER, on_world.user_reports),
-    _local("user.dismiss", MODERATOR, on_world.user_dismiss),
-    _local("user.mute", MODERATOR, on_world.user_mute, harms=True),
-    _local("user.unmute", MODERATOR, on_world.user_unmute),
-    _local("user.ban", MODERATOR, on_world.user_ban, harms=True),
-    _local("user.unban", MODERATOR, on_world.user_unban),
-    _local("session.kick", MODERATOR, on_world.session_kick, harms=True),
-    _local("object.put", OPERATOR, on_world.object_put, harms=True),
-    _local("object.delete", OPERATOR, on_world.object_delete, harms=True),
-    _local("object.call", OPERATOR, on_world.object_call, harms=True),
-    _local("user.role", OPERATOR, on_world.user_role),
-    _local("user.export", OPERATOR, on_world.user_export),
-    _local("user.delete", OPERATOR, on_world.user_delete, harms=True),
-    _local("undo.run", OPERATOR, on_world.undo_run, harms=True),
-    _local("call.retry", OPERATOR, on_world.call_retry),
     _local("backup", OPERATOR, on_cluster.backup),
     _local("drill", OPERATOR, on_cluster.drill, harms=True),
 )

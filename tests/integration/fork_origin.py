@@ -22,7 +22,7 @@ from connserver.system import PR_SET_PDEATHSIG, prctl
 
 IMPORTED = (
     *("msgpack", "orjson", "psycopg", "rich.console", "rich.table", "uvloop"),
-    *(f"connserver.cli.{name}" for name in ("objects", "people", "plugins", "status", "talk", "host.up")),
+    *(f"connserver.cli.{name}" for name in ("objects", "users", "plugins", "status", "talk", "host.up")),
     *("connserver.supervisor.link", *MODULES.values()),
 )
 

@@ -72,9 +72,9 @@ def recorded_world(dsn: str, plugins: Sequence[world.Source] = (SAMPLE,)) -> Ite
 
 @contextmanager
 def reading(
-    dsn: str, declarations: Declarations | None = None, *, common: bool = False
+    dsn: str, declarations: Declarations | None = None, *, consistent: bool = False
 ) -> Iterator[HistoryReader]:
     """Read the history as it is now."""
     with connect(dsn, "test", BOUNDS) as connection:
         connection.execute("BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY")
-        yield HistoryReader(connection, DAYS, declarations or Declarations(), common=common)
+        yield HistoryReader(connection, DAYS, declarations or Declarations(), consistent=consistent)

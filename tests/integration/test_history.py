@@ -9,9 +9,10 @@ from random import Random
 import psycopg
 import pytest
 
-from connserver.cli.history.listing import in_words
 from connserver.admin.history.reading import HistoryReader, fields_of, title
-from connserver.cli.moderation import judge
+from connserver.admin.history.records import change_row
+from connserver.admin.moderation import set_penalty
+from connserver.admin.users import change_roles
 from connserver.cluster.messages import Cause, Image
 from connserver.errors import ClusterError
 from connserver.protocol.ids import parse_oid
@@ -51,7 +52,7 @@ def told(history: HistoryReader, client: Client, since: datetime) -> list[tuple[
             one.user,
             one.called,
             title(one.after or one.before),
-            in_words(one),
+            change_row(one).what,
         )
         for one in changes
     ]
@@ -92,13 +93,13 @@ def test_it_has_what_moderators_have_done_to_a_user(postgres: str) -> None:
     with recorded_world(postgres, [ROOT / "plugins" / "chat"]) as world:
         cheater, other, mod = (world.login(name) for name in ("cheater", "other", "mod"))
         world.advance(1)
-        before, admin = moment(world), operator(world).cluster
-        admin.ask("worker.roles", group=mod.group, user="mod", add=["moderator"], remove=[])
+        before = moment(world)
+        change_roles(operator(world), "mod", ["moderator"])
         world.advance(1)
         mod.call("moderation.mute", name="cheater", minutes=10, because="spam")
         world.advance(1)
         for user in ("cheater", "other"):
-            judge(operator(world), user, "ban", for_s=60)
+            set_penalty(operator(world), user, "ban", for_s=60)
         with reading(postgres) as history:
             oid = parse_oid(cheater.oid)
             changes = history.changes_by(history.actions_of(oid, before, 100, judged=True))

@@ -92,10 +92,10 @@ def test_a_trade_is_taken_back_on_both_sides(postgres: str) -> None:
         ann.call("world.drop", thing="sword")
         world.advance(1)
         counted = total(world)
-        plan, _ = undos.plan("ann", since, None)
+        plan = undos.plan("ann", since)
         assert not plan.stays
         crashes = 0
-        for step in world.steps_of(lambda: undos.carry_out(plan)):
+        for step in world.steps_of(lambda: undos.execute(plan)):
             crashes += 1
             assert total(world) == counted, step
             assert has(world, ann) == (GOLD, []), step
@@ -121,14 +121,14 @@ def test_what_others_have_passed_on_stays(postgres: str) -> None:
             bob.call(f"world.{method}", thing="gem")
             world.advance(1)
         counted = total(world)
-        plan, others = undos.plan("ann", since, None)
+        plan = undos.plan("ann", since)
         assert [one.reason for one in plan.stays] == [
             f"player {bob.user} has no 'gem' in bag any more",
             "player ann has no offers.gem now",
         ]
-        done = [(one.user, one.called) for one in others]
+        done = [(one.user, one.called) for one in plan.others]
         assert done == [(bob.user, "world.taken"), (bob.user, "world.drop")], "each only once"
-        undos.carry_out(plan)
+        undos.execute(plan)
         assert has(world, cy) == (GOLD, []), "who still has it gives it back, and gets the price back"
         assert has(world, bob) == (GOLD - 40, [])
         assert has(world, ann) == (GOLD + 40, []), "the doubled one is gone"
@@ -144,14 +144,14 @@ def test_an_undo_can_be_undone_and_repeated(postgres: str) -> None:
         since = moment(world)
         buy(ann, bob, "sword", 30)
         traded = has(world, ann), has(world, bob)
-        undo = undos.carry_out(undos.plan("ann", since, None)[0])
-        again, _ = undos.plan("ann", since, None)
+        undo = undos.execute(undos.plan("ann", since))
+        again = undos.plan("ann", since)
         assert not (again.objects or again.undone or again.stays), "it is undone already"
-        redo = undos.carry_out(undos.plan(None, None, undo)[0])
+        redo = undos.execute(undos.plan_action(undo))
         assert (has(world, ann), has(world, bob)) == traded
         with pytest.raises(ClusterError, match="is undone already"):
-            undos.plan(None, None, undo)
-        undos.carry_out(undos.plan(None, None, redo)[0])
+            undos.plan_action(undo)
+        undos.execute(undos.plan_action(redo))
         assert has(world, ann) == (GOLD, [])
 
 
@@ -164,7 +164,7 @@ def test_nothing_is_undone_if_something_was_passed_on_meanwhile(postgres: str) -
         world.put(bob, gold=GOLD)
         since = moment(world)
         buy(bob, ann, "gem", 30)
-        plan, _ = undos.plan("ann", since, None)
+        plan = undos.plan("ann", since)
         bob.call("world.drop", thing="gem")
         left = (has(world, ann), has(world, bob), total(world))
 
@@ -172,7 +172,7 @@ def test_nothing_is_undone_if_something_was_passed_on_meanwhile(postgres: str) -
             with pytest.raises(
                 ClusterError, match=f"nothing was undone, because player {bob.user} has no 'gem'"
             ):
-                undos.carry_out(plan)
+                undos.execute(plan)
 
         for step in world.steps_of(refused):
             assert (has(world, ann), has(world, bob), total(world)) == left, step
@@ -184,14 +184,14 @@ def test_timers_are_undone_with_what_has_set_them(postgres: str) -> None:
         world.put(ann, bag=["ore", "ore"])
         since = moment(world)
         ann.call("smithy.forge")
-        undos.carry_out(undos.plan("ann", since, None)[0])
+        undos.execute(undos.plan("ann", since))
         world.advance(2 * CRAFT_S)
         assert world.fields(ann)["bag"] == ["ore", "ore"], "the sword does not come as well"
         ann.call("smithy.forge")
         since = moment(world)
         world.advance(2 * CRAFT_S)
         assert world.fields(ann)["bag"] == ["ore", "sword"]
-        undos.carry_out(undos.plan("ann", since, None)[0])
+        undos.execute(undos.plan("ann", since))
         world.advance(1)
         assert world.fields(ann)["bag"] == ["ore", "sword"], "its ore was used before, so it is forged again"
 
@@ -203,9 +203,9 @@ def test_a_timer_that_repeats_itself_goes_on(postgres: str) -> None:
         since = moment(world)
         world.advance(50)
         rest = world.fields(ann)["rest"]
-        plan, _ = undos.plan("ann", since, None, Options(counters=frozenset({"rest"})))
+        plan = undos.plan("ann", since, Options(counters=frozenset({"rest"})))
         world.advance(5)
-        undos.carry_out(plan)
+        undos.execute(plan)
         assert (rest, world.fields(ann)["rest"]) == (10, 1)
         world.advance(50)
         assert world.fields(ann)["rest"] == 11
@@ -222,7 +222,7 @@ def test_a_trade_that_is_on_its_way_is_not_half_undone(postgres: str) -> None:
         with patch.object(world._cluster, "_outbox_message"), pytest.raises(Exception, match="no reply"):
             ann.call("trade.buy", seller=bob.oid, thing="sword", price=30)
         assert has(world, ann) == (GOLD - 30, [])
-        plan, _ = undos.plan("ann", since, None)
+        plan = undos.plan("ann", since)
         assert [one.reason for one in plan.stays] == [UNFINISHED] and not plan.objects
 
 
@@ -231,7 +231,7 @@ def test_a_trade_whose_end_is_parked_is_not_half_undone(postgres: str) -> None:
         ann = world.login("ann")
         since = moment(world)
         assert ann.call("smithy.order")["error"] == "plugin_error"
-        plan, _ = undos.plan("ann", since, None)
+        plan = undos.plan("ann", since)
         assert [one.reason for one in plan.stays] == [UNFINISHED] and not plan.objects
 
 
@@ -242,7 +242,7 @@ def test_what_an_earlier_version_of_the_plugin_has_stored_stays(postgres: str) -
         since = moment(world)
         world.put(ann, bag=["ore"])
         with patch.object(world._cluster.plugins.kinds.by_name["player"], "schema", 2):
-            plan, _ = undos.plan("ann", since, None)
+            plan = undos.plan("ann", since)
         assert [one.reason for one in plan.stays] == [
             "player ann was stored by another version of its plugin"
         ]
@@ -258,10 +258,10 @@ def test_what_is_made_when_it_is_needed_stays_and_gets_its_defaults(postgres: st
         ann.call("world.place", thing="ring")
         world.advance(1)
         ben.call("world.take", thing="ring")
-        plan, _ = undos.plan("ann", since, None)
+        plan = undos.plan("ann", since)
         assert [one.reason for one in plan.stays] == ["zone z0 has no 'ring' in ground any more"]
-        undos.carry_out(plan)
+        undos.execute(plan)
         assert total(world) == (0, ["ring"])
         for user in ("ben", "ann"):
-            undos.carry_out(undos.plan(user, since, None)[0])
+            undos.execute(undos.plan(user, since))
         assert total(world) == (0, []) and len(world.all("zone")) == 1 and len(world.all("player")) == 2

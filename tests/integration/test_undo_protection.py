@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Iterator
 from dataclasses import dataclass
 from datetime import datetime
@@ -13,18 +12,18 @@ import pytest
 
 from connserver import Context, HttpRequest, Object, Plugin, sensitive
 from connserver.admin.history.declarations import Declarations
-from connserver.cli.history.listing import as_document as history_document
-from connserver.cli.history.listing import state_of
 from connserver.admin.history.plan import Options, Plan
-from connserver.cli.history.plan_output import as_document, show, summary
-from connserver.cli.history.undo import Undos
+from connserver.admin.history.records import change_list, object_at, summarize
+from connserver.admin.objects import delete_object
+from connserver.cli.undo import describe_result, print_plan
 from connserver.errors import ClusterError
 from connserver.protocol.ids import parse_oid, to_bigint
 from partition.archive.purge import HistoryPurge, KindNames
 from partition.objects.masking import MASK
 from partition.testing import Client, TestWorld
 from tests.integration.recorded import reading
-from tests.support.undo import Operator, moment, operated
+from tests.support.operator import operator
+from tests.support.undo import Undos, moment, operated
 
 pytestmark = pytest.mark.integration
 
@@ -154,13 +153,13 @@ class Shop:
         return self.world._cluster.archive.execute(statement, arguments or None)  # type: ignore[attr-defined]
 
     def plan(self, *excluded: UUID, **options: Any) -> Plan:
-        return self.undos.plan("ann", self.since, None, Options(frozenset(excluded), **options))[0]
+        return self.undos.plan("ann", self.since, Options(frozenset(excluded), **options))
 
     def undo(self, *excluded: UUID, **options: Any) -> list[str]:
         """Undo ann's actions and return why some of them stay, newest first."""
         plan = self.plan(*excluded, **options)
         if plan.objects:
-            self.undos.carry_out(plan)
+            self.undos.execute(plan)
         self.world.advance(1)
         return [staying.reason for staying in plan.stays if staying.cause != "excluded"]
 
@@ -218,17 +217,17 @@ def test_a_payment_after_the_plan_stops_the_undo(shop: Shop) -> None:
     shop.act("earn", gold=-600)
     shop.pay(gold=700)
     with pytest.raises(ClusterError, match="a payment reached one of the objects"):
-        shop.undos.carry_out(plan)
+        shop.undos.execute(plan)
 
 
 def test_protected_and_skipped_kinds_are_listed(shop: Shop, capsys: pytest.CaptureFixture[str]) -> None:
     shop.act("lock")
     shop.act("visit")
     plan = shop.plan()
-    show(plan, [])
+    print_plan(plan)
     assert "--include-protected" in capsys.readouterr().out
-    assert [row["kind"] for row in as_document(plan, None)["skipped"]] == ["tally"]
-    said = summary(plan, shop.undos.carry_out(plan))
+    assert [row.kind for row in summarize(plan).skipped] == ["tally"]
+    said = describe_result(plan, shop.undos.execute(plan))
     assert said.startswith("partly reversed: 1 action undone, 1 action and 1 change kept")
     assert (shop["gold"], len(shop.world.all("lock"))) == (99, 1)
     shop.undo(include_protected=True)
@@ -270,7 +269,7 @@ def test_the_rule_is_applied_again_when_the_undo_runs(shop: Shop, method: str) -
     plan = shop.plan()
     shop.act(method, item="egg")
     with pytest.raises(ClusterError, match=r"nothing was undone, because .* refer to the same item"):
-        shop.undos.carry_out(plan)
+        shop.undos.execute(plan)
     assert (shop["gold"], shop["bag"]) == (105, ["egg"])
 
 
@@ -284,12 +283,12 @@ def test_erased_rows_are_shown_as_erased_and_stay(shop: Shop) -> None:
     blank = "UPDATE history SET former = NULL, patch = '' WHERE oid = %s AND action = %s"
     shop.sql(blank, to_bigint(oid), erased)
     with pytest.raises(ClusterError, match="data was erased"):
-        shop.undos.carry_out(plan)
+        shop.undos.execute(plan)
     with reading(shop.dsn) as history:
-        rows = history_document(history.last_changes(oid, 3)[0], is_more=False)["changes"]
-        assert [row["what"] for row in rows] == ["erased", "erased", "gold 121 → 421"]
+        rows = change_list(*history.last_changes(oid, 3)).changes
+        assert [row.what for row in rows] == ["erased", "erased", "gold 121 → 421"]
         with pytest.raises(ClusterError, match="was erased"):
-            state_of(history, oid, hidden_at)
+            object_at(history, oid, hidden_at)
     assert (shop.undo(), shop["gold"]) == (["involves data that was erased"] * 2, 121)
 
 
@@ -301,7 +300,7 @@ def test_an_erased_row_of_a_skipped_kind_does_not_keep_the_action(shop: Shop) ->
 
 
 def test_a_deleted_user_is_never_restored(shop: Shop) -> None:
-    Operator(shop.world).ask("object.delete", group=shop.ann.group, oid=shop.ann.oid)
+    delete_object(operator(shop.world), shop.ann.oid)
     assert "deleted a user, which is final" in shop.undo()
     assert not shop.world.all("player")
 
@@ -312,13 +311,13 @@ def test_sensitive_fields_are_restored_but_never_shown(
     first = shop.act("set_email", email="old@example.com")
     shop.act("set_email", email="new@example.com")
     plan, oid = shop.plan(first), parse_oid(shop.ann.oid)
-    show(plan, [])
-    with reading(shop.dsn, Declarations.read(Operator(shop.world))) as history:  # type: ignore[arg-type]
-        changes = history_document(history.last_changes(oid, 9)[0], is_more=False)
-        documents = [changes, state_of(history, oid, moment(shop.world)), as_document(plan, None)]
-    assert changes["changes"][-1]["what"] == f"email changed {MASK}"
-    assert "example.com" not in json.dumps(documents) + capsys.readouterr().out
-    shop.undos.carry_out(plan)
+    print_plan(plan)
+    with reading(shop.dsn, Declarations.read(operator(shop.world))) as history:
+        changes = change_list(*history.last_changes(oid, 9))
+        documents = [changes, object_at(history, oid, moment(shop.world)), summarize(plan)]
+    assert changes.changes[-1].what == f"email changed {MASK}"
+    assert "example.com" not in repr(documents) + capsys.readouterr().out
+    shop.undos.execute(plan)
     assert shop["email"] == "old@example.com"
 
 

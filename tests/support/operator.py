@@ -1,45 +1,48 @@
-"""Lets the operators' commands run against a `TestWorld`."""
+"""Lets admin operations run against a `TestWorld`."""
 
 from __future__ import annotations
 
-from typing import Any, cast
+from typing import Any
 
-from connserver.admin.client import Admin
-from connserver.cli.world import World
-from connserver.errors import ClientError, ClusterError
+from connserver.errors import ClientError, ClusterError, NotFound
 from connserver.protocol.ids import Groups
 from partition.serving.operator_requests import operate
 from partition.testing import TestWorld
+from tests.support.admin import FakeAdmin
 
 
-class _Admin:
-    """Routes operators' commands to the groups of a `TestWorld`, as a gossip process does."""
+class WorldAdmin(FakeAdmin):
+    """Routes admin commands to the groups of a `TestWorld`, as a gossip process does."""
 
     def __init__(self, world: TestWorld) -> None:
+        super().__init__()
         self._cluster = world._cluster
 
     @property
     def groups(self) -> Groups:
         return self._cluster.groups[0].router.groups
 
-    def ask(self, command: str, *, group: int | None = None, **arguments: Any) -> Any:
+    def answer(self, command: str, arguments: dict[str, Any]) -> Any:
+        arguments = dict(arguments)
+        group = arguments.pop("group", None)
         if group is None:
             if command == "object.list":
-                return self._list(arguments)
+                return self._list_objects(arguments)
             group = self._cluster.group_of(arguments["oid"])
         try:
-            answer = operate(self._cluster.groups[group], command, arguments, self._cluster.now)
+            result = operate(self._cluster.groups[group], command, arguments, self._cluster.now)
         except (ClientError, ValueError) as error:
-            raise ClusterError(str(error)) from None
+            is_missing = isinstance(error, ClientError) and error.error == "not_found"
+            raise (NotFound if is_missing else ClusterError)(str(error)) from None
         self._cluster.settle()
-        return answer
+        return result
 
-    def _list(self, arguments: dict[str, Any]) -> Any:
-        pages = [self.ask("object.list", group=group, **arguments) for group in self.groups]
+    def _list_objects(self, arguments: dict[str, Any]) -> object:
+        pages = [self.answer("object.list", {**arguments, "group": group}) for group in self.groups]
         rows = [row for page in pages for row in page["objects"]][: arguments["limit"]]
         return {"objects": rows, "next": rows[-1]["oid"] if len(rows) == arguments["limit"] else ""}
 
 
-def operator(world: TestWorld) -> World:
-    """The world as commands see it."""
-    return World(cast(Admin, _Admin(world)))
+def operator(world: TestWorld) -> WorldAdmin:
+    """Return an operator's connection to a world."""
+    return WorldAdmin(world)

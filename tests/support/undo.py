@@ -1,51 +1,56 @@
-"""Runs `undo` on a `TestWorld` whose history is stored in a real PostgreSQL."""
+"""Runs undos on a `TestWorld` whose history is stored in a real PostgreSQL."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
+from dataclasses import dataclass
 from datetime import UTC, datetime
-from types import SimpleNamespace
-from typing import Any, cast
 from unittest.mock import patch
+from uuid import UUID
 
 from connserver.admin.client import Admin
-from connserver.admin.history import reading as history_reading
+from connserver.admin.history import execution, selection
 from connserver.admin.history.declarations import Declarations
-from connserver.cli.history.undo import Undos
-from connserver.protocol.ids import even_groups
-from partition.serving.operator_requests import operate
+from connserver.admin.history.plan import Options, Plan
+from connserver.admin.history.reading import HistoryReader
 from partition.testing import TestWorld
 from partition.testing.world import Source
-from tests.integration.recorded import DAYS, GROUPS, SAMPLE, reading, recorded_world
+from tests.integration.recorded import SAMPLE, reading, recorded_world
+from tests.support.operator import operator
+
+NO_OPTIONS = Options()
 
 
-class Operator:
-    """Sends the command line's requests to the groups of the world."""
+@dataclass
+class Undos:
+    """Plans and executes undos as an operator."""
 
-    def __init__(self, world: TestWorld) -> None:
-        self.world = world
-        self.groups = even_groups(GROUPS)
+    admin: Admin
 
-    def ask(self, command: str, **arguments: Any) -> Any:
-        group = self.world._cluster.groups[arguments.pop("group")]
-        answer = operate(group, command, arguments, self.world.now)
-        self.world._cluster.settle()
-        return answer
+    def plan(self, user: str, since: datetime, options: Options = NO_OPTIONS) -> Plan:
+        return selection.plan_user(self.admin, user, since, options)
+
+    def plan_action(self, action: UUID) -> Plan:
+        return selection.plan_action(self.admin, action, NO_OPTIONS)
+
+    def execute(self, plan: Plan) -> UUID:
+        return execution.execute(self.admin, plan)
 
 
 @contextmanager
 def operated(dsn: str, plugins: Sequence[Source] = (SAMPLE,)) -> Iterator[tuple[TestWorld, Undos]]:
-    """The world and its operator's undos."""
-    config = SimpleNamespace(
-        cluster=SimpleNamespace(partition_groups=GROUPS), storage=SimpleNamespace(history_days=DAYS)
-    )
+    """Yield a world, and the means to undo actions in it."""
 
-    def open_history(_config: Any, _locations: Any, cluster: Admin, *, common: bool = False) -> Any:
-        return reading(dsn, Declarations.read(cluster), common=common)
+    def open_history(admin: Admin, *, consistent: bool = False) -> AbstractContextManager[HistoryReader]:
+        return reading(dsn, Declarations.read(admin), consistent=consistent)
 
-    with recorded_world(dsn, plugins) as world, patch.object(history_reading, "open_history", open_history):
-        yield world, Undos(cast(Any, config), cast(Any, None), cast(Admin, Operator(world)))
+    with (
+        recorded_world(dsn, plugins) as world,
+        patch.object(selection, "open_history", open_history),
+        patch.object(execution, "open_history", open_history),
+    ):
+        yield world, Undos(operator(world))
 
 
 def moment(world: TestWorld) -> datetime:

@@ -1,6 +1,8 @@
-"""The change history in PostgreSQL, and `cs-cluster undo`.
+"""The change history in PostgreSQL, and undo. The operations are in `connserver.admin.changes` and `.undo`.
 
-`reading` finds changes and earlier states, `listing` and `differences` present them, and `times` parses the
-times that an operator writes. `undo` is the command. It lets `plan` decide which actions can be reversed,
-by the rule in `partition.objects.undoing`, and `plan_output` presents the result.
+* `reading` finds changes and earlier states. `records` and `differences` describe them for operators.
+* `selection` chooses the actions to undo, and `plan` decides which of them can be reversed, by the rule in
+  `partition.objects.undoing`. `execution` sends the plan to the workers.
+
+These modules import psycopg and much of `partition`, so they are imported only when they are needed.
 """

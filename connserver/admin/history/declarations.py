@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
-from partition.objects.kinds import DETAILS, USER
+from connserver.cluster.admin_api.base import GameFields
+from connserver.cluster.admin_api.objects import DeclaredKind, ListKinds
+from partition.objects.kinds import USER
 from partition.objects.masking import Masking
 
 if TYPE_CHECKING:
@@ -21,30 +23,38 @@ class Declarations:
     defaults.
     """
 
-    kinds: dict[str, dict[str, Any]] = field(default_factory=dict)
+    kinds: dict[str, DeclaredKind] = field(default_factory=dict)
     user_kinds: set[str] = field(default_factory=lambda: {USER})
     payment_handlers: set[str] = field(default_factory=set)
     masking: Masking = field(default_factory=Masking)
     outdated_groups: list[int] = field(default_factory=list)
 
     @classmethod
-    def read(cls, cluster: Admin) -> Declarations:
+    def read(cls, admin: Admin) -> Declarations:
         """Ask the primary of every group, because groups can run different plugins."""
         merged = cls()
-        for group in cluster.groups:
-            kinds = cluster.ask("worker.kinds", group=group, details=True)
-            details = kinds.pop(DETAILS, None)
-            merged.kinds |= kinds
+        for group in admin.groups:
+            declared = admin.call(ListKinds(group=group))
+            details = declared.details
+            merged.kinds |= declared.kinds
             if details is None:
                 merged.outdated_groups.append(group)
                 continue
-            merged.user_kinds.add(details["user"])
-            merged.payment_handlers.update(details["payments"])
-            merged.masking.declared.update(details["declared"])
-            for kind, names in details["sensitive"].items():
+            merged.user_kinds.add(details.user)
+            merged.payment_handlers.update(details.payments)
+            merged.masking.declared.update(details.declared)
+            for kind, names in details.sensitive.items():
                 merged.masking.sensitive[kind] = sorted({*names, *merged.masking.sensitive.get(kind, ())})
         return merged
 
     def undo_policy(self, kind: str) -> str:
         """Return the `undo` option of a kind."""
-        return str(self.kinds.get(kind, {}).get("undo", "reverse"))
+        return self.kinds[kind].undo if kind in self.kinds else "reverse"
+
+    def schema(self, kind: str) -> int | None:
+        """Return the schema version of a kind, or None if no plugin declares it."""
+        return self.kinds[kind].schema if kind in self.kinds else None
+
+    def defaults(self, kind: str) -> GameFields:
+        """Return the default values of a kind's fields."""
+        return self.kinds[kind].defaults if kind in self.kinds else {}

@@ -13,7 +13,7 @@ from typing import Final
 from uuid import UUID
 
 from connserver.admin.history.reading import Change, HistoryReader
-from connserver.admin.times import begin_of_action
+from connserver.admin.times import action_start
 from partition.callbacks.causes import is_payment
 
 MAX_TIMER_CHAIN: Final = 400
@@ -50,7 +50,7 @@ def find_payments(history: HistoryReader, changes: Iterable[Change], undone: Map
                 for row in rows
                 if row.position < payment.position
                 and row.action in undone
-                and begin_of_action(undone[row.action]) >= payment.at
+                and action_start(undone[row.action]) >= payment.at
             ]
     return payments
 

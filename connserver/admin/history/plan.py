@@ -47,7 +47,7 @@ class Options:
 
 
 @dataclass(frozen=True, slots=True)
-class Staying:
+class KeptAction:
     """An action that is not reversed, and why. For `counters`, see `Conflict`."""
 
     changes: list[Change]
@@ -57,7 +57,7 @@ class Staying:
 
 
 @dataclass(frozen=True, slots=True)
-class Undoing:
+class ObjectUndo:
     """What happens to an object. `timers` names its pending timers.
 
     `before` equals `after` for an object of which only a timer changes.
@@ -76,14 +76,19 @@ class Plan:
 
     `skipped`: the changes that stay because their kind is declared with `undo="skip"`. `payments`: the
     payments that the plan took into account.
+
+    Two lists only inform the operator. `others` holds later changes of the same objects by other actions: the
+    last one for each object, user and handler. `notes` holds warnings.
     """
 
     masking: Masking
     payments: set[UUID]
     undone: list[list[Change]] = field(default_factory=list)
-    stays: list[Staying] = field(default_factory=list)
+    stays: list[KeptAction] = field(default_factory=list)
     skipped: list[Change] = field(default_factory=list)
-    objects: list[Undoing] = field(default_factory=list)
+    objects: list[ObjectUndo] = field(default_factory=list)
+    others: list[Change] = field(default_factory=list)
+    notes: list[str] = field(default_factory=list)
 
 
 def plan_undo(
@@ -112,7 +117,7 @@ def _with_defaults(row: Change, declarations: Declarations) -> Change | None:
     after = fields_of(row.after) or {}
     if row.before is not None or row.after is None or NAME not in after or row.kind not in declarations.kinds:
         return row
-    defaults = declarations.kinds[row.kind]["defaults"]
+    defaults = declarations.defaults(row.kind)
     before = {name: defaults.get(name, value) for name, value in after.items()}
     return None if before == after else replace(row, before=replace_image(row.after, data=packb(before)))
 
@@ -180,29 +185,29 @@ class _Planner:
         try:
             self._reverse(_net_changes(reversible))
         except Conflict as conflict:
-            self._plan.stays.append(Staying(rows, "conflict", str(conflict), conflict.counters))
+            self._plan.stays.append(KeptAction(rows, "conflict", str(conflict), conflict.counters))
             return
         self._plan.skipped += [row for row in rows if row.oid in skipped and not _is_empty(row)]
         if changed := [row for row in reversible if not _is_empty(row)]:
             self._plan.undone.append(changed)
 
-    def _protection(self, rows: list[Change], reversible: list[Change]) -> Staying | None:
+    def _protection(self, rows: list[Change], reversible: list[Change]) -> KeptAction | None:
         """Say why an action must stay, whatever has happened to its objects since."""
         action = rows[0].action
         if action in self._options.excluded:
-            return Staying(rows, "excluded", "was left out by the operator")
+            return KeptAction(rows, "excluded", "was left out by the operator")
         if any(row.is_erased or row.user == REDACTED or _removed_erased_data(row) for row in reversible):
-            return Staying(rows, "erased", "involves data that was erased")
+            return KeptAction(rows, "erased", "involves data that was erased")
         if any(row.after is None and row.kind in self._declarations.user_kinds for row in rows):
-            return Staying(rows, "erased", "deleted a user, which is final")
+            return KeptAction(rows, "erased", "deleted a user, which is final")
         if action in self._payments.actions and not self._options.include_payments:
-            return Staying(rows, "payment", "is a payment")
+            return KeptAction(rows, "payment", "is a payment")
         for row in () if self._options.include_protected else rows:
             if self._declarations.undo_policy(row.kind) == "protect":
-                return Staying(
+                return KeptAction(
                     rows, "protected", f"changed {title(row.after or row.before)}, which is protected"
                 )
-        return Staying(rows, "conflict", UNFINISHED) if action in self._unfinished else None
+        return KeptAction(rows, "conflict", UNFINISHED) if action in self._unfinished else None
 
     # --- reversing an action ---
 
@@ -233,7 +238,7 @@ class _Planner:
     def _reverse_object(self, row: Change, tracked: _Tracked, timers: dict[int, int]) -> None:
         """`timers` maps the timers that the action changed to their objects."""
         schemas = {image.schema for image in (row.before, row.after, tracked.image) if image is not None}
-        if schemas != {self._declarations.kinds.get(row.kind, {}).get("schema")}:
+        if schemas != {self._declarations.schema(row.kind)}:
             raise Conflict("was stored by another version of its plugin")
         before, after = self._fields(row.before), self._fields(row.after)
         rules = self._rules(row.kind, has_timer=row.oid in timers.values())
@@ -293,7 +298,7 @@ class _Planner:
         """Return the stored fields, with defaults for those that the plugin has declared since."""
         if image is None:
             return None
-        defaults = self._declarations.kinds.get(image.kind, {}).get("defaults", {})
+        defaults = self._declarations.defaults(image.kind)
         return {**defaults, **(fields_of(image) or {})}
 
     def _rules(self, kind: str, *, has_timer: bool = False) -> MergeRules:
@@ -314,7 +319,7 @@ class _Planner:
                 timers = (self._track(timer).present for timer in sorted(tracked.timers))
                 names = tuple(timer["name"] for timer in timers if timer)
                 self._plan.objects.append(
-                    Undoing(tracked.image, tracked.present, tracked.state, rules, names)
+                    ObjectUndo(tracked.image, tracked.present, tracked.state, rules, names)
                 )
         return self._plan
 

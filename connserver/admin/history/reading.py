@@ -12,13 +12,15 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from itertools import islice
-from typing import TYPE_CHECKING, Any, Final, Protocol
+from typing import Any, Final, Protocol
 from uuid import UUID
 
 from connserver.admin.client import Admin
 from connserver.admin.history.declarations import Declarations
 from connserver.cli.host.backup import READ_MOMENT
+from connserver.cluster.admin_api.objects import GetLogPosition
 from connserver.cluster.messages import Image
+from connserver.config.in_force import active_config
 from connserver.errors import ClusterError
 from connserver.protocol.ids import (
     LOCALS,
@@ -31,6 +33,7 @@ from connserver.protocol.ids import (
 )
 from connserver.protocol.names import CONDUCT
 from connserver.storage.connection import BoundedConnection, Bounds, connect, storage_errors
+from connserver.storage.embedded import embedded_dsn
 from connserver.storage.ranges import stored_groups
 from partition.archive.former_states import StoredState, former_state, is_erased
 from partition.archive.redaction import REDACTED
@@ -38,17 +41,14 @@ from partition.objects.kinds import NAME, TIMER
 from partition.objects.masking import Masking
 from partition.objects.stored_form import DamagedObject, read_fields
 
-if TYPE_CHECKING:
-    from connserver.config import ClusterConfig, Locations
-
 BOUNDS: Final = Bounds(statement_ms=60_000, idle_in_transaction_ms=600_000, transaction_ms=600_000)
-ARCHIVE_S: Final = 10.0
+ARCHIVE_TIMEOUT_S: Final = 10.0
 """How long a command waits for changes that were made before it."""
 POLL_INTERVAL_S: Final = 0.05
 LATEST: Final = (1 << 63) - 1
 """A round after all others."""
 EARLIEST: Final = datetime(1970, 1, 1, tzinfo=UTC)
-PAGE: Final = 500
+PAGE_ROWS: Final = 500
 MAX_OTHERS: Final = 20
 """Changes by others that are shown for each object."""
 COLUMNS: Final = "oid, op, number, action, depth, at, user_name, called, kind, schema, former, patch"
@@ -85,7 +85,7 @@ READ_ERASED: Final = """
 SELECT 1 FROM history JOIN unnest(%s::bigint[], %s::uuid[]) AS wanted (oid, action) USING (oid, action)
 WHERE patch = ''::bytea OR user_name = %s LIMIT 1
 """
-READ_BEGIN: Final = """
+READ_START: Final = """
 SELECT greatest(now() - make_interval(days => %s), max(CASE
     WHEN archived_op = 0 THEN '-infinity' WHEN op = archived_op THEN since ELSE now() END))
 FROM partition_groups LEFT JOIN history_groups USING (group_id) WHERE group_id = ANY(%s)
@@ -136,21 +136,26 @@ class HistoryReader:
     """
 
     def __init__(
-        self, connection: BoundedConnection, days: int, declarations: Declarations, *, common: bool = False
+        self,
+        connection: BoundedConnection,
+        days: int,
+        declarations: Declarations,
+        *,
+        consistent: bool = False,
     ) -> None:
         self.declarations = declarations
         self.groups = stored_groups(connection)
         self._connection = connection
-        self._days = days
+        self.days = days
         self._round = LATEST
-        if common:
+        if consistent:
             row = connection.execute("SELECT complete FROM cluster").fetchone()
             assert row is not None
             self._round = row[0]
 
-    def begin_of(self, groups: Iterable[int]) -> datetime:
+    def start_of(self, groups: Iterable[int]) -> datetime:
         """Since when all changes in these groups are known."""
-        row = self._connection.execute(READ_BEGIN, (self._days, list(groups))).fetchone()
+        row = self._connection.execute(READ_START, (self.days, list(groups))).fetchone()
         assert row is not None
         begin: datetime = row[0]
         return begin
@@ -173,11 +178,11 @@ class HistoryReader:
 
     def changes(self, oid: int) -> Iterator[Change]:
         """The known changes of an object, from the newest on."""
-        begin, after = self.begin_of([self.groups.of(oid)]), self.image(oid)
+        begin, after = self.start_of([self.groups.of(oid)]), self.image(oid)
         position = (1 << 62, 0)
         while True:
             rows = self._connection.execute(
-                READ_CHANGES, (to_bigint(oid), *position, self._round, PAGE)
+                READ_CHANGES, (to_bigint(oid), *position, self._round, PAGE_ROWS)
             ).fetchall()
             for row in rows:
                 _, op, number, action, depth, at, user, called, *stored = row
@@ -189,7 +194,7 @@ class HistoryReader:
                     oid, position, action, depth, at, user, called, before, after, self.declarations.masking
                 )
                 after = before
-            if len(rows) < PAGE:
+            if len(rows) < PAGE_ROWS:
                 return
 
     def last_changes(self, oid: int, limit: int) -> tuple[list[Change], bool]:
@@ -214,7 +219,7 @@ class HistoryReader:
 
     def require(self, groups: Iterable[int], at: datetime) -> None:
         """ClusterError if the history of these groups begins later."""
-        begin = self.begin_of(groups)
+        begin = self.start_of(groups)
         if at < begin:
             raise ClusterError(f"the history begins at {begin.astimezone(UTC):%Y-%m-%d %H:%M:%S} UTC")
 
@@ -335,34 +340,30 @@ def fields_of(image: Image | None) -> dict[str, Any] | None:
 
 
 @contextmanager
-def open_history(
-    config: ClusterConfig, locations: Locations, cluster: Admin, *, common: bool = False
-) -> Iterator[HistoryReader]:
-    """Read the history of the running cluster, with all changes that were made before this call.
+def open_history(admin: Admin, *, consistent: bool = False) -> Iterator[HistoryReader]:
+    """Open the history of the running cluster, once it has all changes that were made before this call.
 
-    `common`: see HistoryReader.
+    For `consistent`, see `HistoryReader`.
     """
-    from connserver.config.in_force import active_config
-    from connserver.storage.embedded import embedded_dsn
-
-    if not (days := active_config(config).storage.history_days):
+    storage = active_config(admin.config).storage
+    if not storage.history_days:
         raise ClusterError(
-            f"no history is kept: set history_days under [storage] in {config.file}, and run "
+            f"no history is kept: set history_days under [storage] in {admin.config.file}, and run "
             "`cs-cluster apply`"
         )
-    dsn = config.storage.dsn or embedded_dsn(locations.storage_dir)
-    positions = [cluster.ask("worker.position", group=group)["op"] for group in cluster.groups]
-    declarations = Declarations.read(cluster)
+    dsn = storage.dsn or embedded_dsn(admin.locations.storage_dir)
+    positions = [admin.call(GetLogPosition(group=group)).op for group in admin.groups]
+    declarations = Declarations.read(admin)
     with connect(dsn, "history", BOUNDS) as connection, storage_errors(dsn):
         _wait_until_archived(connection, positions)
-        if common:
+        if consistent:
             _wait_for_common_moment(connection)
         connection.execute("BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY")
-        yield HistoryReader(connection, days, declarations, common=common)
+        yield HistoryReader(connection, storage.history_days, declarations, consistent=consistent)
 
 
 def _wait_until_archived(connection: BoundedConnection, positions: list[int]) -> None:
-    until = time.monotonic() + ARCHIVE_S
+    until = time.monotonic() + ARCHIVE_TIMEOUT_S
     while True:
         rows = connection.execute("SELECT group_id, archived_op FROM partition_groups").fetchall()
         missing = [group for group, op in rows if op < positions[group]]
@@ -379,7 +380,7 @@ def _wait_until_archived(connection: BoundedConnection, positions: list[int]) ->
 def _wait_for_common_moment(connection: BoundedConnection) -> None:
     """Wait until all groups together are archived as of a moment after this call."""
     begun = connection.execute("SELECT now()").fetchone()
-    until = time.monotonic() + ARCHIVE_S
+    until = time.monotonic() + ARCHIVE_TIMEOUT_S
     while True:
         row = connection.execute(READ_MOMENT, begun).fetchone()
         if row is not None and row[0]:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from connserver.admin.history.plan import Undoing
+from connserver.admin.history.plan import ObjectUndo
 from connserver.admin.history.reading import fields_of
 from partition.group.messaging.operations import Reversal
 from partition.objects.kinds import NAME, TIMER
@@ -10,7 +10,7 @@ from partition.objects.undo_steps import context_of, intermediate_state
 from partition.objects.undoing import Fields, other_differences
 
 
-def reversal_of(undoing: Undoing) -> Reversal:
+def reversal_of(undoing: ObjectUndo) -> Reversal:
     """Describe what the cluster must do with an object, with only the fields that differ."""
     image, present, target, rules = undoing.image, undoing.before, undoing.after, undoing.rules
     name = str((fields_of(image) or {}).get("name" if image.kind == TIMER else NAME, ""))

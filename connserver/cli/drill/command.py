@@ -19,9 +19,9 @@ import click
 
 from connserver.admin.client import Admin
 from connserver.admin.polling import until
+from connserver.admin.tokens import guest_tokens
 from connserver.cli.find import load
 from connserver.cli.output import echo, json_option, print_json
-from connserver.admin.tokens import guest_tokens
 from connserver.cli.waiting import confirm
 from connserver.errors import ClusterError
 from connserver.protocol.ids import Groups

@@ -13,6 +13,7 @@ from connserver.admin.history.declarations import Declarations
 from connserver.admin.history.payments import Payments
 from connserver.admin.history.plan import Options, plan_undo
 from connserver.admin.history.reversals import reversal_of
+from connserver.cluster.admin_api.objects import DeclaredKind
 from connserver.cluster.messages import AdminRequest
 from connserver.protocol.ids import GroupId, named_id
 from connserver.protocol.records import asdict
@@ -42,7 +43,7 @@ class UndoneTrade(Trade):
         plan = plan_undo(
             [change for change in changes if change.action in bought],
             SimpleNamespace(image=newest.get, timers_of=lambda _: []),
-            Declarations({"player": {"schema": 2, "defaults": {}}}),
+            Declarations({"player": DeclaredKind(schema=2, defaults={})}),
             Options(),
             Payments(),
         )

@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
+from connserver.admin.tokens import guest_tokens
 from connserver.auth.player_keys import player_of
 from connserver.cli import group
-from connserver.admin.tokens import guest_tokens
 from connserver.config import AuthConfig, load_cluster
 from connserver.errors import ClusterError
 from gateway.authentication import authenticator

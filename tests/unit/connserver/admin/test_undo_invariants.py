@@ -22,6 +22,7 @@ from connserver.admin.history.payments import Payments
 from connserver.admin.history.plan import Options, plan_undo
 from connserver.admin.history.reading import Change
 from connserver.admin.history.reversals import reversal_of
+from connserver.cluster.admin_api.objects import DeclaredKind
 from connserver.cluster.messages import Image
 from partition.objects.undo_links import Conflict
 from partition.objects.undo_steps import Expectation, Step
@@ -203,7 +204,7 @@ class Table:
 
 @pytest.mark.parametrize("name", GAMES)
 def test_no_undo_breaks_an_invariant(name: str) -> None:
-    declarations = Declarations({"table": {"schema": 1, "defaults": {}}})
+    declarations = Declarations({"table": DeclaredKind(schema=1, defaults={})})
     merged = 0
     for seed in range(SEEDS):
         random = Random(seed)

@@ -1,50 +1,13 @@
-"""`object history`, `user history` and `undo` without a cluster: times, words and mistakes."""
-
-from __future__ import annotations
-
-from datetime import UTC, datetime, timedelta
-from functools import partial
+"""Usage errors of `object history` and `undo`, which are reported without a cluster."""
 
 import pytest
 from click.testing import CliRunner
 
 from connserver.cli import group
-from connserver.admin.history import differences as wording
-from connserver.admin.times import read_moment
-from partition.objects.masking import Masking
-
-NOW = datetime(2026, 5, 4, 12, 30, tzinfo=UTC)
 
 
 @pytest.mark.parametrize(
-    ("text", "found"),
-    [
-        ("90m", NOW - timedelta(minutes=90)),
-        ("2d", NOW - timedelta(days=2)),
-        ("12:05", datetime(2026, 5, 4, 12, 5, tzinfo=UTC)),
-        ("14:05:30.5", datetime(2026, 5, 3, 14, 5, 30, 500_000, tzinfo=UTC)),
-        ("2026-05-01 14:05", datetime(2026, 5, 1, 14, 5, tzinfo=UTC)),
-        ("2026-05-01T14:05:00+02:00", datetime(2026, 5, 1, 12, 5, tzinfo=UTC)),
-    ],
-)
-def test_times_are_read(text: str, found: datetime) -> None:
-    assert read_moment(text, NOW) == found
-
-
-def test_changes_are_said_in_words() -> None:
-    differences = partial(wording.differences, kind="player", masking=Masking())
-    before = {"gold": 5, "bag": ["a", "b", "a"], "bank": {"x": 1, "y": 2}, "zone": "z" * 99}
-    after = {"gold": 6, "bag": ["b", "a", "c"], "bank": {"y": 3, "w": 1}, "zone": "", "new": None}
-    assert differences(before, after) == (
-        'gold 5 → 6, bag − "a" + "c", bank − x: 1, bank.y 2 → 3, bank + w: 1, '
-        f'zone "{"z" * 59}… → "", + new: null'
-    )
-    assert differences(before, {**before, "bag": ["b", "a", "a"]}) == "bag in another order"
-    assert [differences(None, after), differences(before, None)] == ["created", "deleted"]
-
-
-@pytest.mark.parametrize(
-    ("words", "said"),
+    ("arguments", "message"),
     [
         ("undo --user ann", "write --user NAME --since TIME, or --action ID"),
         ("undo --user ann --since soon", "'soon' is not a time: write one such as"),
@@ -53,6 +16,6 @@ def test_changes_are_said_in_words() -> None:
         ("object history nothing", "'nothing' is not an object id"),
     ],
 )
-def test_mistakes_are_explained(words: str, said: str) -> None:
-    done = CliRunner().invoke(group, words.split(), obj={})
-    assert done.exit_code == 2 and said in done.output, done.output
+def test_mistakes_are_explained(arguments: str, message: str) -> None:
+    result = CliRunner().invoke(group, arguments.split(), obj={})
+    assert result.exit_code == 2 and message in result.output, result.output

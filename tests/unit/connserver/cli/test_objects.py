@@ -7,32 +7,33 @@ import pytest
 from click.testing import CliRunner, Result
 
 from connserver.cli import objects, output
-from connserver.cli.world import World
 from connserver.protocol.ids import format_oid, named_id
+from tests.support.admin import FakeAdmin
 
 OID = "00fe800000000001"
 
 
-class Cluster:
-    """What the command uses of `Admin`, with one object."""
+class Cluster(FakeAdmin):
+    """A cluster with one object."""
 
     def __init__(self) -> None:
+        super().__init__()
         self.kind, self.oid = "lamp", OID
         self.is_deleted = False
 
-    def ask(self, command: str, **arguments: Any) -> dict[str, Any]:
+    def answer(self, command: str, arguments: dict[str, Any]) -> object:
         if command == "object.get":
-            return {"oid": self.oid, "kind": self.kind, "name": "ann b", "fields": {"gold": 5}}
+            return {"oid": self.oid, "kind": self.kind, "schema": 1, "name": "ann b", "fields": {"gold": 5}}
         self.is_deleted = True
         return {}
 
 
 @pytest.fixture
 def cluster(monkeypatch: pytest.MonkeyPatch) -> Cluster:
-    fake: Any = Cluster()
-    monkeypatch.setattr(objects, "open_world", lambda context: nullcontext(World(fake)))
+    fake = Cluster()
+    monkeypatch.setattr(objects, "admin", lambda context: nullcontext(fake))
     monkeypatch.setattr(output, "at_terminal", lambda: True)
-    return fake  # type: ignore[no-any-return]
+    return fake
 
 
 def delete(*flags: str) -> Result:
@@ -43,6 +44,7 @@ def test_a_person_sees_the_deleted_object(cluster: Cluster) -> None:
     done = delete()
     assert '"gold": 5' in done.output and f"Deleted the lamp object {OID}." in done.output
     assert "user delete" not in done.output
+    assert cluster.audited == [("object.delete", {"oid": OID}, "")]
     assert cluster.is_deleted
 
 

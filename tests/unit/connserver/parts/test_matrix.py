@@ -9,6 +9,7 @@ from uuid import UUID
 
 import pytest
 
+from connserver.admin.calls import list_parked_calls
 from connserver.admin.history.declarations import Declarations
 from connserver.admin.history.payments import Payments
 from connserver.admin.history.plan import Options, plan_undo
@@ -33,7 +34,7 @@ def assert_outcome(scenario: Scenario, disturbance: str, *, incidents: int = 0) 
     world = scenario.world
     assert sum("a planned failure" in text for text in world.incidents.values()) == incidents
     assert len(world.incidents) == incidents, world.incidents
-    assert not list(operator(world).rows("worker.parked", "calls"))
+    assert not list_parked_calls(operator(world)).calls
 
 
 def images(world: TestWorld) -> dict[int, Image]:
@@ -117,14 +118,14 @@ class Action:
 
 
 def test_undo_reverses_the_gold_and_leaves_the_part_consistent(scenario: Scenario) -> None:
-    gold, admin = scenario.gold(scenario.ann), operator(scenario.world).cluster
+    gold, admin = scenario.gold(scenario.ann), operator(scenario.world)
     cheat = Action(scenario, "game.play", points=1000)
     assert scenario.gold(scenario.ann) != gold
     plan = plan_undo(cheat.rows, cheat, Declarations.read(admin), Options(), Payments())
     assert [undoing.image.kind for undoing in plan.objects] == ["player"]
     reversals = [asdict(reversal_of(undoing)) for undoing in plan.objects]
     request = {"action": bytes(16), "until": 2e9, "actions": [], "reversals": reversals}
-    admin.ask("worker.undo", group=scenario.ann.group, **request)
+    admin.answer("worker.undo", {"group": scenario.ann.group, **request})
     assert scenario.gold(scenario.ann) == gold
     assert_outcome(scenario, "undone")
 

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, Literal
 
 import pytest
 
 from connserver import Context, Object, Plugin, Refused, Reply
+from connserver.admin import moderation
+from connserver.admin.users import change_roles
 from connserver.auth.player_keys import player_of
-from connserver.cli import moderation
 from connserver.errors import ClientError, ClusterError
 from connserver.parts import Accounts, Chat, Moderation, Presence, Profiles
 from connserver.parts.moderation import reports as part
@@ -71,8 +72,10 @@ def clients(world: TestWorld) -> Any:
     return ann, bob, mod
 
 
-def judge(world: TestWorld, user: str, penalty: str, **how: Any) -> dict[str, Any]:
-    return moderation.judge(operator(world), user, penalty, **how)
+def judge(
+    world: TestWorld, user: str, penalty: Literal["ban", "mute"], **how: Any
+) -> moderation.Penalty[str]:
+    return moderation.set_penalty(operator(world), user, penalty, **how)
 
 
 def say(world: TestWorld, client: Any, text: str, room: str = "chat") -> dict[str, Any]:
@@ -144,8 +147,8 @@ def test_a_temporary_mute_expires(world: TestWorld, clients: Any) -> None:
     world.advance(10 * 366 * 86_400)
     refusal = say(world, world.login("ann"), "hi")
     assert refusal["code"] == "muted" and "retry_after_ms" not in refusal
-    assert judge(world, "ann", "mute", for_s=0)["had"]
-    assert not judge(world, "ann", "mute", for_s=0)["had"]
+    assert judge(world, "ann", "mute", for_s=0).had
+    assert not judge(world, "ann", "mute", for_s=0).had
     world.check()
 
 
@@ -186,7 +189,7 @@ def test_a_ban_applies_with_every_auth_provider() -> None:
         world.login(name, token="key-" + "y" * 43)  # others do not learn that the player is banned
     with pytest.raises(ClientError, match="spam"):
         world.login(name, token=token)
-    assert judge(world, name, "ban", for_s=0)["had"]
+    assert judge(world, name, "ban", for_s=0).had
     world.login(name, token=token)
     world.check()
 
@@ -194,7 +197,7 @@ def test_a_ban_applies_with_every_auth_provider() -> None:
 def test_moderators_cannot_penalize_each_other(world: TestWorld, clients: Any) -> None:
     ann, bob, mod = clients
     assert bob.call("chat.mute", name="ann")["error"] == "forbidden"
-    operator(world).cluster.ask("worker.roles", group=ann.group, user="ann", add=["moderator"], remove=[])
+    change_roles(operator(world), "ann", ["moderator"])
     for moderator, other in ((ann, mod.user), (mod, "ann"), (mod, mod.user)):
         for penalty in ("mute", "ban"):
             assert moderator.call(f"chat.{penalty}", name=other)["code"] == "is_moderator"
@@ -232,15 +235,15 @@ def test_reports_quote_the_players_recent_lines(
         world.advance(5)
         bob.call("chat.report", name=other.user)
     commands = operator(world)
-    listing = moderation.reports(commands, limit=100)
+    listing = moderation.list_reports(commands, limit=100)
     newest = [other.user for other in reversed(others)]
-    assert [case["name"] for case in listing["reports"]] == [*newest, "ann", odd.user] and not listing["more"]
-    page = moderation.reports(commands, skip=3, limit=2)
-    assert [case["name"] for case in page["reports"]] == newest[3:5] and page["more"]
+    assert [case.name for case in listing.reports] == [*newest, "ann", odd.user] and not listing.more
+    page = moderation.list_reports(commands, limit=2)
+    assert [case.name for case in page.reports] == newest[:2] and page.more
     judge(world, newest[0], "mute")
-    assert moderation.dismiss(commands, newest[1])["dismissed"]
-    assert not moderation.dismiss(commands, newest[1])["dismissed"]
-    assert moderation.reports(commands, limit=1)["reports"][0]["name"] == newest[2]
+    assert moderation.dismiss_reports(commands, newest[1]).dismissed
+    assert not moderation.dismiss_reports(commands, newest[1]).dismissed
+    assert moderation.list_reports(commands, limit=1).reports[0].name == newest[2]
     world.check()
 
 

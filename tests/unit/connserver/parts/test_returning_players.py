@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from connserver.cli import moderation
+from connserver.admin import moderation
 from connserver.errors import ClientError, ClusterError
 from connserver.parts import mentions
 from connserver.parts.mentions import PSEUDONYM_RETENTION_S, pseudonym_of
@@ -118,7 +118,7 @@ def test_an_erased_player_can_be_banned_and_unbanned(world: TestWorld) -> None:
     assert traces(world, TROLL, "Marlow") == set() and not world.all("chat-case")
     with pytest.raises(ClientError, match="banned"):
         world.login(TROLL)
-    assert moderation.judge(operator(world), TROLL, "ban", for_s=0)["had"]
+    assert moderation.set_penalty(operator(world), TROLL, "ban", for_s=0).had
     world.login(TROLL)
     assert not world.all("chat-tombstone")
 
@@ -153,7 +153,7 @@ def test_nothing_is_kept_for_more_than_a_year(world: TestWorld) -> None:
     world.advance(PSEUDONYM_RETENTION_S + 1)
     assert traces(world, pseudonym) == set() and not world.all("chat-tombstone")
     with pytest.raises(ClusterError, match="no user has logged in"):
-        moderation.judge(operator(world), TROLL, "mute", for_s=0)
+        moderation.set_penalty(operator(world), TROLL, "mute", for_s=0)
 
 
 def test_restored_records_do_not_expire(world: TestWorld) -> None:

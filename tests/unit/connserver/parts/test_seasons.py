@@ -129,7 +129,7 @@ def test_a_removal_between_two_batches_of_prizes_skips_nobody(monkeypatch: pytes
 @pytest.fixture
 def command(monkeypatch: pytest.MonkeyPatch) -> Any:
     def run(world: TestWorld, *words: str) -> str:
-        monkeypatch.setattr(boards, "open_world", lambda context: nullcontext(operator(world)))
+        monkeypatch.setattr(boards, "admin", lambda context: nullcontext(operator(world)))
         result = CliRunner().invoke(boards.board_command, words)
         return result.output if result.exception is None else f"error: {result.exception}"
 
@@ -137,7 +137,7 @@ def command(monkeypatch: pytest.MonkeyPatch) -> Any:
 
 
 def test_an_operator_removes_a_cheater(command: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(boards, "PAGE_ROWS", 1)
+    monkeypatch.setattr("connserver.admin.boards.PAGE_ROWS", 1)
     world = played(game(review_s=DAY_S))
     world.advance(2 * HOUR_S)
     shown = command(world, "show", "week", "--previous")

@@ -7,7 +7,8 @@ from collections.abc import Callable
 import pytest
 
 from connserver import Context, Object
-from connserver.cli.moderation import judge
+from connserver.admin.moderation import set_penalty
+from connserver.admin.users import change_roles
 from partition.testing import Client, TestWorld
 from tests.support.accounts import DAY_S, PASSWORD, ask, open_as, register
 from tests.support.operator import operator
@@ -34,8 +35,8 @@ def test_guests_who_do_not_come_back_are_deleted(world: TestWorld) -> None:
 
 KEPT: dict[str, Callable[[TestWorld, Client], object]] = {
     "paid": lambda world, guest: world.http("POST", "/call/game.buy", body={}, user=guest),
-    "banned": lambda world, guest: judge(operator(world), guest.user, "ban"),
-    "program": lambda world, guest: operator(world).change_roles(guest.user, ["shop"], []),
+    "banned": lambda world, guest: set_penalty(operator(world), guest.user, "ban"),
+    "program": lambda world, guest: change_roles(operator(world), guest.user, ["shop"], []),
 }
 
 
@@ -51,11 +52,11 @@ def test_a_running_expiry_timer_spares_exempt_guests(world: TestWorld, reason: s
 def test_a_guest_expires_after_the_ban_or_the_role_has_ended(world: TestWorld) -> None:
     banned, program = open_as(world, "banned"), open_as(world, "program")
     program.call("logout")
-    judge(operator(world), banned.user, "ban", for_s=45 * DAY_S)
-    operator(world).change_roles(program.user, ["shop"], [])
+    set_penalty(operator(world), banned.user, "ban", for_s=45 * DAY_S)
+    change_roles(operator(world), program.user, ["shop"], [])
     world.advance(44 * DAY_S)
     assert len(world.all("player")) == 2
-    operator(world).change_roles(program.user, [], ["shop"])
+    change_roles(operator(world), program.user, [], ["shop"])
     world.advance(31 * DAY_S)
     assert not world.all("player")
 

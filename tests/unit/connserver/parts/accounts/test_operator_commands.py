@@ -6,14 +6,15 @@ from unittest.mock import patch
 
 import pytest
 
+from connserver.admin.methods import call_named
+from connserver.admin.moderation import ban_user
+from connserver.admin.objects import call_object, list_objects
+from connserver.admin.sessions import all_sessions
+from connserver.admin.users import change_roles, get_user, list_users, reset_password
 from connserver.auth.player_keys import player_of
-from connserver.cli.moderation import judge
-from connserver.cli.people import reset_password, resolve_user
-from connserver.cli.world import find_object
 from connserver.cluster.feature_levels import Level
 from connserver.errors import ClusterError
 from connserver.parts.accounts.records import Records
-from connserver.protocol.ids import named_id
 from partition.testing import TestWorld
 from tests.support.accounts import (
     DAY_S,
@@ -35,18 +36,19 @@ from tests.unit.connserver.parts.accounts.game import connect, new_game
 def test_commands_accept_login_names_and_account_names(world: TestWorld) -> None:
     mira, commands = register(world, "Mira"), operator(world)
     for typed in (mira.user, "Mira", "mira", " MIRA", "Ｍira"):
-        assert resolve_user(commands, typed) == mira.user
-    assert commands.change_roles("Mira", ["builder"], [])["user"] == mira.user
-    assert judge(commands, "Mira", "ban")["user"] == mira.user and mira.closed
+        assert get_user(commands, typed).user == mira.user
+    assert change_roles(commands, "Mira", ["builder"]).user == mira.user
+    assert ban_user(commands, "Mira").user == mira.user and mira.closed
     with pytest.raises(ClusterError, match="no user has the login name or account name 'mir'"):
-        resolve_user(commands, "mir")
+        reset_password(commands, "mir")
 
 
 def test_an_account_name_cannot_capture_a_login_name(world: TestWorld) -> None:
     shop, thief = player_of(key("shop")), open_as(world, "thief")
-    name = named_id("account-name", shop)
-    operator(world).call(name, shop, "game.account.take-name", {"player": thief.user, "proof": b"x"})
-    assert operator(world).change_roles(shop, ["cashier"], [])["user"] == shop
+    call_named(
+        operator(world), "account-name", shop, "game.account.take-name", {"player": thief.user, "proof": b"x"}
+    )
+    assert change_roles(operator(world), shop, ["cashier"]).user == shop
 
 
 @pytest.mark.parametrize("limit", [1, 2, 100])
@@ -57,10 +59,10 @@ def test_a_search_finds_each_user_once_by_either_name(world: TestWorld, limit: i
     def search(text: str) -> list[str]:
         users, after = list[str](), ""
         while True:
-            page = operator(world).users(text, after, limit)
-            assert len(page["users"]) <= limit
-            users += [row["user"] for row in page["users"]]
-            if not (after := page["next"]):
+            page = list_users(operator(world), text, after, limit)
+            assert len(page.users) <= limit
+            users += [row.user for row in page.users]
+            if not (after := page.next):
                 return sorted(users)
 
     assert search("MIRA") == sorted([players["Mira"], players["Almira"]])
@@ -70,7 +72,7 @@ def test_a_search_finds_each_user_once_by_either_name(world: TestWorld, limit: i
 
 def test_the_reset_method_accepts_the_players_spelling(world: TestWorld) -> None:
     mira = register(world, "Mira")
-    password = operator(world).call(*find_object("account-name:Mira"), "game.account.reset", {})["password"]
+    password = call_object(operator(world), "account-name:Mira", "game.account.reset", {})["password"]
     assert enter(world, "phone", "mira", password) == mira.user
 
 
@@ -86,8 +88,8 @@ def test_a_reset_signs_everyone_out_whenever_a_worker_crashes(
     for step in world.steps_of(
         lambda: resets.append(reset_password(operator(world), ann.user, keep_identities=keep_identities))
     ):
-        password = resets[-1]["password"]
-        assert ann.closed and not operator(world).sessions(ann.user), step
+        password = resets[-1].password
+        assert ann.closed and not all_sessions(operator(world), ann.user), step
         assert not can_open(world, "ann", ann.user) and not can_open(world, "thief", ann.user)
         assert password.encode() not in stored_bytes(world)
         assert connect(world, guest, "thief") == (ann.user if keep_identities else guest.user)
@@ -119,7 +121,7 @@ def test_a_sign_out_that_fails_once_is_repeated() -> None:
 
 def test_a_generated_password_expires_unless_it_is_used(world: TestWorld) -> None:
     users = {name: register(world, name).user for name in ("ann", "bob")}
-    passwords = {name: reset_password(operator(world), name)["password"] for name in users}
+    passwords = {name: reset_password(operator(world), name).password for name in users}
     enter(world, "phone", "ann", passwords["ann"])
     world.advance(8 * DAY_S)
     assert [enter(world, "tablet", name, passwords[name]) for name in users] == [users["ann"], "wrong"]
@@ -131,9 +133,7 @@ def test_a_reset_says_what_it_cannot_do(world: TestWorld) -> None:
     world._cluster.set_level(Level.SPLIT)
     ann = register(world, "ann")
     reset = reset_password(operator(world), "ann")
-    assert (
-        not reset["signed_out"] and ann.closed and enter(world, "phone", "ann", reset["password"]) == ann.user
-    )
+    assert not reset.signed_out and ann.closed and enter(world, "phone", "ann", reset.password) == ann.user
 
 
 def test_operators_see_no_hash_or_salt_at_rest_or_in_transit(world: TestWorld) -> None:
@@ -141,11 +141,11 @@ def test_operators_see_no_hash_or_salt_at_rest_or_in_transit(world: TestWorld) -
     with in_flight(world, ann, "change", b"generation", old=PASSWORD, new="battery staple"):
         (stored,) = world.all("account-name").values()
         kinds = {image.kind for group in world._cluster.groups for image in group.store.images()}
-        shown = repr([operator(world).objects(kind, "", "", 1_000) for kind in kinds])
+        shown = repr([list_objects(operator(world), kind, "", "", 1_000) for kind in kinds])
     with in_flight(
         world, open_as(world, "phone"), "enter", b"account.prove", name="ann", password="battery staple"
     ):
         assert stored_bytes(world).count(stored["proof"]) == 2
-        shown += repr([operator(world).objects(kind, "", "", 1_000) for kind in kinds])
+        shown += repr([list_objects(operator(world), kind, "", "", 1_000) for kind in kinds])
     assert "account-name" in shown and "argon2" not in shown and "cs.parcel" in shown
     assert repr(stored["proof"])[2:12] not in shown

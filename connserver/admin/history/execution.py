@@ -1,0 +1,92 @@
+"""Sends an undo plan to the workers, and waits for the result."""
+
+from __future__ import annotations
+
+import time
+from random import SystemRandom
+from typing import Final
+from uuid import UUID
+
+from msgpack import packb
+
+from connserver.admin.client import Admin
+from connserver.admin.history.payments import payments_among
+from connserver.admin.history.plan import Plan
+from connserver.admin.history.reading import HistoryReader, open_history
+from connserver.admin.history.reversals import reversal_of
+from connserver.admin.polling import until
+from connserver.cluster.admin_api.objects import BeginUndo, ListUndos, ObjectReversal, UndoState
+from connserver.errors import ClusterError
+from connserver.protocol.records import asdict
+from partition.callbacks.causes import new_action
+from partition.group.administration.undos import MAX_OBJECTS
+
+DAY_S: Final = 86_400
+RESULT_TIMEOUT_S: Final = 60.0
+"""An undo that takes longer continues in the cluster."""
+POLL_INTERVAL_S: Final = 0.05
+MAX_REQUEST_BYTES: Final = 1 << 20
+"""An undo is a single message between processes."""
+
+
+def execute(admin: Admin, plan: Plan) -> UUID:
+    """Execute a plan, and return the id of the undo. Raises ClusterError if the cluster refuses it.
+
+    `admin` may repeat requests: a worker does not begin the same undo twice.
+    """
+    if not plan.objects:
+        raise ClusterError("there is nothing to undo")
+    reversals = [asdict(reversal_of(each)) for each in sorted(plan.objects, key=lambda each: each.image.oid)]
+    if len(reversals) > MAX_OBJECTS or len(packb(reversals)) > MAX_REQUEST_BYTES:
+        raise ClusterError(f"{len(reversals)} objects are too many for one undo: undo a shorter time first")
+    with open_history(admin) as history:
+        _check_still_valid(history, plan)
+    now = time.time()
+    undo = UUID(int=new_action(now, SystemRandom()))
+    first_oid = min(each.image.oid for each in plan.objects)
+    request = BeginUndo(
+        group=admin.groups.of(first_oid),
+        action=undo.bytes,
+        until=now + history.days * DAY_S,
+        actions=[changes[0].action.bytes for changes in plan.undone],
+        reversals=[ObjectReversal(**reversal) for reversal in reversals],
+        operator=admin.operator.name,
+    )
+    admin.call(request)
+    _wait_for_result(admin, undo, first_oid)
+    return undo
+
+
+def _check_still_valid(history: HistoryReader, plan: Plan) -> None:
+    """Refuse a plan that a payment or an erasure overtook while the operator was reading it.
+
+    The workers check the objects again, but they cannot see the history.
+    """
+    changes = [change for action in plan.undone for change in action]
+    touched = history.actions_since(changes)
+    if history.is_any_erased(changes):
+        problem = "a user's data was erased from these actions"
+    elif payments_among(history, set[UUID]().union(*touched.values())) - plan.payments:
+        problem = "a payment reached one of the objects"
+    else:
+        return
+    raise ClusterError(f"nothing was undone, because {problem} in the meantime; run the command again")
+
+
+def _wait_for_result(admin: Admin, undo: UUID, first_oid: int) -> None:
+    def find_finished() -> UndoState | None:
+        # The undo is stored beside its first object, which a split can move to another group meanwhile.
+        states = admin.rows(ListUndos(group=admin.groups.of(first_oid)))
+        finished = (state for state in states if state.state in ("done", "refused"))
+        return next((state for state in finished if state.action == undo.bytes), None)
+
+    result = until(find_finished, RESULT_TIMEOUT_S, POLL_INTERVAL_S)
+    if result is None:
+        raise ClusterError(
+            f"the undo {undo} is not finished yet, and continues when all groups are served: see "
+            "`cs-cluster status`"
+        )
+    if result.state == "refused":
+        raise ClusterError(f"nothing was undone, because {result.problem}; run the command again")
+    if result.problem:
+        raise ClusterError(f"the undo {undo} is done, but {result.problem}")

@@ -1,0 +1,115 @@
+"""Selects the actions to undo, and reads what `plan_undo` must know about them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from datetime import datetime
+from typing import Final
+from uuid import UUID
+
+from connserver.admin.calls import list_parked_calls
+from connserver.admin.client import Admin
+from connserver.admin.history.payments import find_payments
+from connserver.admin.history.plan import Options, Plan, plan_undo
+from connserver.admin.history.reading import Change, HistoryReader, open_history
+from connserver.admin.history.unfinished import unfinished_actions
+from connserver.admin.times import action_start, format_time
+from connserver.admin.users import find_user, login_name_of
+from connserver.cluster.admin_api.objects import ListUndos, UndoState
+from connserver.errors import ClusterError
+from connserver.protocol.ids import named_id, parse_oid
+from partition.group.administration.undos import MAX_ACTIONS
+
+MAX_LISTED_OTHERS: Final = 20
+
+
+def plan_user(admin: Admin, user: str, since: datetime, options: Options) -> Plan:
+    """Plan to undo the actions by and on a user that began after `since`."""
+    with open_history(admin, consistent=True) as history:
+        selection, notes = _Selection(admin, history, options), []
+        history_start = history.start_of(history.groups)
+        if history_start > since:
+            notes.append(f"The history begins at {format_time(history_start)} UTC. Earlier actions stay.")
+        oid = named_id("user", login_name_of(admin, user))
+        actions = history.actions_of(oid, max(history_start, since), MAX_ACTIONS + 1)
+        if len(actions) > MAX_ACTIONS:
+            raise ClusterError(
+                f"{user} has taken part in more than {MAX_ACTIONS} actions since then: undo a "
+                "shorter time first"
+            )
+        if not actions and find_user(admin, user) is None:
+            notes.append(f"There is no user {user}, and no action of one: check the name.")
+        others: list[Change] = []
+        changes = history.changes_by(
+            (action for action in actions if action not in selection.ignored), others
+        )
+        plan = selection.plan(changes, others)
+    plan.notes = notes
+    return plan
+
+
+def plan_action(admin: Admin, action: UUID, options: Options) -> Plan:
+    """Plan to undo a single action, which may itself be an undo."""
+    with open_history(admin, consistent=True) as history:
+        selection = _Selection(admin, history, options)
+        if action in selection.undone:
+            raise ClusterError(f"the action {action} is undone already")
+        history.require(history.groups, action_start(action))
+        others: list[Change] = []
+        changes = history.changes_by([action], others)
+        if not changes:
+            raise ClusterError(f"the history has no action {action}")
+        return selection.plan(changes, others)
+
+
+class _Selection:
+    """What both kinds of plan need from the running cluster.
+
+    `undone` maps actions to the undos that reversed them. `ignored` holds those actions, and all undos.
+    """
+
+    def __init__(self, admin: Admin, history: HistoryReader, options: Options) -> None:
+        _check_request(history, options)
+        self._history = history
+        self._options = options
+        undos = [undo for group in admin.groups for undo in admin.rows(ListUndos(group=group))]
+        self._parked_calls = [parse_oid(call.call) for call in list_parked_calls(admin).calls]
+        self.undone = _undone_actions(undos)
+        self.ignored = self.undone.keys() | {UUID(bytes=undo.action) for undo in undos}
+
+    def plan(self, changes: list[Change], others: list[Change]) -> Plan:
+        """Plan to reverse `changes`. `others` are the later changes of the same objects by other actions."""
+        history = self._history
+        unfinished = unfinished_actions(history, self._parked_calls)
+        payments = find_payments(history, changes, self.undone)
+        plan = plan_undo(changes, history, history.declarations, self._options, payments, unfinished)
+        latest = {
+            (change.oid, change.user, change.called): change
+            for change in sorted(others, key=lambda change: change.at)
+            if change.action not in self.ignored and history.image(change.oid) is not None
+        }
+        plan.others = sorted(latest.values(), key=lambda change: change.at)[-MAX_LISTED_OTHERS:]
+        return plan
+
+
+def _check_request(history: HistoryReader, options: Options) -> None:
+    if groups := history.declarations.outdated_groups:
+        raise ClusterError(
+            f"group {groups[0]} runs an earlier release, which cannot protect payments and credentials from "
+            "an undo; upgrade the remaining nodes first"
+        )
+    for action in options.excluded:
+        if not history.has_action(action):
+            raise ClusterError(f"--except: the history has no action {action}; copy the id from the plan")
+
+
+def _undone_actions(undos: Iterable[UndoState]) -> dict[UUID, UUID]:
+    """Map the actions that are undone at present to their undos. An undo that was undone does not count."""
+    undone: dict[UUID, UUID] = {}
+    for undo in sorted(undos, key=lambda undo: undo.action, reverse=True):
+        undo_id = UUID(bytes=undo.action)
+        if undo.state == "running":
+            raise ClusterError(f"the undo {undo_id} is not finished yet; try again")
+        if undo.state == "done" and undo_id not in undone:
+            undone |= {UUID(bytes=action): undo_id for action in undo.actions}
+    return undone

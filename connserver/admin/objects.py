@@ -1,0 +1,116 @@
+"""Operations on stored objects. The group's primary executes a write like a plugin's handler."""
+
+from __future__ import annotations
+
+import time
+from collections import Counter
+from contextlib import suppress
+
+from connserver.admin.accounts import find_account, name_kind
+from connserver.admin.client import Admin
+from connserver.admin.methods import call_method
+from connserver.admin.operations import Effect, Limit, Name, Text, operation
+from connserver.admin.paging import PAGE_TIMEOUT_S
+from connserver.admin.roles import OPERATOR, VIEWER
+from connserver.cluster.admin_api.base import AdminRecord, Empty, GameFields, GameValue
+from connserver.cluster.admin_api.objects import (
+    DeleteObject,
+    GetObject,
+    ListObjects,
+    ObjectPage,
+    ObjectWritten,
+    PutObject,
+    StoredObject,
+)
+from connserver.cluster.admin_api.status import GetWorkerUsage
+from connserver.errors import ClusterError
+from connserver.protocol.ids import format_oid, is_oid, named_id, parse_oid
+from connserver.protocol.names import RESET_PASSWORD
+
+
+class KindCount(AdminRecord):
+    """The number of objects of a kind."""
+
+    kind: str
+    objects: int
+
+
+class KindCounts(AdminRecord):
+    """The kinds that have objects, sorted by name."""
+
+    kinds: list[KindCount]
+
+
+def parse_object(text: str) -> tuple[int, str]:
+    """Parse an object id or KIND:NAME, and return the id and the name, if any. Raises ValueError."""
+    if is_oid(text):
+        return parse_oid(text), ""
+    kind, _, name = text.partition(":")
+    if not kind or not name:
+        raise ValueError("must be an object id or KIND:NAME, such as user:ann")
+    return named_id(kind, name), name
+
+
+@operation("kind.list", VIEWER, Effect.READS)
+def count_kinds(admin: Admin) -> KindCounts:
+    """Count the objects of each kind, in the groups that answer."""
+    counts: Counter[str] = Counter()
+    for group in admin.groups:
+        with suppress(ClusterError):
+            counts.update(admin.call(GetWorkerUsage(group=group)).kinds)
+    return KindCounts([KindCount(kind, count) for kind, count in sorted(counts.items())])
+
+
+@operation("object.get", VIEWER, Effect.READS)
+def get_object(admin: Admin, oid: Name) -> StoredObject:
+    """Read an object, given by id or as KIND:NAME. Raises NotFound."""
+    return admin.call(GetObject(oid=format_oid(parse_object(oid)[0])))
+
+
+@operation("object.list", VIEWER, Effect.READS)
+def list_objects(
+    admin: Admin,
+    kind: Text = "",
+    search: Text = "",
+    after: Text = "",
+    limit: Limit = 100,
+    *,
+    group: int | None = None,
+) -> ObjectPage:
+    """Return a page of the objects of a kind ("": of all plugins) that contain the text `search`."""
+    rows: list[StoredObject] = []
+    deadline = time.monotonic() + PAGE_TIMEOUT_S
+    while True:
+        page = admin.call(
+            ListObjects(kind=kind, search=search, after=after, limit=limit - len(rows), group=group)
+        )
+        rows += page.rows
+        after = page.next
+        # A worker scans a limited number of objects per request, so a search may need several to fill a page.
+        if not after or not search or len(rows) >= limit or time.monotonic() > deadline:
+            return ObjectPage(rows, after)
+
+
+@operation("object.put", OPERATOR, Effect.DISRUPTS)
+def put_object(
+    admin: Admin, oid: Name, kind: Name, fields: GameFields, near: Name | None = None
+) -> ObjectWritten:
+    """Write fields of an object. If `oid` is "new", create one, optionally in the partition of `near`."""
+    target, operator = "" if oid == "new" else oid, admin.operator.name
+    return admin.call(PutObject(kind=kind, fields=fields, oid=target, near=near or "", operator=operator))
+
+
+@operation("object.delete", OPERATOR, Effect.DISRUPTS)
+def delete_object(admin: Admin, oid: Name) -> Empty:
+    """Delete an object. Raises NotFound."""
+    return admin.call(DeleteObject(oid=oid, operator=admin.operator.name))
+
+
+@operation("object.call", OPERATOR, Effect.DISRUPTS)
+def call_object(admin: Admin, object: Name, method: Name, fields: GameFields = {}) -> GameValue:  # noqa: B006
+    """Run an internal method on an object, given by id or as KIND:NAME, and return its result."""
+    oid, name = parse_object(object)
+    account = find_account(admin, name) if name and method.endswith(f".{RESET_PASSWORD}") else None
+    if account is not None and oid == named_id(name_kind(account.part), name):
+        oid, name = account.oid, account.name  # account names are stored case-folded
+    return call_method(admin, oid, method, fields, name)

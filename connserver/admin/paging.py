@@ -1,0 +1,41 @@
+"""Lists the rows of all partition groups one page at a time.
+
+Invariant: a page is either the last one, or says where the next begins. If a group does not answer, the
+listing fails instead of skipping that group.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from typing import Final, TypeVar
+
+from connserver.admin.client import Admin
+from connserver.cluster.admin_api.base import Page, Request
+
+PAGE_TIMEOUT_S: Final = 0.25
+"""After this time, a search returns the rows that it has found so far. The next page continues it."""
+FIRST_PAGE: Final = "0."
+"""The cursor of the first page of `read_page`. Unlike "", it cannot be mistaken for the end of a listing."""
+
+RowT = TypeVar("RowT")
+
+
+def read_page(
+    admin: Admin, request: Callable[[int, str, int], Request[Page[RowT]]], after: str, limit: int
+) -> Page[tuple[int, RowT]]:
+    """Return up to `limit` rows, each with its group. `after` is "", or the `next` of the previous page.
+
+    `request(group, after, limit)` creates the request for a page of one group.
+    """
+    number, _, position = after.partition(".")
+    group, group_count = int(number or 0), len(admin.groups)
+    rows: list[tuple[int, RowT]] = []
+    deadline = time.monotonic() + PAGE_TIMEOUT_S
+    while group < group_count and len(rows) < limit and time.monotonic() < deadline:
+        page = admin.call(request(group, position, limit - len(rows)))
+        rows += [(group, row) for row in page.rows]
+        position = page.next
+        if not position:
+            group += 1
+    return Page(rows, f"{group}.{position}" if group < group_count else "")

@@ -1,0 +1,130 @@
+"""Operations that export or erase everything that is stored about a user."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from typing import Final
+
+from connserver.admin.client import Admin
+from connserver.admin.methods import call_method, parse_reply
+from connserver.admin.operations import Effect, Name, operation
+from connserver.admin.roles import OPERATOR
+from connserver.admin.users import get_user
+from connserver.cluster.admin_api.base import AdminRecord, GameFields
+from connserver.cluster.admin_api.objects import CallMethodIfExists
+from connserver.cluster.admin_api.players import EraseUser, Erasure, ListErasures
+from connserver.cluster.admin_api.status import GetStatus
+from connserver.cluster.feature_levels import Level
+from connserver.errors import ClusterError
+from connserver.protocol.ids import named_id, parse_oid
+
+POLL_INTERVAL_S: Final = 0.1
+ERASURE_TIMEOUT_S: Final = 10.0
+"""How long `erase_user` waits by default. An erasure that takes longer continues in the cluster."""
+
+
+class Export(AdminRecord):
+    """A user's data: the fields of the user object, and what each `on_export` handler has returned."""
+
+    user: str
+    exported_at: float
+    roles: list[str]
+    fields: GameFields
+    data: dict[str, GameFields]
+
+
+class FinishedErasure(AdminRecord):
+    """An erasure that has ended."""
+
+    user: str
+    done: bool = True
+
+
+class UnfinishedErasure(Erasure):
+    """An erasure that continues in the cluster."""
+
+    done: bool = False
+
+
+class _PendingCall(AdminRecord):
+    """A call whose result belongs at `data[section][key]` of the export."""
+
+    section: str
+    key: str
+    target: str
+    method: str
+    arguments: GameFields
+
+
+class _Collected(AdminRecord):
+    export: Export
+    pending: list[_PendingCall]
+
+
+@operation("user.export", OPERATOR, Effect.READS)
+def export_user(admin: Admin, user: Name) -> Export:
+    """Collect a user's data, as described in `partition.callbacks.exports`."""
+    from partition.callbacks.arguments import NAME_ARGUMENT
+    from partition.callbacks.exports import COLLECT, value_of
+
+    oid = named_id("user", get_user(admin, user).user)
+    if admin.call(GetStatus()).level < Level.PRIVACY:
+        raise ClusterError(
+            "users cannot be exported during an upgrade: run `cs-cluster upgrade --finish` first"
+        )
+    collected = parse_reply(call_method(admin, oid, COLLECT, {}), _Collected)
+    for call in collected.pending:
+        fields = dict(call.arguments)
+        name = fields.pop(NAME_ARGUMENT, "")
+        request = CallMethodIfExists(
+            group=admin.groups.of(parse_oid(call.target)),
+            oid=call.target,
+            method=call.method,
+            fields=fields,
+            name=name,
+            operator=admin.operator.name,
+        )
+        collected.export.data[call.section][call.key] = value_of(admin.call(request).returned)
+    return collected.export
+
+
+@operation("user.delete", OPERATOR, Effect.DISRUPTS)
+def erase_user(
+    admin: Admin,
+    user: Name,
+    *,
+    must_exist: bool = True,
+    timeout_s: float = ERASURE_TIMEOUT_S,
+    on_change: Callable[[Erasure], None] = lambda erasure: None,
+) -> FinishedErasure | UnfinishedErasure:
+    """Erase a user, and wait as `wait_for_erasure` does. Without `must_exist`, `user` is a login name."""
+    name = get_user(admin, user).user if must_exist else user
+    admin.call(EraseUser(group=admin.group_of("user", name), user=name, operator=admin.operator.name))
+    return wait_for_erasure(admin, name, timeout_s, on_change)
+
+
+def wait_for_erasure(
+    admin: Admin, user: str, timeout_s: float, on_change: Callable[[Erasure], None]
+) -> FinishedErasure | UnfinishedErasure:
+    """Wait until the erasure of a login name is done, or for `timeout_s`. `on_change` gets each new state."""
+    deadline, previous = time.monotonic() + timeout_s, None
+    while (erasure := find_erasure(admin, user)) is not None:
+        if time.monotonic() >= deadline:
+            return UnfinishedErasure(user, erasure.phase, erasure.problem)
+        if erasure != previous:
+            on_change(erasure)
+            previous = erasure
+        time.sleep(POLL_INTERVAL_S)
+    return FinishedErasure(user)
+
+
+def find_erasure(admin: Admin, user: str) -> Erasure | None:
+    """Return the unfinished erasure of a login name, or None."""
+    erasures = admin.call(ListErasures(group=admin.group_of("user", user), user=user)).erasures
+    return erasures[-1] if erasures else None
+
+
+def all_erasures(admin: Admin) -> list[Erasure]:
+    """Return the unfinished erasures of all groups."""
+    return [erasure for group in admin.groups for erasure in admin.call(ListErasures(group=group)).erasures]

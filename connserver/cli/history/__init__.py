@@ -1,1 +1,0 @@
-"""Prints the change history and undo plans."""

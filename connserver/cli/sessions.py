@@ -1,0 +1,74 @@
+"""`cs-cluster session …`: lists sessions, and disconnects users."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import click
+
+from connserver.admin.sessions import KickedUser, NoSession, Session, all_sessions, kick_user
+from connserver.cli.find import admin
+from connserver.cli.output import Column, console, echo, json_option, print_json, record_table
+from connserver.errors import ClusterError
+
+COLUMNS: Final[list[Column[Session]]] = [
+    ("session", lambda session: session.session),
+    ("user", lambda session: session.user),
+    ("object", lambda session: session.oid),
+    ("client", lambda session: "connected" if session.connected else "away"),
+    ("rooms", lambda session: ", ".join(session.rooms)),
+]
+
+
+@click.group("session")
+def session_command() -> None:
+    """List sessions, or disconnect a user.
+
+    \b
+    Examples:
+      cs-cluster session list
+      cs-cluster session kick alice
+    """
+
+
+@session_command.command("list")
+@click.option("--user", metavar="NAME", help="List only this user's sessions.")
+@json_option
+@click.pass_context
+def list_sessions_command(context: click.Context, user: str | None, as_json: bool) -> None:
+    """List sessions, including disconnected ones that can resume.
+
+    \b
+    Example:
+      cs-cluster session list --user alice
+    """
+    with admin(context) as cluster:
+        sessions = all_sessions(cluster, user)
+    if as_json:
+        print_json({"sessions": sessions})
+    else:
+        console().print(record_table(COLUMNS, sessions))
+
+
+@session_command.command("kick")
+@click.argument("user")
+@json_option
+@click.pass_context
+def kick_command(context: click.Context, user: str, as_json: bool) -> None:
+    """End all sessions of USER, who can log in again.
+
+    \b
+    Example:
+      cs-cluster session kick alice
+    """
+    try:
+        with admin(context) as cluster:
+            kicked = kick_user(cluster, user)
+    except NoSession as error:
+        if not as_json:
+            raise ClusterError(f"{error}; `cs-cluster session list` shows all sessions") from None
+        kicked = KickedUser(error.user, 0)  # a script reads the count
+    if as_json:
+        print_json(kicked)
+    else:
+        echo(f"{kicked.user}: ended {kicked.sessions} sessions")

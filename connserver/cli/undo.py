@@ -1,0 +1,162 @@
+"""`cs-cluster undo`: reverts what a user has done, and what others have done to that user."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+from uuid import UUID
+
+import click
+
+from connserver.admin.operations import audited
+from connserver.admin.times import format_time
+from connserver.admin.undo import prepare_undo, run_undo
+from connserver.cli.find import admin
+from connserver.cli.history import print_changes
+from connserver.cli.output import Column, console, counted, echo, json_option, print_json, record_table
+from connserver.cli.time_options import PastTime
+from connserver.cli.waiting import confirm
+
+if TYPE_CHECKING:
+    from connserver.admin.history.plan import KeptAction, Plan
+    from connserver.admin.history.records import PlannedChange
+
+OBJECT_COLUMNS: Final[list[Column[PlannedChange]]] = [
+    ("object", lambda change: change.object),
+    ("change", lambda change: change.what),
+]
+KEPT_COLUMNS: Final[list[Column[KeptAction]]] = [
+    ("time (UTC)", lambda kept: format_time(kept.changes[0].at)),
+    ("by", lambda kept: kept.changes[0].user or "server"),
+    ("called", lambda kept: kept.changes[0].called),
+    ("because", lambda kept: kept.reason),
+    ("action", lambda kept: kept.changes[0].action),
+]
+
+
+@click.command("undo")
+@click.option("--user", metavar="NAME", help="Undo the actions of this user.")
+@click.option("--since", type=PastTime(), help="With --user: undo the actions that started after this time.")
+@click.option(
+    "--action", type=click.UUID, metavar="ID", help="Undo a single action, which can itself be an undo."
+)
+@click.option(
+    "--except", "excluded", type=click.UUID, multiple=True, metavar="ID", help="Keep this action. Repeatable."
+)
+@click.option("--include-payments", is_flag=True, help="Also undo payments, for example after a refund.")
+@click.option(
+    "--include-protected",
+    is_flag=True,
+    help="Also undo actions that changed protected objects, such as credentials and penalties.",
+)
+@click.option(
+    "--counter",
+    "counters",
+    multiple=True,
+    metavar="FIELD",
+    help="Treat numbers in this field like gold: adjust them by the difference. Repeatable.",
+)
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+@click.option("--print", "only_print", is_flag=True, help="Dry run: print the changes without making them.")
+@json_option
+@click.pass_context
+def undo_command(
+    context: click.Context,
+    user: str | None,
+    since: str | None,
+    action: UUID | None,
+    excluded: tuple[UUID, ...],
+    include_payments: bool,
+    include_protected: bool,
+    counters: tuple[str, ...],
+    yes: bool,
+    only_print: bool,
+    as_json: bool,
+) -> None:
+    """Revert a user's actions since a given time, along with changes that others made to the user's object.
+
+    Each action is reverted for all participants or not at all: undoing a trade gives both sides back what
+    they gave. An action that cannot be reverted correctly stays and is listed. So do payments and changes to
+    credentials and penalties, unless you include them. The command shows the full plan and asks for
+    confirmation.
+
+    Requires `history_days` under [storage]. `cs-cluster user history NAME` lists action ids.
+
+    TIME is either a UTC time, such as "2026-12-22 14:05" or 14:05, or an age, such as 90m, 2h or 3d.
+
+    \b
+    Examples:
+      cs-cluster undo --user alice --since 14:05
+      cs-cluster undo --user alice --since 2h --counter wood --except 0197e2b1-7c5e-7d21-9a04-3f1b2c7de8a1
+      cs-cluster undo --action 0197e2b1-7c5e-7d21-9a04-3f1b2c7de8a1
+    """
+    from connserver.admin.history.records import summarize
+
+    if (action is None) == (user is None) or (user is None) != (since is None):
+        raise click.UsageError("write --user NAME --since TIME, or --action ID")
+    undo, action_id = None, None if action is None else str(action)
+    with admin(context) as cluster:
+        plan = prepare_undo(
+            cluster, user, since, action_id, excluded, include_payments, include_protected, counters
+        )
+        for note in plan.notes:
+            echo(note, err=True)
+        if not as_json:
+            print_plan(plan)
+        if plan.objects and not only_print:
+            confirm("Undo this?", yes=yes)
+            # The plan is too large for the audit log, so the entry gets the options that selected it.
+            options = {
+                name: value
+                for name, value in context.params.items()
+                if value and name not in ("yes", "as_json")
+            }
+            with audited(cluster, "undo", run_undo.role, options):
+                undo = run_undo.function(cluster, plan=plan)
+    if as_json:
+        print_json(summarize(plan, undo))
+    elif undo is not None:
+        echo(describe_result(plan, undo))
+
+
+def print_plan(plan: Plan) -> None:
+    """Print what would change, what others have done since, and what would stay."""
+    from connserver.admin.history.records import change_row, summarize
+
+    summary = summarize(plan)
+    if summary.undone:
+        echo("These actions would be undone:")
+        print_changes(summary.undone)
+        echo("\nAfter that:")
+        console().print(record_table(OBJECT_COLUMNS, summary.objects))
+    if plan.others:
+        echo("\nOthers have changed these objects since, and that stays:")
+        print_changes(map(change_row, plan.others))
+    if summary.skipped:
+        echo('\nThese changes would stay, because their kinds are declared with undo="skip":')
+        print_changes(summary.skipped)
+    if plan.stays:
+        echo("\nThese actions would stay:")
+        console().print(record_table(KEPT_COLUMNS, reversed(plan.stays)))
+        _print_hints(plan.stays)
+    if not plan.objects:
+        echo("There is nothing to undo." if summary.complete else "Nothing can be undone.")
+
+
+def _print_hints(kept_actions: list[KeptAction]) -> None:
+    causes = {kept.cause for kept in kept_actions}
+    if "payment" in causes:
+        echo("To undo payments too, add --include-payments.")
+    if "protected" in causes:
+        echo("To undo changes of protected objects too, add --include-protected.")
+    for name in sorted({name for kept in kept_actions for name in kept.counters}):
+        echo(f"If {name} is an amount like gold, and not a time, maximum, id or index, add --counter {name}.")
+
+
+def describe_result(plan: Plan, undo: UUID) -> str:
+    """Say how much an undo has reversed. Only a complete one is called done."""
+    hint = f"`cs-cluster undo --action {undo}` takes it back"
+    counts = ((len(plan.stays), "action"), (len(plan.skipped), "change"))
+    kept = " and ".join(counted(count, noun) for count, noun in counts if count)
+    if not kept:
+        return f"done; {hint}"
+    return f"partly reversed: {counted(len(plan.undone), 'action')} undone, {kept} kept; {hint}"
