@@ -124,7 +124,9 @@ class Draft(Struct, eq=False):
                     else:
                         transients[name] = update.keys
         except (KeyError, *PACK_ERRORS):
-            storing.check_fields(kind, live, self._suspects(kind))  # raises the error with its explanation
+            storing.check_fields(
+                kind, live, self._possibly_changed(kind)
+            )  # raises the error with its explanation
             raise
         return is_stored_change
 
@@ -132,7 +134,7 @@ class Draft(Struct, eq=False):
         """After `check`, return the change of the object's image, if there is one."""
         live, before, updates = self.live, self.before, self.updates or {}
         if known or None in self.used.values():
-            return storing.store_whole(kind, live, self._suspects(kind), image, known)
+            return storing.store_whole(kind, live, self._possibly_changed(kind), image, known)
         if len(image.data or b"") >= storing.JOINED_BYTES and live._invisible is None:
             for name in kind.containers:
                 if name not in self.used:
@@ -165,7 +167,7 @@ class Draft(Struct, eq=False):
                 is_stored_change = True
         return is_stored_change
 
-    def _suspects(self, kind: Kind) -> list[str]:
+    def _possibly_changed(self, kind: Kind) -> list[str]:
         """The fields that may have changed, in the order of the class."""
         attributes, before = self.live.__dict__, self.before
         return [

@@ -38,9 +38,9 @@ class Transaction:
         "_id_images",
         "_id_mark",
         "_kinds",
+        "_read_only_reason",
         "_store",
         "_touched",
-        "_unchanged",
         "is_applied",
         "partition",
     )
@@ -56,7 +56,7 @@ class Transaction:
         self._deleted: dict[int, Draft] = _NONE_DELETED
         self._id_images: list[Image] = []
         self._id_mark: tuple[IdRange | None, Image | None] | None = None
-        self._unchanged = ""
+        self._read_only_reason = ""
         """Why the callback must not have changed anything, or ""."""
 
     # --- what a callback does ---
@@ -72,10 +72,10 @@ class Transaction:
             return self._created[oid][1]
         if oid in self._deleted:
             return None
-        found = self._store.live(oid)
-        if found is not None:
-            self._touched[oid] = found._draft = Draft(found, found.__dict__.copy(), {})
-        return found
+        live = self._store.live(oid)
+        if live is not None:
+            self._touched[oid] = live._draft = Draft(live, live.__dict__.copy(), {})
+        return live
 
     def create(
         self, kind: Kind, values: Mapping[str, Any], oid: int | None = None, named: str = ""
@@ -87,16 +87,16 @@ class Transaction:
             self._raise_wrong_partition(oid)
         if self._exists(oid):
             raise ClientError("conflict", f"{kind.name} {named or format_oid(oid)} already exists")
-        made = kind.make(oid, named, values)
+        live = kind.make(oid, named, values)
         if self._created is _NONE_CREATED:
             self._created = {}
-        self._created[oid] = (kind, made)
-        return made
+        self._created[oid] = (kind, live)
+        return live
 
     def delete(self, oid: int) -> None:
         """Delete the object if it exists."""
-        found = self.get(oid)
-        if found is None:
+        live = self.get(oid)
+        if live is None:
             return
         if self._created.pop(oid, None) is None:
             if self._deleted is _NONE_DELETED:
@@ -110,30 +110,34 @@ class Transaction:
         for name in fields:
             if name not in kind.fields:
                 raise TypeError(f"kind {kind.name} has no field {name!r}")
-        wanted = {name: value.ref if isinstance(value, Object) else value for name, value in fields.items()}
-        found = {
-            oid: one for oid in self._candidates(kind, wanted) if (one := self._current(oid)) is not None
+        conditions = {
+            name: value.ref if isinstance(value, Object) else value for name, value in fields.items()
+        }
+        candidates = {
+            oid: live
+            for oid in self._candidates(kind, conditions)
+            if (live := self._current(oid)) is not None
         }
         matching = []
-        for oid in sorted(found):
-            attributes = found[oid].__dict__
-            if all(attributes.get(name, REQUIRED) == value for name, value in wanted.items()):
-                one = self.get(oid)
-                assert one is not None
-                matching.append(one)
+        for oid in sorted(candidates):
+            attributes = candidates[oid].__dict__
+            if all(attributes.get(name, REQUIRED) == value for name, value in conditions.items()):
+                live = self.get(oid)
+                assert live is not None
+                matching.append(live)
         return matching
 
-    def _candidates(self, kind: Kind, wanted: Mapping[str, Any]) -> set[int]:
+    def _candidates(self, kind: Kind, conditions: Mapping[str, Any]) -> set[int]:
         index = self._store.index(kind) if kind.index or kind.unique else None
-        lookups = [name for name in wanted if index is not None and name in index.fields]
+        lookups = [name for name in conditions if index is not None and name in index.fields]
         if index is None or not lookups:
             ids = set(self._store.of_kind(kind, self.partition))
         else:
             ids = set.intersection(
-                *(set(index.holders(name, wanted[name], self.partition)) for name in lookups)
+                *(set(index.holders(name, conditions[name], self.partition)) for name in lookups)
             )
         ids.update(oid for oid, draft in self._touched.items() if type(draft.live) is kind.cls)
-        ids.update(oid for oid, (of, _) in self._created.items() if of is kind)
+        ids.update(oid for oid, (created_kind, _) in self._created.items() if created_kind is kind)
         return ids
 
     def _current(self, oid: int) -> Object | None:
@@ -173,7 +177,7 @@ class Transaction:
 
     def refuse_changes(self, reason: str) -> None:
         """Let `finish` raise a ValueError with this reason if something has changed."""
-        self._unchanged = reason
+        self._read_only_reason = reason
 
     def finish(self, memory: MemoryLimit | None = None, *, begun: bool = False) -> list[Image]:
         """Check the changes and apply them to the store; returns the images.
@@ -203,8 +207,8 @@ class Transaction:
                 changed = True
         for kind, live in self._created.values():
             changes.append(storing.store_new(kind, live, known))
-        if changed and self._unchanged:
-            raise ValueError(self._unchanged)
+        if changed and self._read_only_reason:
+            raise ValueError(self._read_only_reason)
         if changes:
             _check_size(changes)
             self._check_unique(changes)
@@ -246,14 +250,14 @@ class Transaction:
             if oid in self._created:
                 continue
             former = self._image(oid)
-            gone = Image(oid, former.kind, former.schema, None)
+            tombstone = Image(oid, former.kind, former.schema, None)
             if former.kind in (USER, self._kinds.user) and self._deleted[oid].live.named:
                 store.deleted_users.append(self._deleted[oid].live.named)
-            found = self._kinds.by_class.get(type(self._deleted[oid].live))
-            if found is not None and found.shared:
-                store.shared_changes.append(SharedChange(gone, former))
-            store.update(gone)
-            images.append(gone)
+            deleted_kind = self._kinds.by_class.get(type(self._deleted[oid].live))
+            if deleted_kind is not None and deleted_kind.shared:
+                store.shared_changes.append(SharedChange(tombstone, former))
+            store.update(tombstone)
+            images.append(tombstone)
         for change in changes:
             image, kind = change.image, change.kind
             if kind.shared:
@@ -272,30 +276,30 @@ class Transaction:
         if self._id_mark is not None:
             self._store.reset_ids(self.partition, self._id_mark)
 
-    def _kind_of(self, one: Object) -> Kind:
-        kind = self._kinds.by_class.get(type(one))
+    def _kind_of(self, live: Object) -> Kind:
+        kind = self._kinds.by_class.get(type(live))
         if kind is None:
-            names = ", ".join(map(repr, one.__dict__)) or "none"
+            names = ", ".join(map(repr, live.__dict__)) or "none"
             raise ValueError(
-                f"no attached plugin declares fields for object {format_oid(one.oid)}: found {names}"
+                f"no attached plugin declares fields for object {format_oid(live.oid)}: found {names}"
             )
         return kind
 
     def _check_unique(self, changes: list[Change]) -> None:
         """Check unique fields against the index and the other changes."""
-        given: set[tuple[str, str, Any]] = set()
+        claimed: set[tuple[str, str, Any]] = set()
         for change in changes:
-            kind, one = change.kind, change.live
+            kind, live = change.kind, change.live
             for name in kind.unique:
-                value = one.__dict__[name]
+                value = live.__dict__[name]
                 if value is None:
                     continue
                 holders = self._store.index(kind).holders(name, value, self.partition)
-                if (kind.name, name, value) in given or any(
-                    oid != one._oid and self._has(oid, name, value) for oid in holders
+                if (kind.name, name, value) in claimed or any(
+                    oid != live._oid and self._has(oid, name, value) for oid in holders
                 ):
                     raise ClientError("conflict", f"{kind.name}: {name} {value!r} is already taken")
-                given.add((kind.name, name, value))
+                claimed.add((kind.name, name, value))
 
     def _has(self, oid: int, name: str, value: Any) -> bool:
         other = self._current(oid)
