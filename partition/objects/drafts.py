@@ -1,4 +1,4 @@
-"""An object during a transaction: which of its fields are used, what has changed, and how to undo it.
+"""An object during a transaction: which fields are used, what has changed, and how to roll it back.
 
 Fields are plain instance attributes, and a draft has a shallow copy of them from before the transaction. That
 is enough for values that cannot change in place. Lists and maps are reached through a `ContainerField`, which
@@ -27,7 +27,7 @@ from partition.objects.storing import Change
 
 
 class ContainerField(property):
-    """Gives access to a field that may hold a list or map. `default`: what the class had in its place."""
+    """The descriptor of a field that may hold a list or map. `default` is the class attribute it replaces."""
 
     def __init__(self, field: Field, default: Any) -> None:
         name = field.name
@@ -69,7 +69,7 @@ class Draft(Struct, eq=False):
     uses_stored: bool = False
 
     def use(self, field: Field) -> None:
-        """Note the first use of a list or map, and make its baseline if it has none."""
+        """Record the first use of a list or map, and create its baseline if it has none."""
         name, live = field.name, self.live
         baseline = live._baselines.get(name)
         if baseline is None:
@@ -124,9 +124,8 @@ class Draft(Struct, eq=False):
                     else:
                         transients[name] = update.keys
         except (KeyError, *PACK_ERRORS):
-            storing.check_fields(
-                kind, live, self._possibly_changed(kind)
-            )  # raises the error with its explanation
+            # The fast checks give no message for users; this one raises the error with its explanation.
+            storing.check_fields(kind, live, self._possibly_changed(kind))
             raise
         return is_stored_change
 
@@ -185,7 +184,7 @@ class Draft(Struct, eq=False):
                 del baselines[name]
 
     def roll_back(self, kind: Kind | None, image: Image | None) -> None:
-        """Undo all changes of the object, which has this image."""
+        """Undo all changes of the object. `image` is its committed image."""
         live, before = self.live, self.before
         for baseline in self.used.values():
             if baseline is not None:

@@ -16,7 +16,7 @@ from partition.objects.shared_change import SharedPart
 from partition.objects.watched_maps import WatchedMap, watched
 
 LARGE_MAP_BYTES = 512
-"""From this packed size on, noting which entries of a map are used is cheaper than packing all of them."""
+"""From this packed size on, tracking the used entries of a map is cheaper than packing all of them."""
 LARGE_LIST_ITEMS = 256
 """From this length on, a stored list is compared in blocks."""
 

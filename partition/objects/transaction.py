@@ -1,8 +1,8 @@
 """A callback's transaction over one partition: the objects that it has read, created and deleted.
 
-All changes of a callback take effect or none: the store changes only after `finish` has checked everything,
-and `roll_back` restores every object, with its transient fields. Objects of other partitions raise
-WrongPartition, also within the group, so that plugins do not depend on how partitions are grouped.
+A callback is atomic: the store changes only after `finish` has checked everything, and `roll_back` restores
+every object, including its transient fields. Objects of other partitions raise WrongPartition even if they
+are in the same group, so that plugins cannot depend on how partitions are grouped.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from partition.objects.storing import Change
 
 _NONE_CREATED: dict[int, tuple[Kind, Object]] = {}
 _NONE_DELETED: dict[int, Draft] = {}
-"""Shared by all transactions that create or delete nothing, which are most; always empty."""
+"""Always empty. Most transactions create and delete nothing, and share these to save allocations."""
 
 
 class Transaction:
@@ -62,7 +62,7 @@ class Transaction:
     # --- what a callback does ---
 
     def get(self, oid: int) -> Object | None:
-        """The object, which becomes part of the transaction; None if it does not exist."""
+        """Return an object and add it to the transaction, or return None if it does not exist."""
         draft = self._touched.get(oid)
         if draft is not None:
             return draft.live
@@ -80,7 +80,7 @@ class Transaction:
     def create(
         self, kind: Kind, values: Mapping[str, Any], oid: int | None = None, named: str = ""
     ) -> Object:
-        """Create an object with this id or a new one; ClientError `conflict` if the id is taken."""
+        """Create an object with this id or a new one. Raises ClientError `conflict` if the id is taken."""
         if oid is None:
             oid = self._new_id()
         elif oid >> 48 != self.partition:
@@ -106,7 +106,7 @@ class Transaction:
             del self._touched[oid]
 
     def where(self, kind: Kind, fields: Mapping[str, Any]) -> list[Object]:
-        """The objects of a kind with these values, in the order of ids; changes of the callback count."""
+        """Return the objects of a kind that have these values, by id, including uncommitted changes."""
         for name in fields:
             if name not in kind.fields:
                 raise TypeError(f"kind {kind.name} has no field {name!r}")
@@ -141,7 +141,7 @@ class Transaction:
         return ids
 
     def _current(self, oid: int) -> Object | None:
-        """The object with the callback's changes; it does not become part of the transaction."""
+        """Return an object with its uncommitted changes, without adding it to the transaction."""
         if oid in self._touched:
             return self._touched[oid].live
         if oid in self._created:
@@ -173,18 +173,18 @@ class Transaction:
                 return draft.has_stored_changes(self._kind_of(draft.live))
         return False
 
-    # --- the end ---
+    # --- commit and rollback ---
 
     def refuse_changes(self, reason: str) -> None:
-        """Let `finish` raise a ValueError with this reason if something has changed."""
+        """Make `finish` raise a ValueError with this reason if anything has changed."""
         self._read_only_reason = reason
 
     def finish(self, memory: MemoryLimit | None = None, *, begun: bool = False) -> list[Image]:
-        """Check the changes and apply them to the store; returns the images.
+        """Check the changes, apply them to the store and return the new images.
 
-        Raises ValueError or TypeError for values that cannot be stored, and ClientError `conflict` if a
-        unique value is taken, or `too_large` if there is not enough `memory`. Then nothing is applied, and
-        `roll_back` must be called, unless `is_applied`: then the process must end.
+        Raises ValueError or TypeError for a value that cannot be stored, and ClientError if a unique value is
+        taken (`conflict`) or there is not enough `memory` (`too_large`). After an exception, call
+        `roll_back`. If `is_applied` is set, though, the store is partly changed and the process must exit.
         """
         changes: list[Change] = []
         touched = self._touched
@@ -233,7 +233,7 @@ class Transaction:
         return image
 
     def _invisible_parts(self) -> Parts:
-        """Those of all objects that the callback has used, because it can move maps between them."""
+        """Return the invisible parts of all used objects, because maps can move between them."""
         used = (*self._touched.values(), *self._deleted.values())
         return parts_of(draft.live._invisible for draft in used)
 
@@ -307,7 +307,7 @@ class Transaction:
 
 
 def _check_size(changes: list[Change]) -> None:
-    """ValueError if a callback changes more than one log entry may hold."""
+    """Raise ValueError if a callback changes more than one log entry may hold."""
     if len(changes) * OBJECT_BYTES <= CALLBACK_BYTES:
         return
     size = sum(len(change.image.data or b"") for change in changes)
