@@ -13,7 +13,7 @@ from connserver.limits import GUEST_ROLE
 if TYPE_CHECKING:
     from connserver.config import AuthConfig
 
-LOAD_S: Final = 3_600
+GUEST_TOKEN_LIFETIME_S: Final = 3_600
 """How long the tokens of `guest_tokens` are valid."""
 
 
@@ -24,10 +24,10 @@ def signed(auth: AuthConfig, users: Sequence[str], valid_s: int, roles: Sequence
     from joserfc.jwk import OctKey
 
     if auth.provider != "hmac" or auth.secret_file is None:
-        other = "; `cs-cluster user key` makes a key for a program" if auth.provider == "plugin" else ""
+        hint = "; `cs-cluster user key` makes a key for a program" if auth.provider == "plugin" else ""
         raise ClusterError(
             f"cs-cluster can sign tokens only with [auth] provider = 'hmac', and here it is {auth.provider!r}"
-            f"{other}"
+            f"{hint}"
         )
     try:
         key = OctKey.import_key(auth.secret_file.read_bytes().strip())
@@ -54,4 +54,4 @@ def guest_tokens(auth: AuthConfig, users: Sequence[str]) -> list[str | None]:
             f"cs-cluster cannot log in its clients with [auth] provider = {auth.provider!r}; it can with "
             "'anonymous', with 'hmac' if it can read the secret, and with 'plugin' if the game has `Accounts`"
         )
-    return [*signed(auth, users, LOAD_S, [GUEST_ROLE])]
+    return [*signed(auth, users, GUEST_TOKEN_LIFETIME_S, [GUEST_ROLE])]

@@ -102,7 +102,7 @@ def test_it_has_what_moderators_have_done_to_a_user(postgres: str) -> None:
             set_penalty(operator(world), user, "ban", for_s=60)
         with reading(postgres) as history:
             oid = parse_oid(cheater.oid)
-            changes = history.changes_by(history.actions_of(oid, before, 100, judged=True))
+            changes = history.changes_by(history.actions_of(oid, before, 100, include_penalties=True))
             done = [(one.user, fields_of(one.after)) for one in changes if one.kind == "moderation-conduct"]
             assert [(by, fields["player"]) for by, fields in done if fields] == [
                 ("mod", "cheater"), ("operator", "cheater"),

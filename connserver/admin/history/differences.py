@@ -10,7 +10,7 @@ from typing import Any, Final
 from connserver.protocol.conversion import to_text
 from partition.objects.masking import MASK, Masking
 
-VALUE_CHARS: Final = 60
+MAX_VALUE_CHARS: Final = 60
 """Longer values are cut."""
 
 Fields = Mapping[str, Any]
@@ -24,35 +24,38 @@ def differences(before: Fields | None, after: Fields | None, kind: str, masking:
         return "deleted"
     old, new = masking.apply(kind, before), masking.apply(kind, after)
     hidden = [name for name in new if name in old and old[name] == new[name] and before[name] != after[name]]
-    return ", ".join([*_in_map("", old, new), *(f"{name} changed {MASK}" for name in hidden)]) or "nothing"
+    return (
+        ", ".join([*_map_differences("", old, new), *(f"{name} changed {MASK}" for name in hidden)])
+        or "nothing"
+    )
 
 
-def _in_map(place: str, before: Fields, after: Fields) -> Iterator[str]:
+def _map_differences(path: str, before: Fields, after: Fields) -> Iterator[str]:
     for name in dict.fromkeys([*before, *after]):
         if name not in before:
-            yield f"{place} + {name}: {shown(after[name])}".lstrip()
+            yield f"{path} + {name}: {_format_value(after[name])}".lstrip()
         elif name not in after:
-            yield f"{place} − {name}: {shown(before[name])}".lstrip()
+            yield f"{path} − {name}: {_format_value(before[name])}".lstrip()
         elif before[name] != after[name]:
-            yield from _in_value(f"{place}.{name}".lstrip("."), before[name], after[name])
+            yield from _value_differences(f"{path}.{name}".lstrip("."), before[name], after[name])
 
 
-def _in_value(place: str, before: Any, after: Any) -> Iterator[str]:
+def _value_differences(path: str, before: Any, after: Any) -> Iterator[str]:
     if isinstance(before, dict) and isinstance(after, dict):
-        yield from _in_map(place, before, after)
+        yield from _map_differences(path, before, after)
         return
     if isinstance(before, list) and isinstance(after, list):
-        old, new = Counter(map(shown, before)), Counter(map(shown, after))
+        old, new = Counter(map(_format_value, before)), Counter(map(_format_value, after))
         changes = [
-            *(f"− {one}" for one in (old - new).elements()),
-            *(f"+ {one}" for one in (new - old).elements()),
+            *(f"− {item}" for item in (old - new).elements()),
+            *(f"+ {item}" for item in (new - old).elements()),
         ]
-        yield f"{place} {' '.join(changes) or 'in another order'}"
+        yield f"{path} {' '.join(changes) or 'in another order'}"
         return
-    yield f"{place} {shown(before)} → {shown(after)}"
+    yield f"{path} {_format_value(before)} → {_format_value(after)}"
 
 
-def shown(value: Any) -> str:
+def _format_value(value: Any) -> str:
     """A value as JSON, cut if it is long."""
     text = json.dumps(value, ensure_ascii=False, default=to_text)
-    return text if len(text) <= VALUE_CHARS else f"{text[:VALUE_CHARS]}…"
+    return text if len(text) <= MAX_VALUE_CHARS else f"{text[:MAX_VALUE_CHARS]}…"

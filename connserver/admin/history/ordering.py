@@ -20,21 +20,21 @@ def newest_first(actions: Sequence[list[Change]]) -> Iterator[list[Change]]:
     earlier: list[set[int]] = [set() for _ in actions]
     for changes in by_object.values():
         numbers = [number for _, number in sorted(changes)]
-        for one, later in pairwise(numbers):
-            if one != later:
-                earlier[later].add(one)
-    waits = Counter(one for ones in earlier for one in ones)
-    ready = [-number for number in range(len(actions)) if not waits[number]]
+        for predecessor, later in pairwise(numbers):
+            if predecessor != later:
+                earlier[later].add(predecessor)
+    successor_counts = Counter(predecessor for predecessors in earlier for predecessor in predecessors)
+    ready = [-number for number in range(len(actions)) if not successor_counts[number]]
     heapify(ready)
-    left = dict.fromkeys(reversed(range(len(actions))))
-    while left:
+    remaining = dict.fromkeys(reversed(range(len(actions))))
+    while remaining:
         # if actions have changed two objects in different orders, the newest of them is as good as any
-        number = -heappop(ready) if ready else next(iter(left))
-        if number not in left:
+        number = -heappop(ready) if ready else next(iter(remaining))
+        if number not in remaining:
             continue
-        del left[number]
+        del remaining[number]
         yield actions[number]
-        for one in earlier[number]:
-            waits[one] -= 1
-            if not waits[one]:
-                heappush(ready, -one)
+        for predecessor in earlier[number]:
+            successor_counts[predecessor] -= 1
+            if not successor_counts[predecessor]:
+                heappush(ready, -predecessor)

@@ -29,7 +29,7 @@ from partition.objects.masking import Masking
 from partition.objects.undo_links import Conflict
 from partition.objects.undoing import Fields, MergeRules, other_differences, reversed_in, with_timers
 
-ENDS = ("logout", "room.close")
+CLEANUP_HANDLERS = ("logout", "room.close")
 """With these, the server deletes objects of guests and rooms, which is not undone."""
 UNFINISHED = "is not finished: a call of it is on its way or parked"
 
@@ -100,7 +100,11 @@ def plan_undo(
     unfinished: Collection[UUID] = (),
 ) -> Plan:
     """Plan to reverse `changes`, in which those of each action follow each other."""
-    relevant = (_with_defaults(row, declarations) for row in changes if row.called not in ENDS or row.after)
+    relevant = (
+        _with_defaults(row, declarations)
+        for row in changes
+        if row.called not in CLEANUP_HANDLERS or row.after
+    )
     actions = [list(rows) for _, rows in groupby(filter(None, relevant), lambda row: row.action)]
     add_timer_targets(actions, past)
     planner = _Planner(past, declarations, options, payments, unfinished)
@@ -178,9 +182,9 @@ class _Planner:
         skipped = {row.oid for row in rows if self._declarations.undo_policy(row.kind) == "skip"}
         skipped |= {row.oid for row in rows if timer_of(row).get("target") in skipped}
         reversible = [row for row in rows if row.oid not in skipped]
-        staying = self._protection(rows, reversible)
-        if staying is not None:
-            self._plan.stays.append(staying)
+        kept_action = self._protection(rows, reversible)
+        if kept_action is not None:
+            self._plan.stays.append(kept_action)
             return
         try:
             self._reverse(_net_changes(reversible))

@@ -157,8 +157,8 @@ class HistoryReader:
         """Since when all changes in these groups are known."""
         row = self._connection.execute(READ_START, (self.days, list(groups))).fetchone()
         assert row is not None
-        begin: datetime = row[0]
-        return begin
+        start: datetime = row[0]
+        return start
 
     def image(self, oid: int) -> Image | None:
         """The newest state of an object."""
@@ -178,7 +178,7 @@ class HistoryReader:
 
     def changes(self, oid: int) -> Iterator[Change]:
         """The known changes of an object, from the newest on."""
-        begin, after = self.start_of([self.groups.of(oid)]), self.image(oid)
+        start, after = self.start_of([self.groups.of(oid)]), self.image(oid)
         position = (1 << 62, 0)
         while True:
             rows = self._connection.execute(
@@ -186,7 +186,7 @@ class HistoryReader:
             ).fetchall()
             for row in rows:
                 _, op, number, action, depth, at, user, called, *stored = row
-                if at < begin:
+                if at < start:
                     return
                 position = op, number
                 before = _state_before(oid, at, after, StoredState(*stored))
@@ -199,37 +199,39 @@ class HistoryReader:
 
     def last_changes(self, oid: int, limit: int) -> tuple[list[Change], bool]:
         """The newest changes of an object in the order of their times, and whether there are earlier ones."""
-        found = list(islice(self.changes(oid), limit + 1))
-        return found[:limit][::-1], len(found) > limit
+        newest = list(islice(self.changes(oid), limit + 1))
+        return newest[:limit][::-1], len(newest) > limit
 
     def last_actions(self, user: int, since: datetime | None, limit: int) -> tuple[list[Change], bool]:
         """All changes of the newest actions of a user, and whether there are earlier ones."""
-        actions = self.actions_of(user, since or EARLIEST, limit + 1, judged=True)
+        actions = self.actions_of(user, since or EARLIEST, limit + 1, include_penalties=True)
         return self.changes_by(actions[:limit]), len(actions) > limit
 
     def state(self, oid: int, at: datetime) -> Image | None:
         """An object as it was at a time; ClusterError if that is not known any more."""
-        self.require([self.groups.of(oid)], at)
-        found = self.image(oid)
+        self.require_since([self.groups.of(oid)], at)
+        image = self.image(oid)
         for change in self.changes(oid):
             if change.at <= at:
                 break
-            found = change.before
-        return found
+            image = change.before
+        return image
 
-    def require(self, groups: Iterable[int], at: datetime) -> None:
+    def require_since(self, groups: Iterable[int], at: datetime) -> None:
         """ClusterError if the history of these groups begins later."""
-        begin = self.start_of(groups)
-        if at < begin:
-            raise ClusterError(f"the history begins at {begin.astimezone(UTC):%Y-%m-%d %H:%M:%S} UTC")
+        start = self.start_of(groups)
+        if at < start:
+            raise ClusterError(f"the history begins at {start.astimezone(UTC):%Y-%m-%d %H:%M:%S} UTC")
 
-    def actions_of(self, user: int, since: datetime, limit: int, *, judged: bool = False) -> list[UUID]:
+    def actions_of(
+        self, user: int, since: datetime, limit: int, *, include_penalties: bool = False
+    ) -> list[UUID]:
         """The last actions of a user, and those that have changed the user's object; newest first.
 
-        `judged`: also those of moderators. An undo leaves them out, or it would end the ban of a cheater.
+        `include_penalties`: also those of moderators. An undo leaves them out, or it would end the ban of a cheater.
         """
         first = UUID(int=max(0, int(since.timestamp() * 1000)) << 80)
-        own = [to_bigint(oid) for oid in (user, *(self._conduct_of(user) if judged else ()))]
+        own = [to_bigint(oid) for oid in (user, *(self._conduct_of(user) if include_penalties else ()))]
         arguments = {
             "user": to_bigint(user), "own": own, "since": first, "limit": limit, "round": self._round,
         }  # fmt: skip
@@ -239,36 +241,36 @@ class HistoryReader:
         """The objects in which `connserver.parts.Moderation` has the mutes and bans of a user."""
         name = (fields_of(self.image(user)) or {}).get(NAME)
         first = object_id(partition_of(user), 0)
-        ends = {"first": to_bigint(first), "last": to_bigint(first + LOCALS - 1), "kind": f"%-{CONDUCT}"}
-        found = [from_bigint(oid) for (oid,) in self._connection.execute(READ_CONDUCT, ends)]
-        return [oid for oid in found if (fields_of(self.image(oid)) or {}).get("player") == name]
+        arguments = {"first": to_bigint(first), "last": to_bigint(first + LOCALS - 1), "kind": f"%-{CONDUCT}"}
+        candidates = [from_bigint(oid) for (oid,) in self._connection.execute(READ_CONDUCT, arguments)]
+        return [oid for oid in candidates if (fields_of(self.image(oid)) or {}).get("player") == name]
 
     def changes_by(self, actions: Iterable[UUID], others: list[Change] | None = None) -> list[Change]:
         """All changes of these actions, in the order in which they began.
 
         `others` gets the last changes of the same objects by other actions, since then.
         """
-        wanted = set(actions)
-        first: dict[ObjectId, tuple[int, int]] = {}
+        selected = set(actions)
+        oldest_positions: dict[ObjectId, tuple[int, int]] = {}
         rows = self._connection.execute(
             "SELECT oid, op, number FROM history WHERE action = ANY(%s) AND round <= %s",
-            (list(wanted), self._round),
+            (list(selected), self._round),
         )
         for number, *position in rows:
-            oid, place = from_bigint(number), (position[0], position[1])
-            first[oid] = min(place, first.get(oid, place))
-        found = []
-        for oid, oldest in first.items():
-            left = 0 if others is None else MAX_OTHERS
+            oid, row_position = from_bigint(number), (position[0], position[1])
+            oldest_positions[oid] = min(row_position, oldest_positions.get(oid, row_position))
+        changes = []
+        for oid, oldest in oldest_positions.items():
+            others_left = 0 if others is None else MAX_OTHERS
             for change in self.changes(oid):
                 if change.position < oldest:
                     break
-                if change.action in wanted:
-                    found.append(change)
-                elif others is not None and left > 0:
+                if change.action in selected:
+                    changes.append(change)
+                elif others is not None and others_left > 0:
                     others.append(change)
-                    left -= 1
-        return sorted(found, key=lambda change: (change.action, change.depth, change.at, change.position))
+                    others_left -= 1
+        return sorted(changes, key=lambda change: (change.action, change.depth, change.at, change.position))
 
     def changes_of(self, oid: int, actions: Collection[UUID]) -> list[Change]:
         """Return the changes that these actions made to one object, newest first."""
@@ -363,13 +365,13 @@ def open_history(admin: Admin, *, consistent: bool = False) -> Iterator[HistoryR
 
 
 def _wait_until_archived(connection: BoundedConnection, positions: list[int]) -> None:
-    until = time.monotonic() + ARCHIVE_TIMEOUT_S
+    deadline = time.monotonic() + ARCHIVE_TIMEOUT_S
     while True:
         rows = connection.execute("SELECT group_id, archived_op FROM partition_groups").fetchall()
         missing = [group for group, op in rows if op < positions[group]]
         if not missing:
             return
-        if time.monotonic() > until:
+        if time.monotonic() > deadline:
             raise ClusterError(
                 f"PostgreSQL lacks the last changes of groups {', '.join(map(str, missing))}; "
                 "`cs-cluster status` says why"
@@ -379,13 +381,13 @@ def _wait_until_archived(connection: BoundedConnection, positions: list[int]) ->
 
 def _wait_for_common_moment(connection: BoundedConnection) -> None:
     """Wait until all groups together are archived as of a moment after this call."""
-    begun = connection.execute("SELECT now()").fetchone()
-    until = time.monotonic() + ARCHIVE_TIMEOUT_S
+    start = connection.execute("SELECT now()").fetchone()
+    deadline = time.monotonic() + ARCHIVE_TIMEOUT_S
     while True:
-        row = connection.execute(READ_MOMENT, begun).fetchone()
+        row = connection.execute(READ_MOMENT, start).fetchone()
         if row is not None and row[0]:
             return
-        if time.monotonic() > until:
+        if time.monotonic() > deadline:
             raise ClusterError(
                 "PostgreSQL has no common moment of all groups yet; `cs-cluster status` says why"
             )

@@ -54,7 +54,7 @@ def plan_action(admin: Admin, action: UUID, options: Options) -> Plan:
         selection = _Selection(admin, history, options)
         if action in selection.undone:
             raise ClusterError(f"the action {action} is undone already")
-        history.require(history.groups, action_start(action))
+        history.require_since(history.groups, action_start(action))
         others: list[Change] = []
         changes = history.changes_by([action], others)
         if not changes:

@@ -23,12 +23,12 @@ def add_timer_targets(actions: Sequence[list[Change]], past: Past) -> None:
 
     The empty change holds the state of the object at that time, so later changes of it can be detected.
     """
-    wanted: dict[int, list[tuple[Change, list[Change]]]] = {}
+    timers_by_target: dict[int, list[tuple[Change, list[Change]]]] = {}
     for rows in actions:
         by_target = {timer["target"]: row for row in rows if (timer := timer_of(row))}
         for target in by_target.keys() - {row.oid for row in rows}:
-            wanted.setdefault(target, []).append((by_target[target], rows))
-    for target, timers in wanted.items():
+            timers_by_target.setdefault(target, []).append((by_target[target], rows))
+    for target, timers in timers_by_target.items():
         state, newer = past.image(target), past.changes(target)
         change = next(newer, None)
         for timer_change, rows in sorted(timers, key=lambda pair: pair[0].position, reverse=True):
