@@ -14,12 +14,13 @@ if TYPE_CHECKING:
     from connserver.config import AuthConfig
 
 GUEST_TOKEN_LIFETIME_S: Final = 3_600
-"""How long the tokens of `guest_tokens` are valid."""
 
 
 def signed(auth: AuthConfig, users: Sequence[str], valid_s: int, roles: Sequence[str] = ()) -> list[str]:
-    """A login token for each user; ClusterError if the cluster does not use `hmac`, or its secret cannot be
-    read."""
+    """Return a login token for each user.
+
+    Raises ClusterError if the cluster does not use `hmac`, or if its secret cannot be read.
+    """
     from joserfc import jwt
     from joserfc.jwk import OctKey
 
@@ -40,10 +41,10 @@ def signed(auth: AuthConfig, users: Sequence[str], valid_s: int, roles: Sequence
 
 
 def guest_tokens(auth: AuthConfig, users: Sequence[str]) -> list[str | None]:
-    """Login tokens for the clients of a command; None for each if logins need no token.
+    """Return login tokens for the clients that a command runs; None for each if no token is needed.
 
-    The users are guests, so their objects are deleted with their sessions. If a plugin checks logins, they
-    are new players with a key, whom `connserver.parts.Accounts` lets in, and deletes after some time.
+    The users are guests, so their objects are deleted with their sessions. If a plugin checks logins, each
+    token is a new player's key, which `connserver.parts.Accounts` accepts and later expires.
     """
     if auth.provider == "anonymous":
         return [None] * len(users)

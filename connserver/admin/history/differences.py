@@ -1,4 +1,4 @@
-"""Says in words how the fields of an object have changed."""
+"""Describes how the fields of an object have changed, in one line."""
 
 from __future__ import annotations
 
@@ -11,13 +11,13 @@ from connserver.protocol.conversion import to_text
 from partition.objects.masking import MASK, Masking
 
 MAX_VALUE_CHARS: Final = 60
-"""Longer values are cut."""
+"""Longer values are truncated."""
 
 Fields = Mapping[str, Any]
 
 
 def differences(before: Fields | None, after: Fields | None, kind: str, masking: Masking) -> str:
-    """Such as `gold 100 → 95, bag + "sword"`. Of a masked value, it says only that it has changed."""
+    """Describe a change, such as `gold 100 → 95, bag + "sword"`. Masked values are not revealed."""
     if before is None:
         return "created" if after is not None else "nothing"
     if after is None:
@@ -56,6 +56,6 @@ def _value_differences(path: str, before: Any, after: Any) -> Iterator[str]:
 
 
 def _format_value(value: Any) -> str:
-    """A value as JSON, cut if it is long."""
+    """Format a value as JSON, truncated if it is long."""
     text = json.dumps(value, ensure_ascii=False, default=to_text)
     return text if len(text) <= MAX_VALUE_CHARS else f"{text[:MAX_VALUE_CHARS]}…"

@@ -11,8 +11,10 @@ from connserver.admin.history.reading import Change
 
 
 def newest_first(actions: Sequence[list[Change]]) -> Iterator[list[Change]]:
-    """The actions in an order in which they can be taken back: each after those that have changed one of its
-    objects later. Their times alone do not say that, because machines have different clocks."""
+    """Sort actions topologically: each follows the actions that changed one of its objects later.
+
+    Timestamps cannot give this order, because the clocks of machines differ.
+    """
     by_object: dict[int, list[tuple[tuple[int, int], int]]] = {}
     for number, rows in enumerate(actions):
         for row in rows:
@@ -28,7 +30,7 @@ def newest_first(actions: Sequence[list[Change]]) -> Iterator[list[Change]]:
     heapify(ready)
     remaining = dict.fromkeys(reversed(range(len(actions))))
     while remaining:
-        # if actions have changed two objects in different orders, the newest of them is as good as any
+        # A cycle: actions changed two objects in different orders. Break it at the newest action.
         number = -heappop(ready) if ready else next(iter(remaining))
         if number not in remaining:
             continue

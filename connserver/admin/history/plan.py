@@ -30,7 +30,7 @@ from partition.objects.undo_links import Conflict
 from partition.objects.undoing import Fields, MergeRules, other_differences, reversed_in, with_timers
 
 CLEANUP_HANDLERS = ("logout", "room.close")
-"""With these, the server deletes objects of guests and rooms, which is not undone."""
+"""The server deletes the objects of guests and rooms in these handlers. That is never undone."""
 UNFINISHED = "is not finished: a call of it is on its way or parked"
 
 Cause = Literal["excluded", "payment", "protected", "erased", "conflict"]
@@ -99,7 +99,7 @@ def plan_undo(
     payments: Payments,
     unfinished: Collection[UUID] = (),
 ) -> Plan:
-    """Plan to reverse `changes`, in which those of each action follow each other."""
+    """Plan to reverse `changes`, which must be grouped by action."""
     relevant = (
         _with_defaults(row, declarations)
         for row in changes
@@ -196,7 +196,7 @@ class _Planner:
             self._plan.undone.append(changed)
 
     def _protection(self, rows: list[Change], reversible: list[Change]) -> KeptAction | None:
-        """Say why an action must stay, whatever has happened to its objects since."""
+        """Return why an action must be kept regardless of later changes to its objects, or None."""
         action = rows[0].action
         if action in self._options.excluded:
             return KeptAction(rows, "excluded", "was left out by the operator")

@@ -1,7 +1,7 @@
-"""Reads the history in PostgreSQL: changes of objects from the newest back, with the states between them.
+"""Reads the change history in PostgreSQL, newest change first, and reconstructs the states in between.
 
-Invariant: what one `HistoryReader` returns is one moment of the world, because it reads in one transaction.
-A change is stored with what the object was *before*, so a state is computed from the next newer one.
+Invariant: a `HistoryReader` sees one snapshot of the world, because it reads in one transaction. A row stores
+the object's state *before* the change, so each state is computed from the next newer one.
 """
 
 from __future__ import annotations
@@ -43,14 +43,14 @@ from partition.objects.stored_form import DamagedObject, read_fields
 
 BOUNDS: Final = Bounds(statement_ms=60_000, idle_in_transaction_ms=600_000, transaction_ms=600_000)
 ARCHIVE_TIMEOUT_S: Final = 10.0
-"""How long a command waits for changes that were made before it."""
+"""How long to wait until earlier changes have been archived."""
 POLL_INTERVAL_S: Final = 0.05
 LATEST: Final = (1 << 63) - 1
-"""A round after all others."""
+"""An archive round that is later than all others."""
 EARLIEST: Final = datetime(1970, 1, 1, tzinfo=UTC)
 PAGE_ROWS: Final = 500
 MAX_OTHERS: Final = 20
-"""Changes by others that are shown for each object."""
+"""The maximum number of changes by other actions that `changes_by` collects for each object."""
 COLUMNS: Final = "oid, op, number, action, depth, at, user_name, called, kind, schema, former, patch"
 READ_IMAGE: Final = """
 SELECT kind, schema, data FROM (
@@ -90,12 +90,12 @@ SELECT greatest(now() - make_interval(days => %s), max(CASE
     WHEN archived_op = 0 THEN '-infinity' WHEN op = archived_op THEN since ELSE now() END))
 FROM partition_groups LEFT JOIN history_groups USING (group_id) WHERE group_id = ANY(%s)
 """
-"""If the last write of a group was one without history, that begins anew with the next one."""
+"""If a group's last write was archived without history, its history starts over with the next write."""
 
 
 @dataclass(frozen=True, slots=True)
 class Change:
-    """A change of an object. `user`: who has caused it, "" for the server; `called`: by what."""
+    """A change of an object. `user` caused it ("" for the server), and `called` names the handler."""
 
     oid: int
     position: tuple[int, int]
@@ -129,10 +129,10 @@ class Past(Protocol):
 
 
 class HistoryReader:
-    """See the module. `days`: how long changes are kept.
+    """A snapshot of the history. `days` is the retention period.
 
-    `common`: read the last moment that all groups have in common, so that no call between them is half done
-    without being stored. Otherwise each group is as new as possible.
+    With `consistent`, it reads the last archive round that all groups have completed, so a call between
+    groups is either finished or still stored as a message. Otherwise it reads the newest state of each group.
     """
 
     def __init__(
@@ -154,19 +154,19 @@ class HistoryReader:
             self._round = row[0]
 
     def start_of(self, groups: Iterable[int]) -> datetime:
-        """Since when all changes in these groups are known."""
+        """Return the time since which all changes in these groups are known."""
         row = self._connection.execute(READ_START, (self.days, list(groups))).fetchone()
         assert row is not None
         start: datetime = row[0]
         return start
 
     def image(self, oid: int) -> Image | None:
-        """The newest state of an object."""
+        """Return the newest state of an object, or None if it does not exist."""
         row = self._connection.execute(READ_IMAGE, {"oid": to_bigint(oid), "round": self._round}).fetchone()
         return None if row is None or row[2] is None else Image(from_bigint(to_bigint(oid)), *row)
 
     def images(self, first: int, last: int, kinds: Iterable[str]) -> list[Image]:
-        """The objects of some kinds with these ids, as all groups have them in common."""
+        """Return the objects of these kinds in a range of ids, as of the last complete archive round."""
         rows = self._connection.execute(READ_KINDS, (to_bigint(first), to_bigint(last), list(kinds)))
         return [Image(from_bigint(oid), *rest) for oid, *rest in rows]
 
@@ -177,7 +177,7 @@ class HistoryReader:
         return [timer.oid for timer in timers if (fields_of(timer) or {}).get("target") == oid]
 
     def changes(self, oid: int) -> Iterator[Change]:
-        """The known changes of an object, from the newest on."""
+        """Yield the known changes of an object, newest first."""
         start, after = self.start_of([self.groups.of(oid)]), self.image(oid)
         position = (1 << 62, 0)
         while True:
@@ -198,17 +198,17 @@ class HistoryReader:
                 return
 
     def last_changes(self, oid: int, limit: int) -> tuple[list[Change], bool]:
-        """The newest changes of an object in the order of their times, and whether there are earlier ones."""
+        """Return an object's last changes, oldest first, and whether there are earlier ones."""
         newest = list(islice(self.changes(oid), limit + 1))
         return newest[:limit][::-1], len(newest) > limit
 
     def last_actions(self, user: int, since: datetime | None, limit: int) -> tuple[list[Change], bool]:
-        """All changes of the newest actions of a user, and whether there are earlier ones."""
+        """Return all changes of a user's last actions, and whether there are earlier actions."""
         actions = self.actions_of(user, since or EARLIEST, limit + 1, include_penalties=True)
         return self.changes_by(actions[:limit]), len(actions) > limit
 
     def state(self, oid: int, at: datetime) -> Image | None:
-        """An object as it was at a time; ClusterError if that is not known any more."""
+        """Return an object as it was at a time. Raises ClusterError if the history starts later."""
         self.require_since([self.groups.of(oid)], at)
         image = self.image(oid)
         for change in self.changes(oid):
@@ -218,7 +218,7 @@ class HistoryReader:
         return image
 
     def require_since(self, groups: Iterable[int], at: datetime) -> None:
-        """ClusterError if the history of these groups begins later."""
+        """Raise ClusterError if the history of these groups starts after `at`."""
         start = self.start_of(groups)
         if at < start:
             raise ClusterError(f"the history begins at {start.astimezone(UTC):%Y-%m-%d %H:%M:%S} UTC")
@@ -226,9 +226,10 @@ class HistoryReader:
     def actions_of(
         self, user: int, since: datetime, limit: int, *, include_penalties: bool = False
     ) -> list[UUID]:
-        """The last actions of a user, and those that have changed the user's object; newest first.
+        """Return a user's last actions, and those that changed the user's object, newest first.
 
-        `include_penalties`: also those of moderators. An undo leaves them out, or it would end the ban of a cheater.
+        `include_penalties` adds the actions of moderators. An undo leaves them out, because it would
+        otherwise lift a cheater's ban.
         """
         first = UUID(int=max(0, int(since.timestamp() * 1000)) << 80)
         own = [to_bigint(oid) for oid in (user, *(self._conduct_of(user) if include_penalties else ()))]
@@ -238,7 +239,7 @@ class HistoryReader:
         return [action for (action,) in self._connection.execute(READ_ACTIONS, arguments)]
 
     def _conduct_of(self, user: int) -> list[int]:
-        """The objects in which `connserver.parts.Moderation` has the mutes and bans of a user."""
+        """Return the objects in which `connserver.parts.Moderation` stores a user's mutes and bans."""
         name = (fields_of(self.image(user)) or {}).get(NAME)
         first = object_id(partition_of(user), 0)
         arguments = {"first": to_bigint(first), "last": to_bigint(first + LOCALS - 1), "kind": f"%-{CONDUCT}"}
@@ -246,9 +247,9 @@ class HistoryReader:
         return [oid for oid in candidates if (fields_of(self.image(oid)) or {}).get("player") == name]
 
     def changes_by(self, actions: Iterable[UUID], others: list[Change] | None = None) -> list[Change]:
-        """All changes of these actions, in the order in which they began.
+        """Return all changes of these actions, in the order in which the actions began.
 
-        `others` gets the last changes of the same objects by other actions, since then.
+        The latest changes that other actions have made to the same objects since are appended to `others`.
         """
         selected = set(actions)
         oldest_positions: dict[ObjectId, tuple[int, int]] = {}
@@ -322,7 +323,7 @@ def _state_before(oid: int, at: datetime, after: Image | None, row: StoredState)
 
 
 def title(image: Image | None) -> str:
-    """The kind of an object and its name, or its id if it has none."""
+    """Return the kind of an object and its name, or its id if it has no name."""
     if image is None:
         return ""
     fields = fields_of(image) or {}
@@ -332,7 +333,7 @@ def title(image: Image | None) -> str:
 
 
 def fields_of(image: Image | None) -> dict[str, Any] | None:
-    """The fields of a state; None if the object did not exist, nothing if it is damaged or erased."""
+    """Return the fields of a state: None if the object did not exist, empty if damaged or erased."""
     if image is None:
         return None
     try:
@@ -380,7 +381,7 @@ def _wait_until_archived(connection: BoundedConnection, positions: list[int]) ->
 
 
 def _wait_for_common_moment(connection: BoundedConnection) -> None:
-    """Wait until all groups together are archived as of a moment after this call."""
+    """Wait until the archive has a consistent state of all groups that is later than this call."""
     start = connection.execute("SELECT now()").fetchone()
     deadline = time.monotonic() + ARCHIVE_TIMEOUT_S
     while True:

@@ -1,4 +1,4 @@
-"""Treats an object and its timers as one thing while an undo is planned."""
+"""Treats an object and its timers as a unit while an undo is planned."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from partition.objects.kinds import TIMER
 
 
 def timer_of(change: Change) -> dict[str, Any]:
-    """Return the fields of the timer that a change is about, or nothing if it is about another object."""
+    """Return the fields of the timer that was changed; empty if the object is not a timer."""
     if change.kind != TIMER or is_erased(change.before) or is_erased(change.after):
         return {}
     return fields_of(change.after or change.before) or {}

@@ -1,4 +1,4 @@
-"""Finds actions that are not finished: a call of them between objects is on its way, or parked."""
+"""Finds unfinished actions: those with a call between objects that is in flight or parked."""
 
 from __future__ import annotations
 
@@ -22,9 +22,9 @@ _read_continuation = record_reader(Continuation)
 
 
 def unfinished_actions(history: HistoryReader, parked: Iterable[int]) -> set[UUID]:
-    """The ids of these actions. `parked`: the ids of parked calls."""
+    """Return the ids of the unfinished actions. `parked` holds the ids of the parked calls."""
     store = Store()
-    for first in history.groups.firsts:  # there a group keeps its calls
+    for first in history.groups.firsts:  # a group keeps its outbox in its first partition
         store.load(history.images(object_id(first, 0), object_id(first, LOCALS - 1), KINDS))
     callers: list[Caller | None] = [_caller_of(history, oid) for oid in parked]
     for _, body in calls_on_their_way(store, history.groups):
@@ -37,7 +37,7 @@ def unfinished_actions(history: HistoryReader, parked: Iterable[int]) -> set[UUI
 
 
 def _caller_of(history: HistoryReader, continuation: int) -> Caller | None:
-    """Who has caused the call whose result this stored object waits for."""
+    """Return the caller of the call whose result a stored continuation waits for."""
     image = history.image(continuation)
     if image is None or image.data is None or image.kind != Continuation.KIND:
         return None
