@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 GUEST_TOKEN_LIFETIME_S: Final = 3_600
 
 
-def signed(auth: AuthConfig, users: Sequence[str], valid_s: int, roles: Sequence[str] = ()) -> list[str]:
+def sign_tokens(auth: AuthConfig, users: Sequence[str], valid_s: int, roles: Sequence[str] = ()) -> list[str]:
     """Return a login token for each user.
 
     Raises ClusterError if the cluster does not use `hmac`, or if its secret cannot be read.
@@ -55,4 +55,4 @@ def guest_tokens(auth: AuthConfig, users: Sequence[str]) -> list[str | None]:
             f"cs-cluster cannot log in its clients with [auth] provider = {auth.provider!r}; it can with "
             "'anonymous', with 'hmac' if it can read the secret, and with 'plugin' if the game has `Accounts`"
         )
-    return [*signed(auth, users, GUEST_TOKEN_LIFETIME_S, [GUEST_ROLE])]
+    return [*sign_tokens(auth, users, GUEST_TOKEN_LIFETIME_S, [GUEST_ROLE])]

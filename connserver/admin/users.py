@@ -18,7 +18,7 @@ from connserver.admin.methods import call_method, parse_reply
 from connserver.admin.operations import Effect, Limit, Name, Text, operation
 from connserver.admin.paging import FIRST_PAGE, PAGE_TIMEOUT_S, read_page
 from connserver.admin.roles import OPERATOR, VIEWER
-from connserver.admin.tokens import signed
+from connserver.admin.tokens import sign_tokens
 from connserver.auth.player_keys import player_of
 from connserver.client.keeping import new_key
 from connserver.cluster.admin_api.base import AdminRecord
@@ -177,7 +177,7 @@ def reset_password(admin: Admin, user: Name, keep_identities: bool = False) -> N
 @operation("user.token", OPERATOR, Effect.CHANGES, in_console=False)
 def create_token(admin: Admin, user: Name, days: int, roles: Sequence[Name] = ()) -> str:
     """Sign a login token that is valid for `days`. The cluster does not have to be running."""
-    (token,) = signed(admin.config.auth, [user], days * DAY_S, roles)
+    (token,) = sign_tokens(admin.config.auth, [user], days * DAY_S, roles)
     return token
 
 

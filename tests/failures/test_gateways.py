@@ -15,7 +15,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from connserver.admin.tokens import signed
+from connserver.admin.tokens import sign_tokens
 from connserver.client import Client, RoomMessage
 from connserver.client.blocking import Client as Line
 from connserver.errors import ClusterError
@@ -56,7 +56,7 @@ def client(world: World, user: str, *nodes: str) -> Client:
 
 
 def token(world: World, user: str) -> str:
-    return signed(world.nodes["n1"].config().auth, [user], 3600)[0]
+    return sign_tokens(world.nodes["n1"].config().auth, [user], 3600)[0]
 
 
 def line_to(world: World, node: str) -> Line:

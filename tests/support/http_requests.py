@@ -5,14 +5,14 @@ from __future__ import annotations
 import http.client
 import json
 
-from connserver.admin.tokens import signed
+from connserver.admin.tokens import sign_tokens
 from connserver.config import load_cluster
 from tests.integration.cluster import Cluster
 
 
 def token(cluster: Cluster, user: str) -> str:
     """Sign a login token for a user of the cluster."""
-    (login_token,) = signed(load_cluster(cluster.file).auth, [user], 3600)
+    (login_token,) = sign_tokens(load_cluster(cluster.file).auth, [user], 3600)
     return login_token
 
 
