@@ -186,11 +186,11 @@ def main(arguments: list[str] | None = None) -> NoReturn:
     if isinstance(sys.stdout, TextIOWrapper):
         sys.stdout.reconfigure(errors="backslashreplace")  # a terminal can lack characters of a name
     arguments = sys.argv[1:] if arguments is None else arguments
-    given: dict[str, str | None] = {}
+    options: dict[str, str | None] = {}
     try:
         for argument in arguments:
-            refuse_other_encodings(argument)
-        status = group.main(arguments, prog_name="cs-cluster", standalone_mode=False, obj=given)
+            require_utf8(argument)
+        status = group.main(arguments, prog_name="cs-cluster", standalone_mode=False, obj=options)
     except click.exceptions.Abort:
         sys.exit(INTERRUPTED)
     except KeyboardInterrupt:
@@ -215,13 +215,13 @@ def main(arguments: list[str] | None = None) -> NoReturn:
 
         if not isinstance(error, ConnServerError):
             raise
-        message = escaped(as_typed(str(error), given))
+        message = escaped(as_typed(str(error), options))
         click.echo(click.style("cs-cluster: ", fg="red", bold=True) + message, err=True)
         sys.exit(FAILED)
     sys.exit(status if isinstance(status, int) else 0)
 
 
-def refuse_other_encodings(argument: str) -> None:
+def require_utf8(argument: str) -> None:
     """UsageError if an argument is not UTF-8, unless it names a file."""
     try:
         argument.encode()

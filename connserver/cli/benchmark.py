@@ -24,23 +24,23 @@ if TYPE_CHECKING:
     from connserver.devtools.bench.result import Result
 
 BUILT_IN: Final = ("echo", "rooms", "commits", "logins")
-CHARTS: Final = (".svg", ".html")
-EVERYWHERE: Final = ("0.0.0.0", "::")
+CHART_SUFFIXES: Final = (".svg", ".html")
+WILDCARD_HOSTS: Final = ("0.0.0.0", "::")
 INTERRUPTED: Final = 130
-HELLO_S: Final = 5.0
+HELLO_TIMEOUT_S: Final = 5.0
 
 
-def parsed(context: click.Context, parameter: click.Parameter, given: Any) -> Any:
+def _parse_json_objects(context: click.Context, parameter: click.Parameter, value: Any) -> Any:
     """The JSON objects of an option, which may be given several times."""
-    if given is None or isinstance(given, tuple):
-        return given and tuple(parsed(context, parameter, text) for text in given)
+    if value is None or isinstance(value, tuple):
+        return value and tuple(_parse_json_objects(context, parameter, text) for text in value)
     try:
-        found = json.loads(given)
+        document = json.loads(value)
     except ValueError as error:
-        raise click.BadParameter(f"{given!r} is not JSON: {error}") from None
-    if not isinstance(found, dict):
-        raise click.BadParameter(f'{given!r} must be an object, such as {{"room":"lobby"}}')
-    return found
+        raise click.BadParameter(f"{value!r} is not JSON: {error}") from None
+    if not isinstance(document, dict):
+        raise click.BadParameter(f'{value!r} must be an object, such as {{"room":"lobby"}}')
+    return document
 
 
 @click.command("bench")
@@ -53,13 +53,18 @@ def parsed(context: click.Context, parameter: click.Parameter, given: Any) -> An
 )
 @click.option("--method", metavar="NAME", help="Benchmark this plugin method.")
 @click.option(
-    "--args", "arguments", metavar="JSON", default="{}", callback=parsed, help="Arguments for --method."
+    "--args",
+    "arguments",
+    metavar="JSON",
+    default="{}",
+    callback=_parse_json_objects,
+    help="Arguments for --method.",
 )
 @click.option(
     "--before",
     metavar="JSON",
     multiple=True,
-    callback=parsed,
+    callback=_parse_json_objects,
     help="A setup message, such as a join, that each client sends before calling --method. Repeatable.",
 )
 @click.option(
@@ -103,7 +108,7 @@ def parsed(context: click.Context, parameter: click.Parameter, given: Any) -> An
 @click.option(
     "--login",
     metavar="JSON",
-    callback=parsed,
+    callback=_parse_json_objects,
     help="Login fields, for clusters that authenticate with a plugin or third-party tokens.",
 )
 @click.option(
@@ -155,27 +160,27 @@ def bench_command(
     from connserver.devtools.bench.chart import CHART_LABEL
     from connserver.devtools.bench.job import Job
 
-    if chart is not None and chart.suffix not in CHARTS:
-        raise click.BadParameter(f"{chart} must end with {' or '.join(CHARTS)}", param_hint="--chart")
+    if chart is not None and chart.suffix not in CHART_SUFFIXES:
+        raise click.BadParameter(f"{chart} must end with {' or '.join(CHART_SUFFIXES)}", param_hint="--chart")
     if chart is not None:
         refuse_foreign_file(chart, CHART_LABEL, "cs-cluster bench")
     if method is None and (arguments or before):
         raise click.BadParameter("needs --method NAME", param_hint="--args" if arguments else "--before")
     if {"msg", "id"} & arguments.keys():
         raise click.BadParameter("`msg` and `id` are set by the bench", param_hint="--args")
-    config = _config(context, needed=not addresses)
-    locations, servers = _locations(config, addresses)
-    limits = _limits(locations[0])
+    config = _load_config(context, required=not addresses)
+    gateways, servers = _find_gateways(config, addresses)
+    limits = _read_limits(gateways[0])
     run = secrets.token_hex(3)
     jobs = [
         Job(
             load=kind,
             run=run,
-            addresses=locations,
+            addresses=gateways,
             clients=clients,
             members=min(members, clients),
             rate=rate or 0.0,
-            logins=_logins(config, login, run, clients),
+            logins=_login_fields(config, login, run, clients),
             before=before if kind == "method" else (),
             method=method or "",
             arguments=arguments,
@@ -238,18 +243,18 @@ def _run(
 # --- the cluster ----------------------------------------------------------------------------------------
 
 
-def _config(context: click.Context, *, needed: bool) -> ClusterConfig | None:
+def _load_config(context: click.Context, *, required: bool) -> ClusterConfig | None:
     """The configuration. Without one, a gateway can be measured that needs no token."""
     try:
         return load(context)
     except ClusterError:
-        if needed:
+        if required:
             raise
         return None
 
 
-def _locations(
-    config: ClusterConfig | None, given: Sequence[str]
+def _find_gateways(
+    config: ClusterConfig | None, addresses: Sequence[str]
 ) -> tuple[list[tuple[str, int]], ServerProcesses]:
     """The addresses of the gateways, and the processes of their cluster as far as they are known."""
     from connserver.cli.drill.command import full_status
@@ -257,66 +262,66 @@ def _locations(
     from connserver.devtools.bench.cost import ServerProcesses, of_cluster
 
     try:
-        endpoints = [Endpoint.parse(text) for text in given]
+        endpoints = [Endpoint.parse(text) for text in addresses]
     except ValueError as error:
         raise click.BadParameter(str(error), param_hint="--address") from None
-    found, processes = list[Endpoint](), ServerProcesses({})
+    reported, processes = list[Endpoint](), ServerProcesses({})
     try:
         if config is not None:
             with Admin(config, Locations(config)) as cluster:
                 status = full_status(cluster)
             hosts = {node.name: node.host for node in config.nodes}
-            found = [
+            reported = [
                 _reachable(Endpoint.parse(row["endpoint"]), hosts.get(row["node"]))
                 for row in status["gateways"]
             ]
-            if not endpoints or set(endpoints) <= set(found):
+            if not endpoints or set(endpoints) <= set(reported):
                 processes = of_cluster(status["processes"])
     except ClusterError:
         if not endpoints:
             raise
-    if not endpoints and not found:
+    if not endpoints and not reported:
         raise ClusterError("no gateway has reported; see `cs-cluster status`, or name one with --address")
-    return [_resolved(endpoint) for endpoint in endpoints or found], processes
+    return [_resolve(endpoint) for endpoint in endpoints or reported], processes
 
 
 def _reachable(endpoint: Endpoint, host: str | None) -> Endpoint:
     """Where clients reach a gateway of the node with this host, if it listens on all addresses."""
     from connserver.config import Endpoint
 
-    return Endpoint(host, endpoint.port) if host and endpoint.host in EVERYWHERE else endpoint
+    return Endpoint(host, endpoint.port) if host and endpoint.host in WILDCARD_HOSTS else endpoint
 
 
-def _resolved(endpoint: Endpoint) -> tuple[str, int]:
+def _resolve(endpoint: Endpoint) -> tuple[str, int]:
     from connserver.util.resolver import RESOLVER, UNKNOWN_HOST
 
-    found = RESOLVER.find(endpoint.host, endpoint.port)
-    if not found:
+    addresses = RESOLVER.find(endpoint.host, endpoint.port)
+    if not addresses:
         raise ClusterError(f"{endpoint}: the host has no address here; {UNKNOWN_HOST}")
-    return found[0], endpoint.port
+    return addresses[0], endpoint.port
 
 
-def _limits(place: tuple[str, int]) -> Mapping[str, Any]:
+def _read_limits(address: tuple[str, int]) -> Mapping[str, Any]:
     """What a client may send, according to the gateway; ClusterError if it is another server."""
     from connserver.client.blocking import Client
     from connserver.protocol.encodings import Encoding
 
-    with Client(*place, Encoding.JSON) as client:
+    with Client(*address, Encoding.JSON) as client:
         client.send({"msg": "hello"})
-        reply, _ = client.reply(HELLO_S)
+        reply, _ = client.reply(HELLO_TIMEOUT_S)
     limits = reply.message.get("limits")
     if not isinstance(limits, dict):
-        raise ClusterError(f"{place[0]}:{place[1]} is not a gateway of ConnServer")
+        raise ClusterError(f"{address[0]}:{address[1]} is not a gateway of ConnServer")
     return limits
 
 
-def _logins(
-    config: ClusterConfig | None, given: dict[str, Any] | None, run: str, clients: int
+def _login_fields(
+    config: ClusterConfig | None, login: dict[str, Any] | None, run: str, clients: int
 ) -> Sequence[Mapping[str, Any]]:
     from connserver.admin.tokens import guest_tokens
     from connserver.devtools.bench.job import PREFIX
 
-    if given is not None or config is None:
-        return [given or {}]
+    if login is not None or config is None:
+        return [login or {}]
     tokens = guest_tokens(config.auth, [f"{PREFIX}{run}-{number}" for number in range(clients)])
     return [{"token": token} for token in tokens if token is not None] or [{}]

@@ -42,7 +42,7 @@ MAX_LAG_MS: Final = 1_000
 STYLES: Final = {"error": "red", "warning": "yellow"}
 
 
-def _address(context: click.Context, parameter: click.Parameter, value: str) -> str:
+def _validate_address(context: click.Context, parameter: click.Parameter, value: str) -> str:
     from connserver.util.addresses import packed_address
 
     if packed_address(value) is None:
@@ -54,7 +54,7 @@ def _address(context: click.Context, parameter: click.Parameter, value: str) -> 
 @click.option(
     "--host",
     metavar="ADDRESS",
-    callback=_address,
+    callback=_validate_address,
     default="127.0.0.1",
     show_default=True,
     help="Local IP address on which other devices in the network can connect; 0.0.0.0 for all.",
@@ -97,8 +97,8 @@ def dev_command(context: click.Context, host: str, port: int, lag: int, yes: boo
     from connserver.util.addresses import is_loopback
 
     origins = [url.rstrip("/") for url in (*page_urls(host, port), f"http://localhost:{port}/")]
-    others = "" if is_loopback(host) else host
-    developer = Developer(host=others, origins=tuple(origins) if port else (), lag_ms=lag)
+    public_host = "" if is_loopback(host) else host
+    developer = Developer(host=public_host, origins=tuple(origins) if port else (), lag_ms=lag)
     config = load(context, developer=developer)
     if not is_one_machine(config.nodes):
         raise ClusterError(
@@ -119,7 +119,7 @@ def dev_command(context: click.Context, host: str, port: int, lag: int, yes: boo
         PageServer(folder, host, port, notes, gateways, tls=tls, config=config) if folder.is_dir() else None
     )
     try:
-        reporter = DevReporter(config, pages, for_others=bool(others), as_json=as_json)
+        reporter = DevReporter(config, pages, is_public=bool(public_host), as_json=as_json)
         sources = Sources([plugin.path for plugin in config.plugins], config.file.parent)
         output = PluginOutput(Locations(config).log_dir, sources, reporter.plugin_note, notes)
         reloader = Reloader(config, reporter, output)
@@ -137,7 +137,7 @@ def dev_command(context: click.Context, host: str, port: int, lag: int, yes: boo
 class DevReporter(TerminalReporter):
     """Shows the addresses of the page and the gateway instead of a table of processes.
 
-    `for_others`: other machines can connect, too. `is_synced`: the game runs the plugins as they are on
+    `is_public`: other machines can connect, too. `is_synced`: the game runs the plugins as they are on
     disk, or cannot. The start is complete only then.
     """
 
@@ -146,17 +146,17 @@ class DevReporter(TerminalReporter):
         config: ClusterConfig,
         pages: PageServer | None,
         *,
-        for_others: bool = False,
+        is_public: bool = False,
         as_json: bool,
     ) -> None:
         super().__init__(config, as_json=as_json)
         self._pages = pages
         self._lag_ms = config.local.lag_ms
-        self._for_others = for_others
+        self._is_public = is_public
         self.is_synced = False
         self._gateway_restarts = 0
         self._stable_at = 0.0
-        self._early: list[Callable[[], None]] = []
+        self._deferred_output: list[Callable[[], None]] = []
         """Print results of reloads during the start, after the addresses."""
 
     def starting(self, records: Sequence[ProcessRecord]) -> bool:
@@ -191,13 +191,13 @@ class DevReporter(TerminalReporter):
             echo(f"gateway   {' '.join(gateways)}")
             if self._lag_ms:
                 echo(f"lag       {self._lag_ms} ms per round trip, with jitter, for all clients")
-            if self._for_others:
-                self._invite(urls)
+            if self._is_public:
+                self._print_network_access(urls)
             echo("Plugins are reloaded when you save a file. ^C stops the game.")
-        for show in self._early:
+        for show in self._deferred_output:
             show()
 
-    def _invite(self, urls: Sequence[str]) -> None:
+    def _print_network_access(self, urls: Sequence[str]) -> None:
         """Say that other machines can connect, and show the page's address for phones."""
         import segno
 
@@ -208,22 +208,22 @@ class DevReporter(TerminalReporter):
     def reload(self, text: str) -> None:
         """Print the result of a reload."""
         if not self._is_up:
-            self._early.append(partial(self.reload, text))
+            self._deferred_output.append(partial(self.reload, text))
         elif self._as_json:
             print_json({"reload": text}, pretty=False)
         else:
             echo(text)
 
-    def invisible(self, found: Sequence[InvisibleField]) -> None:
+    def invisible(self, fields: Sequence[InvisibleField]) -> None:
         """Print which stored data a reload has made invisible, and ask what to do if someone may answer."""
         if not self._is_up:
-            self._early.append(partial(self.invisible, found))
+            self._deferred_output.append(partial(self.invisible, fields))
             return
         if self._as_json:
-            print_json({"invisible": [one.row() for one in found]}, pretty=False)
+            print_json({"invisible": [field.row() for field in fields]}, pretty=False)
             return
-        for one in found:
-            console().print(words(str(one), STYLES["warning"]), soft_wrap=True)
+        for field in fields:
+            console().print(words(str(field), STYLES["warning"]), soft_wrap=True)
         if can_answer():
             echo(
                 f"Keep it invisible? Then do nothing. Or type {ROLLBACK_WORD} and Enter: the previous "
@@ -235,6 +235,6 @@ class DevReporter(TerminalReporter):
         if self._as_json:
             print_json({"plugin": asdict(note) | {"times": times}}, pretty=False)
             return
-        often = f" ({times} more times)" if times > 1 else ""
-        text = "\n  ".join([note.text + often, *reversed(note.where)])
+        repeats = f" ({times} more times)" if times > 1 else ""
+        text = "\n  ".join([note.text + repeats, *reversed(note.where)])
         console().print(words(text, STYLES.get(note.level, "")), soft_wrap=True)

@@ -35,16 +35,16 @@ def load(
     """
     from connserver.config import Overrides, load_cluster
 
-    given: dict[str, str | None] = context.find_root().obj
-    path = given["cluster"] = file or given["cluster"] or "cluster.toml"
+    options: dict[str, str | None] = context.find_root().obj
+    path = options["cluster"] = file or options["cluster"] or "cluster.toml"
     if file is None and _is_missing(Path(path)):
         raise ClusterError(
             f"{path} does not exist; select the cluster with "
             "`cs-cluster --cluster path/to/cluster.toml …` or the variable CS_CLUSTER"
         )
-    state_dir = given["state_dir"]
+    state_dir = options["state_dir"]
     flags = Overrides(
-        node=given["node"], state_dir=Path(state_dir) if state_dir else None, developer=developer
+        node=options["node"], state_dir=Path(state_dir) if state_dir else None, developer=developer
     )
     return load_cluster(Path(path), flags=flags, text=text)
 

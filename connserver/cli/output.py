@@ -39,7 +39,7 @@ json_option = click.option("--json", "as_json", is_flag=True, help="Print machin
 
 def escaped(text: str) -> str:
     """The text without control characters except tabs and line ends: they become `\\u001b`, as in JSON."""
-    return _CONTROLS.sub(lambda found: f"\\u{ord(found[0]):04x}", text)
+    return _CONTROLS.sub(lambda match: f"\\u{ord(match[0]):04x}", text)
 
 
 def on_one_line(value: object) -> str:
@@ -164,15 +164,17 @@ def table(columns: Sequence[str], rows: Iterable[Sequence[Any]], *, title: str =
     """
     from rich.table import Table
 
-    made = Table(box=None, pad_edge=False, title=title or None, title_justify="left", title_style="bold")
+    rich_table = Table(
+        box=None, pad_edge=False, title=title or None, title_justify="left", title_style="bold"
+    )
     for column in columns:
-        made.add_column(column, header_style="bold", overflow="fold", no_wrap=column == "action")
+        rich_table.add_column(column, header_style="bold", overflow="fold", no_wrap=column == "action")
     for row in rows:
         cells = zip(columns, row, strict=True)
-        made.add_row(
+        rich_table.add_row(
             *[styled(str(cell)) if name == "state" else words(on_one_line(cell)) for name, cell in cells]
         )
-    return made
+    return rich_table
 
 
 def record_table(

@@ -18,7 +18,7 @@ _FIELD: Final = re.compile(
     r"""\s*([^\s=]+)(?:=(?:'([^']*)'|"((?:[^"\\]|\\.)*)"|((?!['"])(?:\\[ ]|\S)*)))?(?=\s|\Z)""", re.DOTALL
 )
 """A name with a value: in quotes, or up to the next blank that has no backslash before it."""
-_AS_TYPED: Final = frozenset({"text", "base64", "object id"})
+_STRING_TYPES: Final = frozenset({"text", "base64", "object id"})
 """Types whose values are text; so are those of `one of 'red', 'blue'`."""
 
 
@@ -29,30 +29,32 @@ def short_form(text: str) -> Message:
     line = rest[0].rstrip() if rest else ""
     position = 0
     while position < len(line):
-        found = _FIELD.match(line, position)
-        if found is None or found.end(1) == found.end():
+        match = _FIELD.match(line, position)
+        if match is None or match.end(1) == match.end():
             word = line[position:].split()[0]
             raise ValueError(
                 f"{word!r} is not a field; write name=value, and quote a value that contains spaces"
             )
-        name, single, double, plain = found.groups()
+        name, single, double, plain = match.groups()
         if double is not None:
             message[name] = re.sub(r'\\(["\\])', r"\1", double)
         else:
             message[name] = single if single is not None else plain.replace("\\ ", " ")
-        position = found.end()
+        position = match.end()
     return message
 
 
-def looks_typed(message: Message) -> bool:
+def has_json_values(message: Message) -> bool:
     """Whether a value could also be JSON: then the types of the method's arguments decide."""
-    return any(_json(value) != value for name, value in message.items() if name not in ("msg", "id"))
+    return any(_parse_json(value) != value for name, value in message.items() if name not in ("msg", "id"))
 
 
 def with_types(message: Message, types: Mapping[str, str]) -> Message:
     """The message with JSON values where the method does not want text. `types`: those of its arguments."""
     return {
-        name: value if name == "msg" or _is_text(types.get(name, "anything"), value) else _json(value)
+        name: value
+        if name == "msg" or _expects_string(types.get(name, "anything"), value)
+        else _parse_json(value)
         for name, value in message.items()
     }
 
@@ -67,23 +69,23 @@ def argument_types(reply: Message) -> dict[str, dict[str, str]]:
     return types
 
 
-def _is_text(type_name: str, value: Value) -> bool:
+def _expects_string(type_name: str, value: Value) -> bool:
     options = type_name.split(" or ")
     if value == "null" and "null" in options:
         return False
-    return not _AS_TYPED.isdisjoint(options) or type_name.startswith("one of ")
+    return not _STRING_TYPES.isdisjoint(options) or type_name.startswith("one of ")
 
 
-def _json(value: Value) -> Value:
+def _parse_json(value: Value) -> Value:
     """A text as JSON, if messages can contain the value; else the text."""
     assert isinstance(value, str)
     try:
-        read: Value = json.loads(value, parse_constant=_no_number)
-        check_value(read, Limits())
+        parsed: Value = json.loads(value, parse_constant=_reject_constant)
+        check_value(parsed, Limits())
     except (ValueError, ClientError, RecursionError):
         return value
-    return read
+    return parsed
 
 
-def _no_number(name: str) -> NoReturn:
+def _reject_constant(name: str) -> NoReturn:
     raise ValueError(name)

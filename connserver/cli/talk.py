@@ -14,20 +14,20 @@ import click
 
 from connserver.cli.find import load
 from connserver.cli.output import at_terminal, echo, json_option, print_json
-from connserver.cli.short_form import argument_types, looks_typed, short_form, with_types
+from connserver.cli.short_form import argument_types, has_json_values, short_form, with_types
 from connserver.errors import ClusterError
 
 if TYPE_CHECKING:
     from connserver.client.blocking import Client, Received
     from connserver.protocol.encodings import Encoding
 
-REPLY_S: Final = 10.0
+REPLY_TIMEOUT_S: Final = 10.0
 """Timeout of a reply."""
-LAST_REPLIES_S: Final = 5.0
+DRAIN_TIMEOUT_S: Final = 5.0
 """Time for the last replies after the end of input."""
-BLANKS: Final = " \t\r\n"
+ASCII_WHITESPACE: Final = " \t\r\n"
 """What is removed around a message; other white space can belong to its last value."""
-LINE_BYTES: Final = 1 << 20
+MAX_LINE_BYTES: Final = 1 << 20
 """Longest line of input."""
 
 gateway_option = click.option(
@@ -65,7 +65,7 @@ def send_command(
     """
     from connserver.client.blocking import encoding_of
 
-    text = one_message("\n".join(message))
+    text = normalize_message("\n".join(message))
     if not text:
         raise click.BadArgumentUsage('the message is empty; write one, such as \'{"msg":"ping"}\'')
     if text.startswith("["):
@@ -74,19 +74,19 @@ def send_command(
         )
     with connect(context, gateway, encoding_of(text)) as client:
         client.send_raw(text.encode())
-        reply, events = client.reply(REPLY_S)
+        reply, events = client.reply(REPLY_TIMEOUT_S)
         for received in [*events, reply]:
             show(received, as_json=as_json)
-        until = time.monotonic() + wait
-        while (event := client.receive(until - time.monotonic())) is not None:
+        deadline = time.monotonic() + wait
+        while (event := client.receive(deadline - time.monotonic())) is not None:
             show(event, as_json=as_json)
     return int(reply.failed)
 
 
-def one_message(text: str) -> str:
+def normalize_message(text: str) -> str:
     """The text of a file without its byte order mark, and JSON on one line, because a gateway takes each line
     for a message."""
-    text = text.removeprefix("\ufeff").strip(BLANKS)
+    text = text.removeprefix("\ufeff").strip(ASCII_WHITESPACE)
     try:
         json.loads(text)
     except ValueError:
@@ -119,13 +119,13 @@ def connect(context: click.Context, gateway: str | None, encoding: Encoding) -> 
     raise ClusterError("\n".join([*failures, "`cs-cluster status` shows which gateways run"]))
 
 
-def show(received: Received, *, as_json: bool, mark: str = "") -> None:
+def show(received: Received, *, as_json: bool, prefix: str = "") -> None:
     """Print a message as it was received, or as JSON."""
     if as_json:
         print_json(received.message, pretty=False)
     else:
         text = received.raw.decode("utf-8", "replace").rstrip("\n")
-        echo(mark + text)
+        echo(prefix + text)
 
 
 @click.command("client")
@@ -153,8 +153,8 @@ def client_command(context: click.Context, gateway: str | None, encoding: str, a
     """
     from connserver.protocol.encodings import Encoding
 
-    chosen = Encoding[encoding.upper()]
-    with connect(context, gateway, chosen) as client:
+    wire_encoding = Encoding[encoding.upper()]
+    with connect(context, gateway, wire_encoding) as client:
         return Terminal(client, as_json=as_json).run()
 
 
@@ -164,7 +164,7 @@ class Terminal:
     def __init__(self, client: Client, *, as_json: bool) -> None:
         self._client = client
         self._as_json = as_json
-        self._typed = b""
+        self._partial_line = b""
         self._types: dict[str, Mapping[str, str]] = {}
         self._failed = False
 
@@ -184,14 +184,14 @@ class Terminal:
 
     def _read_lines(self) -> bool:
         data = os.read(sys.stdin.fileno(), 65_536)
-        *lines, self._typed = (self._typed + data).split(b"\n")
-        if not data and self._typed:
-            lines.append(self._typed)
-        if len(self._typed) > LINE_BYTES:
-            raise ClusterError(f"the line is longer than {LINE_BYTES} bytes")
+        *lines, self._partial_line = (self._partial_line + data).split(b"\n")
+        if not data and self._partial_line:
+            lines.append(self._partial_line)
+        if len(self._partial_line) > MAX_LINE_BYTES:
+            raise ClusterError(f"the line is longer than {MAX_LINE_BYTES} bytes")
         for line in lines:
             try:
-                text = line.decode().removeprefix("\ufeff").strip(BLANKS)
+                text = line.decode().removeprefix("\ufeff").strip(ASCII_WHITESPACE)
             except UnicodeDecodeError:
                 echo(f"not sent: {line[:40]!r} is not UTF-8", err=True)
                 continue
@@ -207,7 +207,7 @@ class Terminal:
             if text[0] not in "<{" and not text.startswith("msg:"):
                 message = short_form(text)
                 if self._client.encoding is Encoding.JSON:
-                    types = self._types_of(str(message["msg"])) if looks_typed(message) else {}
+                    types = self._types_of(str(message["msg"])) if has_json_values(message) else {}
                     message = with_types(message, types)
                 self._client.send(message)
                 return
@@ -230,8 +230,8 @@ class Terminal:
         """The types of a method's arguments, from the server; nothing if it does not know the method."""
         if method not in self._types:
             self._client.send({"msg": "methods"})
-            until = time.monotonic() + REPLY_S
-            while (received := self._client.receive(until - time.monotonic())) is not None:
+            deadline = time.monotonic() + REPLY_TIMEOUT_S
+            while (received := self._client.receive(deadline - time.monotonic())) is not None:
                 if received.is_reply and received.message.get("msg") == "methods":
                     self._types.update(argument_types(received.message))
                     break
@@ -247,11 +247,11 @@ class Terminal:
 
     def _show(self, received: Received) -> None:
         self._failed = self._failed or received.failed
-        show(received, as_json=self._as_json, mark="← " if at_terminal() else "")
+        show(received, as_json=self._as_json, prefix="← " if at_terminal() else "")
 
     def _finish(self) -> int:
         self._client.finish()
-        until = time.monotonic() + LAST_REPLIES_S
-        while not self._client.closed and (left := until - time.monotonic()) > 0:
-            self._receive(left)
+        deadline = time.monotonic() + DRAIN_TIMEOUT_S
+        while not self._client.closed and (remaining_s := deadline - time.monotonic()) > 0:
+            self._receive(remaining_s)
         return int(self._failed)

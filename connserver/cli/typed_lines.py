@@ -9,9 +9,9 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Final
 
-LINE_BYTES: Final = 4096
+MAX_LINE_BYTES: Final = 4096
 """The most that a terminal passes on at once."""
-PAUSE_S: Final = 1.0
+BACKGROUND_POLL_INTERVAL_S: Final = 1.0
 """If another program is to read what was typed, how long to wait before looking again."""
 
 
@@ -38,18 +38,18 @@ def typed_lines(receive: Callable[[str], None]) -> Iterator[None]:
         yield
         return
     descriptor = sys.stdin.fileno()
-    pause: asyncio.TimerHandle | None = None
+    retry_timer: asyncio.TimerHandle | None = None
 
     def listen() -> None:
         loop.add_reader(descriptor, read)
 
     def read() -> None:
-        nonlocal pause
+        nonlocal retry_timer
         if not can_answer():
             loop.remove_reader(descriptor)
-            pause = loop.call_later(PAUSE_S, listen)
+            retry_timer = loop.call_later(BACKGROUND_POLL_INTERVAL_S, listen)
             return
-        data = os.read(descriptor, LINE_BYTES)
+        data = os.read(descriptor, MAX_LINE_BYTES)
         if not data:
             loop.remove_reader(descriptor)  # ^D
         for line in data.decode("utf-8", "replace").splitlines():
@@ -60,5 +60,5 @@ def typed_lines(receive: Callable[[str], None]) -> Iterator[None]:
         yield
     finally:
         loop.remove_reader(descriptor)
-        if pause is not None:
-            pause.cancel()
+        if retry_timer is not None:
+            retry_timer.cancel()

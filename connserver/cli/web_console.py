@@ -17,7 +17,7 @@ from connserver.protocol.names import user_name_problem
 if TYPE_CHECKING:
     from connserver.config import ClusterConfig, Endpoint
 
-START_S: Final = 20.0
+START_TIMEOUT_S: Final = 20.0
 ROLES: Final = ("viewer", "moderator", "operator")
 LOOPBACK: Final = "127.0.0.1"
 
@@ -53,7 +53,7 @@ def console_command(context: click.Context, name: str | None, role: str, stop: b
     """
     from connserver.admin.roles import Operator
     from connserver.config import Endpoint, Locations
-    from connserver.console.access import TOKEN_S, Access
+    from connserver.console.access import TOKEN_LIFETIME_S, Access
     from connserver.supervisor.wanted_console import end, read_wanted, want
 
     config = load(context)
@@ -74,15 +74,15 @@ def console_command(context: click.Context, name: str | None, role: str, stop: b
             row = _process(cluster.ask("status", verbose=True), config, listen)
             return row["reason"] or row["state"] if row and row["state"] != "starting" else ""
 
-        state_now = until(state, START_S) or "starting"
+        state_now = until(state, START_TIMEOUT_S) or "starting"
     if state_now != "ready":
         raise ClusterError(
             f"the console is not ready: {state_now}. `cs-cluster logs --process console` shows more"
         )
     token = Access(wanted.key).token(Operator(name, role))
-    address = f"{_site(Endpoint.parse(listen))}/#token={token}"
+    address = f"{_origin(Endpoint.parse(listen))}/#token={token}"
     if as_json:
-        print_json({"address": address, "operator": name, "role": role, "valid_s": TOKEN_S})
+        print_json({"address": address, "operator": name, "role": role, "valid_s": TOKEN_LIFETIME_S})
     else:
         echo(f"{name} can log in as {role} with this address, once, within ten minutes:", err=True)
         open_page(address)
@@ -102,7 +102,7 @@ def _process(status: dict[str, Any], config: ClusterConfig, listen: str) -> dict
     )
 
 
-def _site(listen: Endpoint) -> str:
+def _origin(listen: Endpoint) -> str:
     """The address of the page, without what follows the port."""
     from dataclasses import replace
 

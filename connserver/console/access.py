@@ -20,10 +20,10 @@ from joserfc.jwk import OctKey
 from connserver.admin.roles import Operator
 from connserver.errors import ClusterError
 
-TOKEN_S: Final = 600
-PASS_S: Final = 12 * 3_600
+TOKEN_LIFETIME_S: Final = 600
+PASS_LIFETIME_S: Final = 12 * 3_600
 ALGORITHM: Final = "HS256"
-AGAIN: Final = "run `cs-cluster console` to get a new login URL"
+REMEDY: Final = "run `cs-cluster console` to get a new login URL"
 
 
 class LoginNeeded(ClusterError):
@@ -36,33 +36,33 @@ class Access:
     def __init__(self, key: str, clock: Callable[[], float] = time.time) -> None:
         self._key = OctKey.import_key(key.encode())
         self._clock = clock
-        self._begun = clock()
+        self._started_at = clock()
         self._used: dict[str, float] = {}
         """The tokens that were used, with the times when they expire."""
         self._lock = Lock()
 
     def token(self, operator: Operator) -> str:
         """A token with which this operator can log in once."""
-        return self._signed(operator, "token", TOKEN_S)
+        return self._sign(operator, "token", TOKEN_LIFETIME_S)
 
     def log_in(self, token: str) -> tuple[Operator, str]:
         """The operator of a token, and the pass; LoginNeeded if the token does not count any more."""
         claims = self._claims(token, "token")
         with self._lock:
             now = self._clock()
-            self._used = {name: until for name, until in self._used.items() if until > now}
-            if claims["iat"] < self._begun or claims["jti"] in self._used:
-                raise LoginNeeded(f"this login URL has already been used: {AGAIN}")
+            self._used = {name: expires_at for name, expires_at in self._used.items() if expires_at > now}
+            if claims["iat"] < self._started_at or claims["jti"] in self._used:
+                raise LoginNeeded(f"this login URL has already been used: {REMEDY}")
             self._used[claims["jti"]] = claims["exp"]
         operator = Operator(claims["sub"], claims["role"])
-        return operator, self._signed(operator, "pass", PASS_S)
+        return operator, self._sign(operator, "pass", PASS_LIFETIME_S)
 
-    def operator_of(self, given: str) -> Operator:
+    def operator_of(self, session_pass: str) -> Operator:
         """The operator of a pass; LoginNeeded if it does not count."""
-        claims = self._claims(given, "pass")
+        claims = self._claims(session_pass, "pass")
         return Operator(claims["sub"], claims["role"])
 
-    def _signed(self, operator: Operator, use: str, valid_s: int) -> str:
+    def _sign(self, operator: Operator, use: str, valid_s: int) -> str:
         now = self._clock()
         claims = {"sub": operator.name, "role": operator.role, "use": use, "iat": now, "exp": now + valid_s}
         return jwt.encode({"alg": ALGORITHM}, {**claims, "jti": secrets.token_hex(8)}, self._key)
@@ -71,9 +71,9 @@ class Access:
         try:
             claims = jwt.decode(text, self._key, algorithms=[ALGORITHM]).claims
         except (JoseError, ValueError):
-            raise LoginNeeded(f"you are not logged in: {AGAIN}") from None
+            raise LoginNeeded(f"you are not logged in: {REMEDY}") from None
         if claims["use"] != use:
-            raise LoginNeeded(f"you are not logged in: {AGAIN}")
+            raise LoginNeeded(f"you are not logged in: {REMEDY}")
         if claims["exp"] <= self._clock():
-            raise LoginNeeded(f"your {'login URL' if use == 'token' else 'session'} has expired: {AGAIN}")
+            raise LoginNeeded(f"your {'login URL' if use == 'token' else 'session'} has expired: {REMEDY}")
         return claims

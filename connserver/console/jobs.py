@@ -13,9 +13,9 @@ from connserver.admin.roles import Operator
 from connserver.errors import ClusterError, ConnServerError
 from connserver.telemetry.lines import timestamp
 
-KEPT_S: Final = 600.0
+RETENTION_S: Final = 600.0
 """How long a job is shown after its end."""
-KEPT_LINES: Final = 100
+MAX_LINES: Final = 100
 
 log = telemetry.get_logger(__name__)
 
@@ -30,7 +30,7 @@ class Job:
         self.ended_at: float | None = None
         self._operator = operator
         self._since = time.time()
-        self._lines: deque[str] = deque(maxlen=KEPT_LINES)
+        self._lines: deque[str] = deque(maxlen=MAX_LINES)
         self._result: Any = None
         self._error = ""
 
@@ -91,6 +91,6 @@ class Jobs:
     def documents(self) -> list[dict[str, Any]]:
         """The jobs for the page."""
         with self._lock:
-            first = time.monotonic() - KEPT_S
-            self._jobs = [job for job in self._jobs if job.ended_at is None or job.ended_at > first]
+            cutoff = time.monotonic() - RETENTION_S
+            self._jobs = [job for job in self._jobs if job.ended_at is None or job.ended_at > cutoff]
             return [job.document() for job in self._jobs]

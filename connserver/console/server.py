@@ -35,8 +35,8 @@ from connserver.util.resolver import RESOLVER
 PAGE: Final = Path(__file__).parent / "page"
 API: Final = "/api/"
 JSON: Final = "application/json"
-REQUEST_BYTES: Final = 1 << 20
-USED_S: Final = 60.0
+MAX_REQUEST_BYTES: Final = 1 << 20
+USE_REPORT_INTERVAL_S: Final = 60.0
 """Interval for reporting that the console is used."""
 HEADERS: Final = {
     "Cache-Control": "no-store",
@@ -83,9 +83,9 @@ class ConsoleServer(WebServer):
         self._used_at = float("-inf")
         super().__init__(RESOLVER.own_address(listen.host), listen.port, _Handler)
 
-    def used(self) -> None:
+    def record_use(self) -> None:
         """An operator has used the console."""
-        if time.monotonic() - self._used_at >= USED_S:
+        if time.monotonic() - self._used_at >= USE_REPORT_INTERVAL_S:
             self._used_at = time.monotonic()
             self._on_use()
 
@@ -119,79 +119,79 @@ class _Handler(WebHandler):
     def do_POST(self) -> None:
         status = HTTPStatus.OK
         try:
-            given = self._arguments()
-            self._refuse_other_pages()
-            answer = {"result": self._call(self.path.removeprefix(API), given)}
+            arguments = self._read_arguments()
+            self._check_origin()
+            reply = {"result": self._call(self.path.removeprefix(API), arguments)}
         except Refused as refused:
-            status, answer = refused.status, {"error": str(refused), "code": refused.code}
+            status, reply = refused.status, {"error": str(refused), "code": refused.code}
         except LoginNeeded as error:
-            status, answer = HTTPStatus.UNAUTHORIZED, {"error": str(error), "code": "login"}
+            status, reply = HTTPStatus.UNAUTHORIZED, {"error": str(error), "code": "login"}
         except ConnServerError as error:
-            status, answer = HTTPStatus.CONFLICT, {"error": str(error), "code": "refused"}
+            status, reply = HTTPStatus.CONFLICT, {"error": str(error), "code": "refused"}
         except ValueError as error:
-            status, answer = HTTPStatus.BAD_REQUEST, {"error": str(error), "code": "bad_argument"}
+            status, reply = HTTPStatus.BAD_REQUEST, {"error": str(error), "code": "bad_argument"}
         except Exception as error:
             log.error("console.failed", path=self.path, **telemetry.describe(error))
             text = f"{type(error).__name__}: {error}; see `cs-cluster logs --process console`"
-            status, answer = HTTPStatus.INTERNAL_SERVER_ERROR, {"error": text, "code": "failed"}
-        content = json.dumps(answer, ensure_ascii=False, default=json_default).encode(
+            status, reply = HTTPStatus.INTERNAL_SERVER_ERROR, {"error": text, "code": "failed"}
+        content = json.dumps(reply, ensure_ascii=False, default=json_default).encode(
             "utf-8", "backslashreplace"
         )
         self.respond(status, JSON, content, HEADERS)
 
-    def _arguments(self) -> dict[str, Any]:
+    def _read_arguments(self) -> dict[str, Any]:
         """Read the content of the request, also if it is refused, because another one can follow."""
         length = self.headers.get("Content-Length", "")
-        if not length.isascii() or not length.isdecimal() or int(length) > REQUEST_BYTES:
+        if not length.isascii() or not length.isdecimal() or int(length) > MAX_REQUEST_BYTES:
             self.close_connection = True
-            text = f"the request needs a Content-Length of at most {REQUEST_BYTES} bytes"
+            text = f"the request needs a Content-Length of at most {MAX_REQUEST_BYTES} bytes"
             raise Refused(HTTPStatus.REQUEST_ENTITY_TOO_LARGE, "bad_argument", text)
         content = self.rfile.read(int(length))
         if self.headers.get_content_type() != JSON:
             raise Refused(
                 HTTPStatus.UNSUPPORTED_MEDIA_TYPE, "bad_argument", f"the Content-Type must be {JSON}"
             )
-        given = json.loads(content, object_pairs_hook=unique_map)
-        if not isinstance(given, dict):
+        arguments = json.loads(content, object_pairs_hook=unique_map)
+        if not isinstance(arguments, dict):
             raise ValueError("the arguments must be a JSON object")
-        return given
+        return arguments
 
-    def _refuse_other_pages(self) -> None:
+    def _check_origin(self) -> None:
         address = f"{'https' if self.server.is_secure else 'http'}://{self.headers.get('Host', '')}"
         is_own = self.server.is_secure or self.is_for_this_machine
         if not is_own or self.headers.get("Origin", "").lower() != address.lower():
             text = "cross-origin requests to the console are not allowed"
             raise Refused(HTTPStatus.FORBIDDEN, "forbidden", text)
 
-    def _call(self, name: str, given: Mapping[str, Any]) -> Any:
+    def _call(self, name: str, arguments: Mapping[str, Any]) -> Any:
         """Carry out an operation."""
         if name == "login":
-            operator, made = self.server.access.log_in(str(given.get("token", "")))
+            operator, session_pass = self.server.access.log_in(str(arguments.get("token", "")))
             self.server.console.log.add(operator.name, operator.role, "login", {}, "")
-            return {**self._who(operator), "pass": made}
+            return {**self._identity(operator), "pass": session_pass}
         operator = self.server.access.operator_of(
             self.headers.get("Authorization", "").removeprefix("Bearer ")
         )
-        self.server.used()
+        self.server.record_use()
         if name == "operations":
-            return {**self._who(operator), "operations": allowed(operator)}
-        return carry_out(Caller(self.server.console, operator), name, given)
+            return {**self._identity(operator), "operations": allowed_operations(operator)}
+        return run_operation(Caller(self.server.console, operator), name, arguments)
 
-    def _who(self, operator: Operator) -> dict[str, str]:
+    def _identity(self, operator: Operator) -> dict[str, str]:
         cluster = self.server.console.config.cluster.name
         return {"operator": operator.name, "role": operator.role, "cluster": cluster}
 
 
-def allowed(operator: Operator) -> list[dict[str, Any]]:
+def allowed_operations(operator: Operator) -> list[dict[str, Any]]:
     """The operations that an operator may use."""
     return [
-        {"name": one.name, "harms": one.harms, "arguments": one.arguments}
-        for one in OPERATIONS.values()
-        if operator.may(one.role)
+        {"name": operation.name, "harms": operation.harms, "arguments": operation.arguments}
+        for operation in OPERATIONS.values()
+        if operator.may(operation.role)
     ]
 
 
-def carry_out(caller: Caller, name: str, given: Mapping[str, Any]) -> Any:
+def run_operation(caller: Caller, name: str, arguments: Mapping[str, Any]) -> Any:
     """Check the operator's role, run an operation, and record it in the audit log."""
     operation = OPERATIONS.get(name)
     if operation is None:
@@ -199,5 +199,5 @@ def carry_out(caller: Caller, name: str, given: Mapping[str, Any]) -> Any:
     if not caller.operator.may(operation.role):
         text = f"{name} requires the {operation.role} role; your role is {caller.operator.role}"
         raise Refused(HTTPStatus.FORBIDDEN, "forbidden", text)
-    with caller.cluster() as admin, audited(admin, name, operation.role, given):
-        return operation.call(caller, given)
+    with caller.cluster() as admin, audited(admin, name, operation.role, arguments):
+        return operation.call(caller, arguments)

@@ -6,7 +6,7 @@ it can be that of another site, which resolves to this machine, and whose page c
 the browser.
 
 Each page gets two scripts at its end. One sets `window.GATEWAYS`, before the modules of the page run. The
-other (`notes_box.js`) shows what the plugins print and what fails. It receives that from `NOTES` as
+other (`notes_box.js`) shows what the plugins print and what fails. It receives that from `NOTES_PATH` as
 server-sent events. Requests for anything else go to a gateway, whose plugins can answer them.
 """
 
@@ -33,21 +33,21 @@ from connserver.util.addresses import is_loopback, is_wildcard
 
 LOOPBACK: Final = "127.0.0.1"
 
-BOX: Final = "/.connserver/notes_box.js"
-NOTES: Final = "/.connserver/notes"
+OVERLAY_PATH: Final = "/.connserver/notes_box.js"
+NOTES_PATH: Final = "/.connserver/notes"
 """Paths of the other script and the events. No file has a path with a name that begins with a dot."""
-SCRIPTS: Final = SCRIPT + f'<script type="module" src="{BOX}"></script>\n'.encode()
-PAUSE_S: Final = 0.2
+SCRIPTS: Final = SCRIPT + f'<script type="module" src="{OVERLAY_PATH}"></script>\n'.encode()
+EVENT_INTERVAL_S: Final = 0.2
 """Pause between two events, because a plugin can print a lot."""
-ALIVE_S: Final = 15.0
+KEEPALIVE_INTERVAL_S: Final = 15.0
 """Interval of a comment in the events, by which the server notices that the page was closed."""
-GATEWAY_S: Final = 40.0
+GATEWAY_TIMEOUT_S: Final = 40.0
 """A gateway answers within this time."""
-NOT_PASSED_ON: Final = frozenset({"connection", "keep-alive", "transfer-encoding", "host"})
+HOP_BY_HOP_HEADERS: Final = frozenset({"connection", "keep-alive", "transfer-encoding", "host"})
 """Headers that are about one connection."""
-CONNECTIONS: Final = 256
+MAX_CONNECTIONS: Final = 256
 """Each open page has one for the events."""
-NOT_STORED: Final = {"Cache-Control": "no-store"}
+NO_STORE: Final = {"Cache-Control": "no-store"}
 
 
 def page_urls(host: str, port: int) -> list[str]:
@@ -60,7 +60,7 @@ def page_urls(host: str, port: int) -> list[str]:
             row for rows in psutil.net_if_addrs().values() for row in rows if row.family == socket.AF_INET
         ]
         hosts = [LOOPBACK, *(row.address for row in rows if not is_loopback(row.address))]
-    return [f"http://{Endpoint(one, port)}/" for one in hosts]
+    return [f"http://{Endpoint(address, port)}/" for address in hosts]
 
 
 class Handler(WebHandler):
@@ -74,25 +74,25 @@ class Handler(WebHandler):
         if not self.is_for_this_machine:
             self.send_error(HTTPStatus.MISDIRECTED_REQUEST)
             return
-        if self.path == NOTES and self.command == "GET":
+        if self.path == NOTES_PATH and self.command == "GET":
             self._send_notes(self.server.notes)
             return
-        if self.path == BOX:
-            body, kind = files(__package__).joinpath("notes_box.js").read_bytes(), TYPES[".js"]
+        if self.path == OVERLAY_PATH:
+            body, media_type = files(__package__).joinpath("notes_box.js").read_bytes(), TYPES[".js"]
         elif self.path == GATEWAYS:
-            found = json.dumps(self.server.gateways_for(self.host))
-            body, kind = f"window.GATEWAYS = {found};\n".encode(), TYPES[".js"]
+            gateways = json.dumps(self.server.gateways_for(self.host))
+            body, media_type = f"window.GATEWAYS = {gateways};\n".encode(), TYPES[".js"]
         else:
             self._send_file(self.server)
             return
-        self.respond(HTTPStatus.OK, kind, body, NOT_STORED)
+        self.respond(HTTPStatus.OK, media_type, body, NO_STORE)
 
     do_HEAD = do_GET
 
     def do_POST(self) -> None:
         """Let a plugin answer."""
         if self.is_for_this_machine:
-            self._ask_gateway(self.server)
+            self._proxy_to_gateway(self.server)
         else:
             self.send_error(HTTPStatus.MISDIRECTED_REQUEST)
 
@@ -112,7 +112,7 @@ class Handler(WebHandler):
             )
             return
         if response is None:
-            self._ask_gateway(server)
+            self._proxy_to_gateway(server)
         else:
             self._stream(response)
 
@@ -126,7 +126,7 @@ class Handler(WebHandler):
         if self.command != "HEAD":
             self.wfile.writelines(response.body)
 
-    def _ask_gateway(self, server: PageServer) -> None:
+    def _proxy_to_gateway(self, server: PageServer) -> None:
         """Pass the request on to a gateway, and its answer back."""
         gateway = server.gateway
         if gateway is None:
@@ -136,13 +136,15 @@ class Handler(WebHandler):
             self.send_error(HTTPStatus.LENGTH_REQUIRED)
             return
         body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
-        given = {name: value for name, value in self.headers.items() if name.lower() not in NOT_PASSED_ON}
-        given |= {"Host": self.headers["Host"], "X-Forwarded-For": self.client_address[0]}
-        connection = http.client.HTTPConnection(gateway.host, gateway.port, timeout=GATEWAY_S)
+        headers = {
+            name: value for name, value in self.headers.items() if name.lower() not in HOP_BY_HOP_HEADERS
+        }
+        headers |= {"Host": self.headers["Host"], "X-Forwarded-For": self.client_address[0]}
+        connection = http.client.HTTPConnection(gateway.host, gateway.port, timeout=GATEWAY_TIMEOUT_S)
         try:
-            connection.request(self.command, self.path, body, given)
-            answer = connection.getresponse()
-            content = answer.read()
+            connection.request(self.command, self.path, body, headers)
+            response = connection.getresponse()
+            content = response.read()
         except (OSError, http.client.HTTPException) as error:
             self.send_error(
                 HTTPStatus.BAD_GATEWAY, explain=f"The gateway at {gateway} does not answer: {error}"
@@ -150,24 +152,24 @@ class Handler(WebHandler):
             return
         finally:
             connection.close()
-        self.send_response(answer.status, answer.reason)
-        for name, value in answer.getheaders():
-            if name.lower() not in NOT_PASSED_ON:
+        self.send_response(response.status, response.reason)
+        for name, value in response.getheaders():
+            if name.lower() not in HOP_BY_HOP_HEADERS:
                 self.send_header(name, value)
         self.end_headers()
         self.wfile.write(content)
 
     def _send_notes(self, notes: PageNotes) -> None:
         """Send all notes whenever they have changed, until the page is closed."""
-        self.begin_response(HTTPStatus.OK, "text/event-stream", None, NOT_STORED)
+        self.begin_response(HTTPStatus.OK, "text/event-stream", None, NO_STORE)
         version = -1
         try:
             while True:
-                before = version
-                version, present = notes.wait(before, ALIVE_S)
-                text = ":\n\n" if version == before else f"data: {json.dumps(present)}\n\n"
+                previous = version
+                version, rows = notes.wait(previous, KEEPALIVE_INTERVAL_S)
+                text = ":\n\n" if version == previous else f"data: {json.dumps(rows)}\n\n"
                 self.wfile.write(text.encode())
-                time.sleep(PAUSE_S)
+                time.sleep(EVENT_INTERVAL_S)
         except OSError:
             pass
 
@@ -194,7 +196,7 @@ class PageServer(WebServer):
         self.notes = notes
         self._host, self._gateways, self._tls = host, gateways, tls
         try:
-            super().__init__(host, port, Handler, CONNECTIONS)
+            super().__init__(host, port, Handler, MAX_CONNECTIONS)
         except OSError as error:
             raise ClusterError(
                 f"the page cannot be served at {Endpoint(host, port)} ({error.strerror}); choose another "
@@ -217,9 +219,9 @@ class PageServer(WebServer):
 
     def gateways_for(self, host: str) -> list[str]:
         """The addresses of the gateways for a page that a browser has opened at `host`."""
-        found = [
-            replace(one, host=host) if is_wildcard(one.host) else one
-            for one in self._gateways
-            if is_loopback(host) or not one.loopback
+        reachable = [
+            replace(gateway, host=host) if is_wildcard(gateway.host) else gateway
+            for gateway in self._gateways
+            if is_loopback(host) or not gateway.loopback
         ]
-        return [f"wss://{one}/" if self._tls else str(one) for one in found]
+        return [f"wss://{gateway}/" if self._tls else str(gateway) for gateway in reachable]

@@ -1,6 +1,6 @@
 """What plugins print, log and fail with, for `cs-cluster dev`: read from the logs of the workers.
 
-`note_of` makes a `Note` of a log line. `Repeats` decides when a repeated note is shown on the terminal, and
+`parse_note` makes a `Note` of a log line. `RepeatThrottle` decides when a repeated note is shown on the terminal, and
 `PageNotes` keeps the last notes for the web page. `PluginOutput` reads the logs while the game runs.
 """
 
@@ -19,23 +19,23 @@ from typing import Any, Final
 
 from connserver.admin.log_files import LogFile, parse
 
-PAUSE_S: Final = 1.0
-LONGEST_PAUSE_S: Final = 64.0
+MIN_REPEAT_INTERVAL_S: Final = 1.0
+MAX_REPEAT_INTERVAL_S: Final = 64.0
 """How long a repeated note is only counted: at first, and if it goes on. The time doubles each time."""
-AT_ONCE: Final = 10
+MAX_IMMEDIATE_REPEATS: Final = 10
 """So many equal lines that a plugin prints are shown before they are counted. An error is shown once."""
-PAGE_NOTES: Final = 100
-GROUPED_MS: Final = 100
+MAX_PAGE_NOTES: Final = 100
+DEBOUNCE_MS: Final = 100
 """Lines that are written within this time are read together."""
 
 _STAGED = re.compile(r"/plugins/\d+/([^/]+)/[0-9a-f]{32}/(.+)")
 """The path of a file in a worker's copy of a plugin."""
 _FRAME = re.compile(r'  File "(.+)", line (\d+), in ')
-_PLACE = re.compile(r"(?:plugin [^ :]+: )?(/[^:]+)(?=:)")
+_ERROR_FILE = re.compile(r"(?:plugin [^ :]+: )?(/[^:]+)(?=:)")
 """The file with which an error begins, perhaps after the name of the plugin."""
 SWITCHED: Final = "plugins.switched"
 """The event of a worker that runs other code from now on."""
-_HEAD = frozenset({"time", "level", "node", "process", "event", "plugin", "version"})
+_COMMON_FIELDS = frozenset({"time", "level", "node", "process", "event", "plugin", "version"})
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,46 +60,46 @@ class Sources:
         self._folders = tuple(folder.resolve() for folder in folders)
         self._home = home.resolve()
 
-    def located(self, problem: str) -> str:
+    def locate(self, problem: str) -> str:
         """Why a plugin cannot be loaded, beginning with file and line if they are known."""
-        found = _PLACE.match(problem)
-        path = self._path(found[1]) if found else ""
-        return f"{path}{problem[found.end(1) :]}" if found and path else problem
+        match = _ERROR_FILE.match(problem)
+        path = self._path(match[1]) if match else ""
+        return f"{path}{problem[match.end(1) :]}" if match and path else problem
 
     def frames(self, traceback: str) -> tuple[str, ...]:
         """The lines of a traceback that are in plugins, as `plugin/main.py:7: the code`."""
         lines = traceback.splitlines()
-        found = []
+        frames = []
         for number, line in enumerate(lines):
             frame = _FRAME.match(line)
             path = self._path(frame[1]) if frame else ""
             if frame and path:
                 code = lines[number + 1].strip() if lines[number + 1 : number + 2] else ""
-                found.append(f"{path}:{frame[2]}: {code}")
-        return tuple(found)
+                frames.append(f"{path}:{frame[2]}: {code}")
+        return tuple(frames)
 
     def _path(self, path: str) -> str:
         """The path relative to the game, if possible; "" if the file is not a plugin's."""
         staged = _STAGED.search(path)
         for folder in self._folders:
-            if staged and _name_of(folder) == staged[1]:
-                return self._short(folder / staged[2])
+            if staged and _plugin_name(folder) == staged[1]:
+                return self._relative(folder / staged[2])
             if Path(path).is_relative_to(folder):
-                return self._short(Path(path))
+                return self._relative(Path(path))
         return ""
 
-    def _short(self, path: Path) -> str:
+    def _relative(self, path: Path) -> str:
         return str(path.relative_to(self._home) if path.is_relative_to(self._home) else path)
 
 
-def _name_of(folder: Path) -> str:
+def _plugin_name(folder: Path) -> str:
     try:
         return str(tomllib.loads((folder / "plugin.toml").read_text("utf-8")).get("name", ""))
     except (OSError, ValueError):
         return ""
 
 
-def note_of(fields: Mapping[str, Any], sources: Sources) -> Note | None:
+def parse_note(fields: Mapping[str, Any], sources: Sources) -> Note | None:
     """The note for a line of a worker's log; None if it is not about a plugin."""
     event = fields.get("event")
     if event is None:  # written by C code, or by the interpreter when it crashed
@@ -107,7 +107,7 @@ def note_of(fields: Mapping[str, Any], sources: Sources) -> Note | None:
     level = str(fields.get("level", "info"))
     match event:
         case "plugin.incident":
-            return _failure(str(fields["what"]), str(fields.get("traceback", "")), sources)
+            return _incident_note(str(fields["what"]), str(fields.get("traceback", "")), sources)
         case "request.quarantined":
             text = f"{fields.get('method')} is not called again: its worker crashed whenever it ran"
             return Note("error", text)
@@ -116,70 +116,72 @@ def note_of(fields: Mapping[str, Any], sources: Sources) -> Note | None:
         case "process.prints":
             return Note("info", str(fields["text"]))
         case "plugin.says":
-            facts = [f"{key[2:]}={value}" for key, value in fields.items() if key.startswith("x_")]
-            return Note(level, " ".join([str(fields["text"]), *facts]))
+            extras = [f"{key[2:]}={value}" for key, value in fields.items() if key.startswith("x_")]
+            return Note(level, " ".join([str(fields["text"]), *extras]))
         case _:
-            return _other(str(event), level, fields, sources)
+            return _generic_note(str(event), level, fields, sources)
 
 
-def _failure(what: str, traceback: str, sources: Sources) -> Note:
+def _incident_note(what: str, traceback: str, sources: Sources) -> Note:
     method, is_callback, _ = what.partition(" of plugin ")
     if not is_callback or " failed" not in what:
         return Note("error", what)
     lines = traceback.rstrip().splitlines()
-    last = next((at for at in range(len(lines), 0, -1) if lines[at - 1].startswith("  ")), 0)
+    last = next((index for index in range(len(lines), 0, -1) if lines[index - 1].startswith("  ")), 0)
     error = "\n".join(lines[last:])
     return Note("error", f"{method} failed: {error}", sources.frames(traceback))
 
 
-def _other(event: str, level: str, fields: Mapping[str, Any], sources: Sources) -> Note:
+def _generic_note(event: str, level: str, fields: Mapping[str, Any], sources: Sources) -> Note:
     """A line of a library, a warning, or an exception in a thread."""
     text = fields.get("exception") or fields.get("message")
     if text is None:
-        text = " ".join([event, *[f"{key}={value}" for key, value in fields.items() if key not in _HEAD]])
+        text = " ".join(
+            [event, *[f"{key}={value}" for key, value in fields.items() if key not in _COMMON_FIELDS]]
+        )
     return Note(level, str(text).strip(), sources.frames(str(fields.get("traceback", ""))))
 
 
 @dataclass(slots=True)
-class _Repeated:
+class _RepeatState:
     until: float
-    pause_s: float
+    interval_s: float
     shown: int = 1
-    held: int = 0
+    suppressed: int = 0
 
 
-class Repeats:
+class RepeatThrottle:
     """Counts notes that come again and again, so that the terminal shows each of them now and then."""
 
     def __init__(self) -> None:
-        self._notes: dict[Note, _Repeated] = {}
+        self._notes: dict[Note, _RepeatState] = {}
 
-    def shows(self, note: Note, now: float) -> bool:
+    def admit(self, note: Note, now: float) -> bool:
         """Whether to show the note at once; else it is counted."""
         repeated = self._notes.get(note)
         if repeated is None:
-            self._notes[note] = _Repeated(now + PAUSE_S, PAUSE_S)
+            self._notes[note] = _RepeatState(now + MIN_REPEAT_INTERVAL_S, MIN_REPEAT_INTERVAL_S)
             return True
-        if repeated.shown < (1 if note.level == "error" else AT_ONCE):
+        if repeated.shown < (1 if note.level == "error" else MAX_IMMEDIATE_REPEATS):
             repeated.shown += 1
             return True
-        repeated.held += 1
+        repeated.suppressed += 1
         return False
 
     def due(self, now: float) -> list[tuple[Note, int]]:
         """The notes that were counted and are to be shown now, each with its number."""
-        found = []
+        summaries = []
         for note, repeated in list(self._notes.items()):
             if repeated.until > now:
                 continue
-            if not repeated.held:
+            if not repeated.suppressed:
                 del self._notes[note]
                 continue
-            found.append((note, repeated.held))
-            repeated.held = 0
-            repeated.pause_s = min(2 * repeated.pause_s, LONGEST_PAUSE_S)
-            repeated.until = now + repeated.pause_s
-        return found
+            summaries.append((note, repeated.suppressed))
+            repeated.suppressed = 0
+            repeated.interval_s = min(2 * repeated.interval_s, MAX_REPEAT_INTERVAL_S)
+            repeated.until = now + repeated.interval_s
+        return summaries
 
     @property
     def next_due(self) -> float | None:
@@ -203,15 +205,15 @@ class PageNotes:
         """Add a note, or count it if it is there."""
         with self._changed:
             self._notes[note] = self._notes.pop(note, 0) + 1
-            if len(self._notes) > PAGE_NOTES:
+            if len(self._notes) > MAX_PAGE_NOTES:
                 del self._notes[next(iter(self._notes))]
-            self._tell()
+            self._notify()
 
     def clear(self) -> None:
         """Remove all notes, because the code was changed."""
         with self._changed:
             self._notes.clear()
-            self._tell()
+            self._notify()
 
     def wait(self, version: int, timeout_s: float) -> tuple[int, list[dict[str, Any]]]:
         """The present version and its notes, as soon as the version is another one or the time is over."""
@@ -223,7 +225,7 @@ class PageNotes:
             ]
             return self._version, notes
 
-    def _tell(self) -> None:
+    def _notify(self) -> None:
         self._version += 1
         self._changed.notify_all()
 
@@ -257,9 +259,9 @@ class PluginOutput:
         self._sources = sources
         self._show = show
         self._notes = notes
-        self._repeats = Repeats()
+        self._repeats = RepeatThrottle()
         self._timer: asyncio.TimerHandle | None = None
-        self._unread: list[dict[str, Any]] = []
+        self._deferred_lines: list[dict[str, Any]] = []
         """Lines of the new version that wait until its reload was reported."""
         self._revision = 0
         """Of the plugins; all replicas of a group log the switch to it."""
@@ -272,8 +274,8 @@ class PluginOutput:
             async for _ in awatch(
                 self._folder,
                 watch_filter=lambda _, path: Path(path).name.startswith("w-"),
-                debounce=GROUPED_MS,
-                step=GROUPED_MS // 2,
+                debounce=DEBOUNCE_MS,
+                step=DEBOUNCE_MS // 2,
                 force_polling=False,  # the default in WSL, where events of this folder arrive, too
             ):
                 self._read()
@@ -283,7 +285,7 @@ class PluginOutput:
 
     def not_reloaded(self, problem: str) -> str:
         """Show in the pages why a change could not be loaded; returns the text for the terminal."""
-        text = f"{self._sources.located(problem)}; not reloaded, the previous version keeps running"
+        text = f"{self._sources.locate(problem)}; not reloaded, the previous version keeps running"
         self._notes.add(Note("error", text))
         return text
 
@@ -293,14 +295,16 @@ class PluginOutput:
 
     def end_version(self) -> None:
         """Show what the former version has left, before a reload is reported; the rest follows after that."""
-        lines = [*self._unread, *self._logs.read()]
-        end = max((at + 1 for at, fields in enumerate(lines) if fields.get("event") == SWITCHED), default=0)
-        self._unread = lines[end:]
+        lines = [*self._deferred_lines, *self._logs.read()]
+        end = max(
+            (index + 1 for index, fields in enumerate(lines) if fields.get("event") == SWITCHED), default=0
+        )
+        self._deferred_lines = lines[end:]
         self._show_lines(lines[:end])
         asyncio.get_running_loop().call_soon(self._read)
 
     def _read(self) -> None:
-        lines, self._unread = [*self._unread, *self._logs.read()], []
+        lines, self._deferred_lines = [*self._deferred_lines, *self._logs.read()], []
         self._show_lines(lines)
 
     def _show_lines(self, lines: Iterable[Mapping[str, Any]]) -> None:
@@ -312,17 +316,17 @@ class PluginOutput:
                     self._show(counted, times)
                 self._repeats.clear()
                 self._notes.clear()
-            note = note_of(fields, self._sources)
+            note = parse_note(fields, self._sources)
             if note is not None:
                 self._notes.add(note)
-                if self._repeats.shows(note, now):
+                if self._repeats.admit(note, now):
                     self._show(note, 1)
         if self._timer is None:
-            self._show_counted()
+            self._show_summaries()
 
-    def _show_counted(self) -> None:
+    def _show_summaries(self) -> None:
         loop = asyncio.get_running_loop()
         for note, times in self._repeats.due(loop.time()):
             self._show(note, times)
         due = self._repeats.next_due
-        self._timer = None if due is None else loop.call_at(due, self._show_counted)
+        self._timer = None if due is None else loop.call_at(due, self._show_summaries)

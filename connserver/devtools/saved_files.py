@@ -18,13 +18,13 @@ from typing import Final
 from connserver.plugin.package import is_packed
 
 POLL_INTERVAL_S: Final = 0.2
-PAUSE: Final = 50
+CPU_TIME_FACTOR: Final = 50
 """The shortest pause between two looks, as a multiple of the processor time that a look takes. What it only
 waits, for a slow drive or for other programs, counts once."""
 SETTLE_S: Final = 0.1
 """Changes within this time count as one save, because editors write a file in several steps."""
 
-_is_of_editor = re.compile(r"4913|flycheck_.*|.*(~|\.py[cod]|\.sw.|___jb_\w+___)").fullmatch
+_is_editor_file = re.compile(r"4913|flycheck_.*|.*(~|\.py[cod]|\.sw.|___jb_\w+___)").fullmatch
 """Files that editors and Python write beside those of a plugin. Vim makes 4913 to see whether it can."""
 
 Snapshot = dict[str, tuple[int, int]]
@@ -32,20 +32,20 @@ Snapshot = dict[str, tuple[int, int]]
 
 def snapshot(folders: Iterable[Path]) -> Snapshot:
     """Path → when it was written, and its size, of each file of the plugins in these folders."""
-    found = {}
-    left = [os.fspath(folder) for folder in folders]
-    while left:
-        with contextlib.suppress(OSError), os.scandir(left.pop()) as entries:
+    files = {}
+    pending = [os.fspath(folder) for folder in folders]
+    while pending:
+        with contextlib.suppress(OSError), os.scandir(pending.pop()) as entries:
             for entry in entries:
-                if not is_packed(PurePath(entry.name)) or _is_of_editor(entry.name):
+                if not is_packed(PurePath(entry.name)) or _is_editor_file(entry.name):
                     continue
                 with contextlib.suppress(FileNotFoundError):  # an editor replaces files
                     if entry.is_dir():
-                        left.append(entry.path)
+                        pending.append(entry.path)
                     else:
-                        about = entry.stat()
-                        found[entry.path] = about.st_mtime_ns, about.st_size
-    return found
+                        stat = entry.stat()
+                        files[entry.path] = stat.st_mtime_ns, stat.st_size
+    return files
 
 
 class SavedFiles:
@@ -58,17 +58,17 @@ class SavedFiles:
     async def next(self) -> list[str]:
         """Wait until files have been saved, created or deleted, and return their names."""
         while True:
-            begun, used = time.perf_counter(), time.thread_time()
-            found = snapshot(self._folders)
-            if found == self._known:
-                took, used = time.perf_counter() - begun, time.thread_time() - used
-                await asyncio.sleep(max(POLL_INTERVAL_S, took, PAUSE * used))
+            started_at, cpu_s = time.perf_counter(), time.thread_time()
+            current = snapshot(self._folders)
+            if current == self._known:
+                elapsed_s, cpu_s = time.perf_counter() - started_at, time.thread_time() - cpu_s
+                await asyncio.sleep(max(POLL_INTERVAL_S, elapsed_s, CPU_TIME_FACTOR * cpu_s))
                 continue
-            before: Snapshot = {}
-            while found != before:
+            previous: Snapshot = {}
+            while current != previous:
                 await asyncio.sleep(SETTLE_S)
-                before, found = found, snapshot(self._folders)
-            changed = found.items() ^ self._known.items()
-            self._known = found
+                previous, current = current, snapshot(self._folders)
+            changed = current.items() ^ self._known.items()
+            self._known = current
             if changed:
                 return sorted({Path(path).name for path, _ in changed})

@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from connserver.devtools.bench.cost import ServerProcesses
-from connserver.devtools.bench.histogram import counted
+from connserver.devtools.bench.histogram import count_buckets
 from connserver.devtools.bench.job import Job
 from connserver.devtools.bench.result import Result
 
@@ -84,5 +84,5 @@ def run(name: str, folder: Path, processes: ServerProcesses, job: Job, seconds: 
         cpu = {kind: used - before[kind] for kind, used in processes.seconds().items()}
     return Result(
         job.load, job.title, job.clients, job.rate, took, len(found),
-        max_us=max(found, default=0), latencies=counted(found), cpu_s=cpu,
+        max_us=max(found, default=0), latencies=count_buckets(found), cpu_s=cpu,
     )  # fmt: skip

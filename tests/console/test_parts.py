@@ -20,7 +20,7 @@ from connserver.supervisor.wanted_console import IDLE_S, FollowedConsole, end, k
 ANNA = Operator("anna", OPERATOR)
 
 
-def test_rates_are_means_over_some_seconds() -> None:
+def test_rates_are_averaged_over_a_sliding_window() -> None:
     rates = Rates()
     assert rates.update([{"id": 0, "commit": 100}], 10.0) == {0: 0.0}
     assert rates.update([{"id": 0, "commit": 150}], 11.0) == {0: 50.0}
@@ -29,7 +29,7 @@ def test_rates_are_means_over_some_seconds() -> None:
     assert rates.update([{"id": 0, "commit": 500}], 999.0) == {0: 0.0}, "nobody has looked meanwhile"
 
 
-def test_a_job_goes_on_and_says_how_far_it_is() -> None:
+def test_a_job_runs_in_the_background_and_reports_progress() -> None:
     jobs, go_on = Jobs(), threading.Event()
 
     def work(job: Job) -> int:
@@ -48,7 +48,7 @@ def test_a_job_goes_on_and_says_how_far_it_is() -> None:
     assert (done["state"], done["result"], done["lines"], done["operator"]) == ("done", 7, ["begun"], "anna")
 
 
-def test_a_failed_job_says_why() -> None:
+def test_a_failed_job_reports_its_error() -> None:
     job = Job(1, "drill", ANNA)
 
     def work(job: Job) -> None:

@@ -112,7 +112,7 @@ def test_players_are_found_and_changed_and_that_is_undone(page: Page, running: C
     assert done[:2] == ["session.kick", "user.role"] and done[-1] == "login"
 
 
-def test_commands_are_kept_like_what_is_done_here(page: Page, running: Cluster) -> None:
+def test_commands_and_console_actions_share_the_audit_log(page: Page, running: Cluster) -> None:
     running.ask("object", "put", "new", "--kind", "player", '{"gold": 5}')
     assert running.cli("session", "kick", "nobody").returncode == 1
     assert running.cli("undo", "--user", "ann", "--since", "1h", "--print").returncode == 0
@@ -192,7 +192,7 @@ def test_a_backup_is_written(page: Page, tmp_path: Path) -> None:
     assert done["result"]["file"] == str(file) and file.stat().st_size > 0
 
 
-def test_roles_and_the_end(page: Page, running: Cluster) -> None:
+def test_roles_are_enforced_and_the_console_can_be_stopped(page: Page, running: Cluster) -> None:
     viewer = Page(running, "--as", "ben", "--role", "viewer")
     assert viewer.host == page.host, "one console is enough"
     assert viewer.ask("failover", group=0)[0] == 403

@@ -14,7 +14,7 @@ import pytest
 
 from connserver.admin.roles import MODERATOR, OPERATOR, ROLES, VIEWER, Operator
 from connserver.config import ClusterConfig, Endpoint, GatewayConfig, Locations
-from connserver.console.access import PASS_S, TOKEN_S, Access
+from connserver.console.access import PASS_LIFETIME_S, TOKEN_LIFETIME_S, Access
 from connserver.console.caller import Console
 from connserver.console.operations import OPERATIONS
 from connserver.console.server import ConsoleServer
@@ -102,7 +102,7 @@ def test_each_operation_needs_its_role(server: ConsoleServer, name: str) -> None
         assert (status, answer["code"]) == ((400, "bad_argument") if number >= needed else (403, "forbidden"))
 
 
-def test_who_only_reads_can_change_nothing() -> None:
+def test_a_viewer_cannot_change_anything() -> None:
     harmless = {name for name, one in OPERATIONS.items() if one.role == VIEWER}
     assert not any(OPERATIONS[name].harms for name in harmless)
     others = {name for name, one in OPERATIONS.items() if one.role == MODERATOR}
@@ -120,17 +120,17 @@ def test_the_page_learns_what_its_operator_may_do(server: ConsoleServer) -> None
     )
 
 
-def test_a_token_works_once_and_not_for_long(server: ConsoleServer, clock: Clock) -> None:
+def test_a_token_is_single_use_and_expires(server: ConsoleServer, clock: Clock) -> None:
     once, late = (server.access.token(Operator("anna", OPERATOR)) for _ in range(2))
     assert Browser(server).call("login", {"token": once})[0] == 200
     status, answer = Browser(server).call("login", {"token": once})
     assert (status, answer["code"]) == (401, "login") and "already been used" in answer["error"]
-    clock.now += TOKEN_S
+    clock.now += TOKEN_LIFETIME_S
     status, answer = Browser(server).call("login", {"token": late})
     assert status == 401 and "has expired" in answer["error"]
 
 
-def test_a_restarted_console_knows_its_operators_and_no_earlier_token(clock: Clock) -> None:
+def test_a_restarted_console_accepts_earlier_passes_but_not_earlier_tokens(clock: Clock) -> None:
     first = Access(KEY, clock)
     token = first.token(Operator("anna", VIEWER))
     _, given = first.log_in(token)
@@ -141,15 +141,15 @@ def test_a_restarted_console_knows_its_operators_and_no_earlier_token(clock: Clo
         second.log_in(token)
 
 
-def test_a_login_ends(server: ConsoleServer, clock: Clock) -> None:
+def test_a_login_expires(server: ConsoleServer, clock: Clock) -> None:
     browser = logged_in(server, OPERATOR)
     assert browser.call("operations")[0] == 200
-    clock.now += PASS_S
+    clock.now += PASS_LIFETIME_S
     status, answer = browser.call("operations")
     assert status == 401 and "expired" in answer["error"] and "cs-cluster console" in answer["error"]
 
 
-def test_passes_cannot_be_made_up(server: ConsoleServer) -> None:
+def test_passes_cannot_be_forged(server: ConsoleServer) -> None:
     browser = logged_in(server, VIEWER)
     value = browser.pass_
     foreign = Access("x" * 64).token(Operator("anna", OPERATOR))
@@ -186,7 +186,7 @@ def test_the_page_can_load_nothing_from_elsewhere(server: ConsoleServer) -> None
     assert Browser(server).request("GET", "/main.js")[1]["Content-Type"].startswith("text/javascript")
 
 
-def test_what_operators_do_is_kept_without_the_values(server: ConsoleServer) -> None:
+def test_the_audit_log_omits_field_values(server: ConsoleServer) -> None:
     browser = logged_in(server, OPERATOR)
     given = {"oid": "0:1", "kind": "player", "fields": {"diary": "hidden"}}
     status, answer = browser.call("object.put", given)
@@ -216,7 +216,7 @@ def test_wrong_arguments_are_named(server: ConsoleServer, name: str, given: Any,
     assert status == 400 and words in answer["error"], answer
 
 
-def test_what_is_no_object_of_arguments_is_refused(server: ConsoleServer) -> None:
+def test_a_body_that_is_not_a_json_object_is_rejected(server: ConsoleServer) -> None:
     browser = logged_in(server, OPERATOR)
     for content, status in (("[]", 400), ("{", 400), ('{"a":1,"a":2}', 400)):
         assert browser.request("POST", "/api/status", content)[0] == status
@@ -224,7 +224,7 @@ def test_what_is_no_object_of_arguments_is_refused(server: ConsoleServer) -> Non
     assert browser.call("no.such")[1]["code"] == "unknown_operation"
 
 
-def test_others_use_it_with_tls(tmp_path: Path) -> None:
+def test_remote_access_uses_tls(tmp_path: Path) -> None:
     issue(tmp_path, "game.example")
     tls = GatewayConfig(tls_certificate_file=tmp_path / "cert", tls_key_file=tmp_path / "key")
     config = ClusterConfig()

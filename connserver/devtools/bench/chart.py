@@ -11,19 +11,19 @@ from collections.abc import Sequence
 from html import escape
 from typing import Final
 
-from connserver.devtools.bench.histogram import lowest
+from connserver.devtools.bench.histogram import lower_bound
 from connserver.devtools.bench.report import explanation, rows, short
 from connserver.devtools.bench.result import Result
 
 WIDTH: Final = 880
-HEAD: Final = 24
-ROW: Final = 232
-TOP: Final = 64
+MARGIN_TOP: Final = 24
+ROW_HEIGHT: Final = 232
+PLOT_TOP: Final = 64
 """Upper edge of a plot in its row."""
-HEIGHT: Final = 118
+PLOT_HEIGHT: Final = 118
 LEFT: Final = (56, 496)
 """Left edges of both plots."""
-PLOT: Final = 336
+PLOT_WIDTH: Final = 336
 """Width of a plot."""
 PER_OCTAVE: Final = 4
 """Bars for each doubling of the latency."""
@@ -76,14 +76,14 @@ def html(results: Sequence[Result]) -> str:
 
 def svg(results: Sequence[Result]) -> str:
     """The chart."""
-    height = HEAD + ROW * len(results)
+    height = MARGIN_TOP + ROW_HEIGHT * len(results)
     parts = [
         f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {WIDTH} {height}" role="img" '
         f'aria-label="{CHART_LABEL}">\n<style>{STYLE}</style>',
         f'<rect class="surface" width="{WIDTH}" height="{height}"/>',
     ]
     for number, result in enumerate(results):
-        parts.append(f'<g transform="translate(0 {HEAD + number * ROW})">')
+        parts.append(f'<g transform="translate(0 {MARGIN_TOP + number * ROW_HEIGHT})">')
         pace = f"{result.rate:,.0f} requests/s" if result.rate else "as fast as possible"
         parts.append(
             f'<text class="title" x="{LEFT[0]}" y="14">{escape(result.title)}'
@@ -97,62 +97,67 @@ def _latency(result: Result, left: float) -> list[str]:
     """Bars over a logarithmic axis, with lines at p50 and p99."""
     bars: Counter[int] = Counter()
     for number, count in result.latencies.items():
-        bars[math.floor(math.log2(max(lowest(number), 1)) * PER_OCTAVE)] += count
+        bars[math.floor(math.log2(max(lower_bound(number), 1)) * PER_OCTAVE)] += count
     first, last = min(bars, default=0) - 1, max(bars, default=0) + 2
     last += (last - first) // 4  # room for the text at p99
-    width = PLOT / (last - first)
+    width = PLOT_WIDTH / (last - first)
 
     def x_of(us: float) -> float:
         return left + (math.log2(max(us, 1)) * PER_OCTAVE - first) * width
 
-    most = max(bars.values(), default=1)
-    parts = [_caption(left, "latency in ms"), _line("grid", left, TOP + HEIGHT, left + PLOT, TOP + HEIGHT)]
-    for at, count in sorted(bars.items()):
-        high, gap = max(count / most * HEIGHT, 1), min(2.0, width / 4)
-        x, y = left + (at - first) * width + gap / 2, TOP + HEIGHT - high
-        place = f'x="{x:.1f}" y="{y:.1f}" width="{width - gap:.1f}" height="{high:.1f}"'
-        parts.append(f'<rect class="bar" {place}/>')
-    ticks = [us for power in range(1, 9) for us in (10**power, 10**power * 3) if 0 <= x_of(us) - left <= PLOT]
-    parts += [_text(x_of(us), TOP + HEIGHT + 18, f"{us / 1000:g}", "middle") for us in ticks]
-    for name, share, anchor, by in (("p50", 0.5, "end", -5), ("p99", 0.99, "start", 5)):
+    max_count = max(bars.values(), default=1)
+    parts = [
+        _caption(left, "latency in ms"),
+        _line("grid", left, PLOT_TOP + PLOT_HEIGHT, left + PLOT_WIDTH, PLOT_TOP + PLOT_HEIGHT),
+    ]
+    for index, count in sorted(bars.items()):
+        height, gap = max(count / max_count * PLOT_HEIGHT, 1), min(2.0, width / 4)
+        x, y = left + (index - first) * width + gap / 2, PLOT_TOP + PLOT_HEIGHT - height
+        geometry = f'x="{x:.1f}" y="{y:.1f}" width="{width - gap:.1f}" height="{height:.1f}"'
+        parts.append(f'<rect class="bar" {geometry}/>')
+    ticks = [
+        us for power in range(1, 9) for us in (10**power, 10**power * 3) if 0 <= x_of(us) - left <= PLOT_WIDTH
+    ]
+    parts += [_text(x_of(us), PLOT_TOP + PLOT_HEIGHT + 18, f"{us / 1000:g}", "middle") for us in ticks]
+    for name, share, anchor, offset in (("p50", 0.5, "end", -5), ("p99", 0.99, "start", 5)):
         value = result.latency_ms(share)
         x = x_of(value * 1000)
-        parts.append(_line("quantile", x, TOP - 14, x, TOP + HEIGHT))
-        parts.append(_text(x + by, TOP - 5, f"{name} {short(value)}", anchor, "value"))
+        parts.append(_line("quantile", x, PLOT_TOP - 14, x, PLOT_TOP + PLOT_HEIGHT))
+        parts.append(_text(x + offset, PLOT_TOP - 5, f"{name} {short(value)}", anchor, "value"))
     return parts
 
 
 def _throughput(result: Result, left: float) -> list[str]:
     """Messages per second in each interval."""
     values = result.timeline
-    top = nice(max(values, default=1))
+    top = axis_maximum(max(values, default=1))
     parts = [_caption(left, "messages per second")]
     for share in (0, 0.5, 1):
-        y = TOP + HEIGHT * (1 - share)
-        parts.append(_line("grid", left, y, left + PLOT, y))
+        y = PLOT_TOP + PLOT_HEIGHT * (1 - share)
+        parts.append(_line("grid", left, y, left + PLOT_WIDTH, y))
         parts.append(_text(left - 8, y + 4, f"{top * share:,.0f}", "end"))
     # An interval is drawn at its middle, and the first and last ones up to the edges.
-    step = PLOT / max(len(values), 1)
+    step = PLOT_WIDTH / max(len(values), 1)
     points = [(left + (number + 0.5) * step, value) for number, value in enumerate(values)]
-    points = [(left, values[0]), *points, (left + PLOT, values[-1])]
-    path = " ".join(f"{x:.1f},{TOP + HEIGHT * (1 - value / top):.1f}" for x, value in points)
-    floor = TOP + HEIGHT
-    parts.append(f'<polygon class="area" points="{left},{floor} {path} {left + PLOT},{floor}"/>')
+    points = [(left, values[0]), *points, (left + PLOT_WIDTH, values[-1])]
+    path = " ".join(f"{x:.1f},{PLOT_TOP + PLOT_HEIGHT * (1 - value / top):.1f}" for x, value in points)
+    floor = PLOT_TOP + PLOT_HEIGHT
+    parts.append(f'<polygon class="area" points="{left},{floor} {path} {left + PLOT_WIDTH},{floor}"/>')
     parts.append(f'<polyline class="curve" points="{path}"/>')
-    parts.append(_text(left, TOP + HEIGHT + 18, "0 s", "start"))
-    parts.append(_text(left + PLOT, TOP + HEIGHT + 18, f"{result.seconds:.0f} s", "end"))
-    parts.append(_text(left + PLOT, TOP - 22, f"average {result.per_s:,.0f}", "end", "value"))
+    parts.append(_text(left, PLOT_TOP + PLOT_HEIGHT + 18, "0 s", "start"))
+    parts.append(_text(left + PLOT_WIDTH, PLOT_TOP + PLOT_HEIGHT + 18, f"{result.seconds:.0f} s", "end"))
+    parts.append(_text(left + PLOT_WIDTH, PLOT_TOP - 22, f"average {result.per_s:,.0f}", "end", "value"))
     return parts
 
 
-def nice(most: float) -> float:
-    """The end of an axis for values up to `most`."""
-    power: float = 10.0 ** math.floor(math.log10(max(most, 1)))
-    return next(step * power for step in (1, 1.5, 2, 3, 4, 5, 6, 8, 10) if step * power >= most)
+def axis_maximum(value: float) -> float:
+    """The end of an axis for values up to `value`."""
+    power: float = 10.0 ** math.floor(math.log10(max(value, 1)))
+    return next(step * power for step in (1, 1.5, 2, 3, 4, 5, 6, 8, 10) if step * power >= value)
 
 
 def _caption(left: float, text: str) -> str:
-    return _text(left, TOP - 22, text, "start")
+    return _text(left, PLOT_TOP - 22, text, "start")
 
 
 def _text(x: float, y: float, text: str, anchor: str, kind: str = "") -> str:

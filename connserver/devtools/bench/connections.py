@@ -27,20 +27,22 @@ class Connection:
 
 
 class Connections:
-    """The open connections. `lost` is called with each one that has ended, and why.
+    """The open connections. `on_close` is called with each one that has ended, and why.
 
-    `commands` is another descriptor to wait for, and `command` is called when it has input. `has_input`: a
+    `command_fd` is another descriptor to wait for, and `on_command` is called when it has input. `has_input`: a
     connection has received something.
     """
 
-    def __init__(self, lost: Callable[[Any, str], None], commands: int, command: Callable[[], None]) -> None:
-        self._poll = system.Poller()
+    def __init__(
+        self, on_close: Callable[[Any, str], None], command_fd: int, on_command: Callable[[], None]
+    ) -> None:
+        self._poller = system.Poller()
         self._open: dict[int, Connection] = {}
-        self._lost = lost
-        self._commands = commands
-        self._command = command
+        self._on_close = on_close
+        self._command_fd = command_fd
+        self._on_command = on_command
         self.has_input = False
-        self._poll.register(commands, select.POLLIN)
+        self._poller.register(command_fd, select.POLLIN)
 
     def __len__(self) -> int:
         return len(self._open)
@@ -51,18 +53,18 @@ class Connections:
 
     def ignore_commands(self) -> None:
         """The other descriptor has ended."""
-        self._poll.unregister(self._commands)
+        self._poller.unregister(self._command_fd)
 
     def open(self, connection: Connection, host: str, port: int, data: bytes) -> None:
         """Connect to an IP address, and send `data` when that has succeeded."""
         family = socket.AF_INET6 if ":" in host else socket.AF_INET
-        connection.socket = made = socket.socket(family, socket.SOCK_STREAM)
-        made.setblocking(False)
-        made.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        connection.socket = sock = socket.socket(family, socket.SOCK_STREAM)
+        sock.setblocking(False)
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         connection.unread, connection.unsent = b"", data
-        problem = made.connect_ex((host, port))
-        self._open[made.fileno()] = connection
-        self._poll.register(made.fileno(), select.POLLIN | select.POLLOUT)
+        problem = sock.connect_ex((host, port))
+        self._open[sock.fileno()] = connection
+        self._poller.register(sock.fileno(), select.POLLIN | select.POLLOUT)
         if problem not in (0, errno.EINPROGRESS):
             self.close(connection, os.strerror(problem))
 
@@ -70,18 +72,18 @@ class Connections:
         """Close a connection that is open."""
         assert connection.socket is not None
         del self._open[connection.socket.fileno()]
-        self._poll.unregister(connection.socket)
+        self._poller.unregister(connection.socket)
         connection.socket.close()
         connection.socket = None
-        self._lost(connection, reason)
+        self._on_close(connection, reason)
 
-    def turn(self, timeout_s: float) -> None:
+    def poll(self, timeout_s: float) -> None:
         """Wait for input, at most this long, and handle it."""
-        for fd, events in self._poll.wait(timeout_s):
+        for fd, events in self._poller.wait(timeout_s):
             connection = self._open.get(fd)
             if connection is None:
-                if fd == self._commands:
-                    self._command()
+                if fd == self._command_fd:
+                    self._on_command()
                 continue
             if events & select.POLLOUT:
                 self._flush(connection)
@@ -102,12 +104,12 @@ class Connections:
             return  # reading tells why
         if sent < len(data):
             connection.unsent = data[sent:]
-            self._poll.modify(connection.socket, select.POLLIN | select.POLLOUT)
+            self._poller.modify(connection.socket, select.POLLIN | select.POLLOUT)
 
     def _flush(self, connection: Connection) -> None:
         assert connection.socket is not None
         data, connection.unsent = connection.unsent, b""
-        self._poll.modify(connection.socket, select.POLLIN)
+        self._poller.modify(connection.socket, select.POLLIN)
         if data:
             self.send(connection, data)
 
@@ -121,7 +123,7 @@ class Connections:
             self.close(connection, error.strerror or str(error))
             return
         if not data:
-            self.close(connection, wire.why_closed(connection.unread))
+            self.close(connection, wire.close_reason(connection.unread))
             return
         if data[0] == wire.PING:
             self.send(connection, wire.PONG)

@@ -22,21 +22,21 @@ from connserver.devtools.bench import histogram, wire
 from connserver.devtools.bench.connections import Connection, Connections
 from connserver.devtools.bench.job import Job
 
-REPORT_S: Final = 0.25
-ENTERING: Final = 64
+REPORT_INTERVAL_S: Final = 0.25
+MAX_CONCURRENT_LOGINS: Final = 64
 """Clients that log in at the same time."""
-ENTER_S: Final = 30.0
+LOGIN_TIMEOUT_S: Final = 30.0
 """Time without any login after which the others are given up."""
-WINDOW: Final = 32
+MAX_IN_FLIGHT: Final = 32
 """Unanswered requests of a client at a fixed rate. Above it, the cluster is too slow, and requests are left
 out."""
-AGAIN_S: Final = 0.1
+RETRY_DELAY_S: Final = 0.1
 """Pause of a client after an error, if it otherwise waits for each reply."""
-DRAIN_S: Final = 5.0
+DRAIN_TIMEOUT_S: Final = 5.0
 """Time for the last replies, and then for the logouts."""
 QUIET_S: Final = 0.3
 """Members of rooms have got everything when nothing was received for this time."""
-REASONS: Final = 8
+MAX_DISTINCT_ERRORS: Final = 8
 """Errors with different texts that are reported."""
 
 
@@ -49,9 +49,9 @@ class Client(Connection):
     tail: bytes = b""
     room: int = 0
     pending: int = 0
-    begun: int = 0
+    login_stamp: int = 0
     """The stamp of the connection, for `logins`."""
-    steps: list[Any] = field(default_factory=list)
+    setup_messages: list[Any] = field(default_factory=list)
 
 
 class Generator:
@@ -60,20 +60,20 @@ class Generator:
     def __init__(self, job: Job) -> None:
         self.job = job
         os.set_blocking(sys.stdin.fileno(), False)
-        self._connections = Connections(self._lost, sys.stdin.fileno(), self._read_commands)
-        self._clients = [Client(self._upgraded, number=number) for number in job.numbers]
+        self._connections = Connections(self._on_close, sys.stdin.fileno(), self._read_commands)
+        self._clients = [Client(self._on_upgrade_reply, number=number) for number in job.numbers]
         self._waiting = deque(self._clients)
         self._ready: list[Client] = []
-        self._entering = 0
+        self._logging_in = 0
         self._paused: deque[tuple[int, Client]] = deque()
         self._running = False
         self._stopped = False
         self._commands = b""
         self._start = 0.0
-        self._reported = time.monotonic()
+        self._reported_at = time.monotonic()
         self._latencies: list[int] = []
-        self._done = self._expected = self._late = self._skipped = 0
-        self._failed: Counter[str] = Counter()
+        self._done = self._expected = self._late_us = self._skipped = 0
+        self._errors: Counter[str] = Counter()
 
     # --- the phases -------------------------------------------------------------------------------------
 
@@ -81,102 +81,104 @@ class Generator:
         """Log in, wait for `go`, send until `stop`, and log out."""
         is_session = self.job.load != "logins"
         if is_session:
-            self._enter()
+            self._log_in()
         else:
             self._ready = [*self._clients]
         self._report(ready=len(self._ready))
         while not self._start and not self._stopped:
-            self._connections.turn(0.1)
+            self._connections.poll(0.1)
         if not self._stopped:
             self._send_load()
         self._drain()
         self._report(end=True)
-        self._leave()
+        self._log_out()
 
-    def _enter(self) -> None:
-        report_at, progress_at, ready = time.monotonic() + REPORT_S, time.monotonic(), 0
-        while self._entering or (self._waiting and not self._stopped):
-            while self._waiting and not self._stopped and self._entering < ENTERING:
-                self._entering += 1
+    def _log_in(self) -> None:
+        report_at, progress_at, ready = time.monotonic() + REPORT_INTERVAL_S, time.monotonic(), 0
+        while self._logging_in or (self._waiting and not self._stopped):
+            while self._waiting and not self._stopped and self._logging_in < MAX_CONCURRENT_LOGINS:
+                self._logging_in += 1
                 self._connect(self._waiting.popleft())
-            self._connections.turn(REPORT_S)
+            self._connections.poll(REPORT_INTERVAL_S)
             now = time.monotonic()
             if len(self._ready) > ready:
                 ready, progress_at = len(self._ready), now
-            elif now - progress_at > ENTER_S:
-                self._fail(f"no login was answered for {ENTER_S:g} s")
+            elif now - progress_at > LOGIN_TIMEOUT_S:
+                self._count_error(f"no login was answered for {LOGIN_TIMEOUT_S:g} s")
                 return
             if now >= report_at:
-                report_at = now + REPORT_S
+                report_at = now + REPORT_INTERVAL_S
                 self._report(entered=ready)
 
     def _send_load(self) -> None:
         while time.monotonic() < self._start and not self._stopped:
-            self._connections.turn(self._start - time.monotonic())
-        self._running, self._reported = True, time.monotonic()
-        rate, report_at, number = self.job.rate, self._start + REPORT_S, 0
+            self._connections.poll(self._start - time.monotonic())
+        self._running, self._reported_at = True, time.monotonic()
+        rate, report_at, number = self.job.rate, self._start + REPORT_INTERVAL_S, 0
         senders = itertools.cycle([*self._ready])
         if not rate:
             for client in self._ready:
-                self._begin(client, wire.now())
+                self._send_request(client, wire.now())
         next_at = self._start if rate else float("inf")
         while not self._stopped and self._ready:
             now = time.monotonic()
             while next_at <= now:
-                self._late = max(self._late, int((now - next_at) * 1e6))
+                self._late_us = max(self._late_us, int((now - next_at) * 1e6))
                 client = next(senders)
-                if client.pending < WINDOW and not client.unsent:
-                    self._begin(client, wire.stamp(next_at))
+                if client.pending < MAX_IN_FLIGHT and not client.unsent:
+                    self._send_request(client, wire.stamp(next_at))
                 else:
                     self._skipped += 1
                 number += 1
                 next_at = self._start + number / rate
             while self._paused and self._paused[0][0] <= now * 1e6:
-                self._begin(self._paused.popleft()[1], wire.now())
+                self._send_request(self._paused.popleft()[1], wire.now())
             if now >= report_at:
                 self._report()
-                report_at += REPORT_S
-            self._connections.turn(min(next_at, report_at, now + (AGAIN_S / 2 if self._paused else 1)) - now)
+                report_at += REPORT_INTERVAL_S
+            self._connections.poll(
+                min(next_at, report_at, now + (RETRY_DELAY_S / 2 if self._paused else 1)) - now
+            )
         self._running = False
 
     def _drain(self) -> None:
         """Wait for the last replies; those that do not come count as errors."""
-        until, quiet_s = time.monotonic() + DRAIN_S, QUIET_S if self.job.load == "rooms" else 0.0
-        while time.monotonic() < until and self._connections:
+        deadline, quiet_s = time.monotonic() + DRAIN_TIMEOUT_S, QUIET_S if self.job.load == "rooms" else 0.0
+        while time.monotonic() < deadline and self._connections:
             is_pending = any(client.pending for client in self._clients)
             self._connections.has_input = False
-            self._connections.turn(max(quiet_s, 0.05 * is_pending))
+            self._connections.poll(max(quiet_s, 0.05 * is_pending))
             if not is_pending and not self._connections.has_input:
                 break
         missing = sum(client.pending for client in self._clients)
         if missing:
-            self._failed["no reply"] += missing
+            self._errors["no reply"] += missing
 
-    def _leave(self) -> None:
-        until = time.monotonic() + DRAIN_S
+    def _log_out(self) -> None:
+        deadline = time.monotonic() + DRAIN_TIMEOUT_S
         for client in self._connections.all():
-            client.receive = self._left
+            client.receive = self._on_logout_reply
             self._connections.send(client, wire.frame({"msg": "logout"}))
-        while self._connections and time.monotonic() < until:
-            self._connections.turn(0.1)
+        while self._connections and time.monotonic() < deadline:
+            self._connections.poll(0.1)
 
     # --- one client, from its connection to the load ----------------------------------------------------
 
     def _connect(self, client: Client) -> None:
         host, port = self.job.addresses[client.number % len(self.job.addresses)]
-        client.receive = self._upgraded
+        client.receive = self._on_upgrade_reply
         self._connections.open(client, host, port, wire.upgrade(f"{host}:{port}"))
 
-    def _upgraded(self, client: Client, data: bytes) -> None:
+    def _on_upgrade_reply(self, client: Client, data: bytes) -> None:
         if wire.HEAD_END not in data:
             client.unread = data
         elif not data.startswith(wire.SWITCHED):
             self._connections.close(client, data.partition(b"\r\n")[0].decode("latin-1"))
         else:
-            client.receive = self._logged_in
+            client.receive = self._on_login_reply
             self._connections.send(client, wire.frame(self.job.login(client.number), client.number))
 
-    def _logged_in(self, client: Client, data: bytes) -> None:
+    def _on_login_reply(self, client: Client, data: bytes) -> None:
         reply = wire.REPLY.search(data)
         if reply is None:
             client.unread = data
@@ -187,43 +189,43 @@ class Generator:
         if self.job.load == "logins":
             if self._running:
                 self._done += 1
-            self._latencies.append(wire.now() - client.begun)
+            self._latencies.append(wire.now() - client.login_stamp)
             client.pending = 0
-            client.receive = self._left
+            client.receive = self._on_logout_reply
             self._connections.send(client, wire.frame({"msg": "logout"}))
             return
         oid = wire.OID.search(data)
         room = self.job.room(client.number, int(oid[1], 16) if oid else 0)
         client.room = client.number % self.job.rooms
         client.head, client.tail = wire.request(self.job.request(room), client.number)
-        client.steps = self.job.first_messages(room)
-        client.receive = self._entered
-        self._next_step(client)
+        client.setup_messages = self.job.setup_messages(room)
+        client.receive = self._on_setup_reply
+        self._continue_setup(client)
 
-    def _entered(self, client: Client, data: bytes) -> None:
+    def _on_setup_reply(self, client: Client, data: bytes) -> None:
         reply = wire.REPLY.search(data)
         if reply is None:
-            client.unread = data[-wire.UNREAD :]
+            client.unread = data[-wire.MAX_UNREAD_BYTES :]
         elif reply[2] is not None:
             self._connections.close(client, f"{reply[2].decode()}: {reply[3].decode('utf-8', 'replace')}")
         else:
-            self._next_step(client)
+            self._continue_setup(client)
 
-    def _next_step(self, client: Client) -> None:
-        if client.steps:
-            self._connections.send(client, wire.frame(client.steps.pop(0), client.number))
+    def _continue_setup(self, client: Client) -> None:
+        if client.setup_messages:
+            self._connections.send(client, wire.frame(client.setup_messages.pop(0), client.number))
             return
-        self._entering -= 1
+        self._logging_in -= 1
         self._ready.append(client)
-        client.receive = self._delivered if self.job.load == "rooms" else self._answered
+        client.receive = self._on_room_messages if self.job.load == "rooms" else self._on_replies
 
     # --- the load ---------------------------------------------------------------------------------------
 
-    def _begin(self, client: Client, stamp: int) -> None:
+    def _send_request(self, client: Client, stamp: int) -> None:
         """Send a request, or begin a login."""
         if self.job.load == "logins":
             if client.socket is None:
-                client.pending, client.begun = 1, stamp
+                client.pending, client.login_stamp = 1, stamp
                 self._connect(client)
                 client.pending = 1
             else:
@@ -232,7 +234,7 @@ class Generator:
             client.pending += 1
             self._connections.send(client, b"%b%d%b" % (client.head, stamp, client.tail))
 
-    def _answered(self, client: Client, data: bytes) -> None:
+    def _on_replies(self, client: Client, data: bytes) -> None:
         end, now = 0, wire.now()
         for reply in wire.REPLY.finditer(data):
             end = reply.end()
@@ -242,55 +244,55 @@ class Generator:
             if reply[2] is None:
                 self._latencies.append(now - int(reply[1]))
                 self._done += 1
-            self._continue(client, reply[2], reply[3])
-        client.unread = data[end:][-wire.UNREAD :]
+            self._finish_request(client, reply[2], reply[3])
+        client.unread = data[end:][-wire.MAX_UNREAD_BYTES :]
 
-    def _delivered(self, client: Client, data: bytes) -> None:
+    def _on_room_messages(self, client: Client, data: bytes) -> None:
         end, now = 0, wire.now()
-        for found in wire.ROOM.finditer(data):
-            end = found.end()
-            if found[1] is not None:
-                self._latencies.append(now - int(found[1]))
+        for match in wire.ROOM.finditer(data):
+            end = match.end()
+            if match[1] is not None:
+                self._latencies.append(now - int(match[1]))
                 self._done += 1
                 continue
             client.pending -= 1
-            if found[2] is None:
+            if match[2] is None:
                 self._expected += self.job.members_of(client.room)
-            self._continue(client, found[2], found[3])
-        client.unread = data[end:][-wire.UNREAD :]
+            self._finish_request(client, match[2], match[3])
+        client.unread = data[end:][-wire.MAX_UNREAD_BYTES :]
 
-    def _continue(self, client: Client, error: bytes | None, reason: bytes) -> None:
+    def _finish_request(self, client: Client, error: bytes | None, reason: bytes) -> None:
         """A request is answered: send the next one, unless the rate is fixed."""
         if error is not None:
-            self._fail(f"{error.decode()}: {reason.decode('utf-8', 'replace')}")
+            self._count_error(f"{error.decode()}: {reason.decode('utf-8', 'replace')}")
         if self._running and not self.job.rate:
             if error is None:
-                self._begin(client, wire.now())
+                self._send_request(client, wire.now())
             else:
-                self._paused.append((int((time.monotonic() + AGAIN_S) * 1e6), client))
+                self._paused.append((int((time.monotonic() + RETRY_DELAY_S) * 1e6), client))
 
-    def _left(self, client: Client, data: bytes) -> None:
+    def _on_logout_reply(self, client: Client, data: bytes) -> None:
         """After a logout the gateway closes the connection. It does so first, because ports of connections
         that this machine closes stay in use for a while."""
         if b"\x88" in data:
             self._connections.send(client, wire.CLOSE)
 
-    def _lost(self, client: Client, reason: str) -> None:
+    def _on_close(self, client: Client, reason: str) -> None:
         """A connection has ended: in order after a logout, else too early."""
         is_repeated = self._running and not self.job.rate
-        if client.receive == self._left:
+        if client.receive == self._on_logout_reply:
             if is_repeated:
-                self._begin(client, wire.now())
+                self._send_request(client, wire.now())
             return
         client.pending = 0
-        self._fail(reason or "the gateway closed the connection")
+        self._count_error(reason or "the gateway closed the connection")
         if self.job.load == "logins":
             if is_repeated:
-                self._paused.append((int((time.monotonic() + AGAIN_S) * 1e6), client))
+                self._paused.append((int((time.monotonic() + RETRY_DELAY_S) * 1e6), client))
         elif client in self._ready:
             self._ready.remove(client)
         else:
-            self._entering -= 1
+            self._logging_in -= 1
 
     # --- the process that started this one --------------------------------------------------------------
 
@@ -306,28 +308,30 @@ class Generator:
             self._connections.ignore_commands()
             self._stopped = True
 
-    def _fail(self, error: str) -> None:
-        self._failed[error if error in self._failed or len(self._failed) < REASONS else "other errors"] += 1
+    def _count_error(self, error: str) -> None:
+        self._errors[
+            error if error in self._errors or len(self._errors) < MAX_DISTINCT_ERRORS else "other errors"
+        ] += 1
 
     def _report(self, **more: int) -> None:
         """Write what has happened since the last report."""
         latencies, self._latencies = self._latencies, []
         usage, now = resource.getrusage(resource.RUSAGE_SELF), time.monotonic()
         document = {
-            "seconds": now - self._reported,
+            "seconds": now - self._reported_at,
             "done": self._done,
             "expected": self._expected,
             "skipped": self._skipped,
-            "failed": self._failed,
-            "latencies": histogram.counted(latencies),
+            "failed": self._errors,
+            "latencies": histogram.count_buckets(latencies),
             "max_us": max(latencies, default=0),
-            "late_us": self._late,
+            "late_us": self._late_us,
             "cpu_s": usage.ru_utime + usage.ru_stime,
             **more,
         }
-        self._done = self._expected = self._skipped = self._late = 0
-        self._failed = Counter()
-        self._reported = now
+        self._done = self._expected = self._skipped = self._late_us = 0
+        self._errors = Counter()
+        self._reported_at = now
         with contextlib.suppress(BrokenPipeError):
             print(json.dumps(document), flush=True)
 

@@ -15,25 +15,25 @@ def bucket(us: int) -> int:
     return (shift << _BITS) + (us >> shift)
 
 
-def lowest(number: int) -> int:
+def lower_bound(number: int) -> int:
     """The smallest latency in a bucket."""
     shift = max((number >> _BITS) - 1, 0)
     return (number - (shift << _BITS)) << shift
 
 
-def counted(latencies: Iterable[int]) -> Counter[int]:
+def count_buckets(latencies: Iterable[int]) -> Counter[int]:
     """Bucket → number of latencies."""
-    found: Counter[int] = Counter()
+    counts: Counter[int] = Counter()
     for us, count in Counter(latencies).items():
-        found[bucket(max(us, 0))] += count
-    return found
+        counts[bucket(max(us, 0))] += count
+    return counts
 
 
 def quantile(counts: Mapping[int, int], share: float) -> float:
     """The latency in microseconds that this share of all does not exceed; 0 if there are none."""
-    left = share * sum(counts.values())
+    remaining = share * sum(counts.values())
     for number in sorted(counts):
-        left -= counts[number]
-        if left <= 0:
-            return (lowest(number) + lowest(number + 1) - 1) / 2
+        remaining -= counts[number]
+        if remaining <= 0:
+            return (lower_bound(number) + lower_bound(number + 1) - 1) / 2
     return 0.0

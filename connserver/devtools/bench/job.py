@@ -6,13 +6,13 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from connserver.devtools.bench.wire import PLACE
+from connserver.devtools.bench.wire import STAMP_PLACEHOLDER
 from connserver.protocol.ids import named_id, partition_of
 from connserver.protocol.names import BENCH_ROOMS
 
 PREFIX: Final = BENCH_ROOMS
 """Rooms and users of the bench have names that begin with this."""
-NEIGHBOURS: Final = 64
+PARTITION_RANGES: Final = 64
 """A client that measures commits uses a room in the same one of so many parts of the object space as its
 user. So both are in the same partition group, and a change is one log entry."""
 
@@ -71,14 +71,14 @@ class Job:
             return f"{PREFIX}{self.run}-{number % self.rooms}"
         if self.load != "commits":
             return ""
-        own, tried = partition_of(oid) * NEIGHBOURS >> 16, 0
+        user_range, attempt = partition_of(oid) * PARTITION_RANGES >> 16, 0
         while True:
-            name = f"{PREFIX}{self.run}-{number}-{tried}"
-            if partition_of(named_id("room", name)) * NEIGHBOURS >> 16 == own:
+            name = f"{PREFIX}{self.run}-{number}-{attempt}"
+            if partition_of(named_id("room", name)) * PARTITION_RANGES >> 16 == user_range:
                 return name
-            tried += 1
+            attempt += 1
 
-    def first_messages(self, room: str) -> list[Mapping[str, Any]]:
+    def setup_messages(self, room: str) -> list[Mapping[str, Any]]:
         """What a client sends between its login and the load."""
         return [*([{"msg": "room.join", "room": room}] if room else []), *self.before]
 
@@ -86,9 +86,9 @@ class Job:
         """What a client repeats, with a place for the stamp."""
         match self.load:
             case "rooms":
-                return {"msg": "room.send", "room": room, "bench": PLACE}
+                return {"msg": "room.send", "room": room, "bench": STAMP_PLACEHOLDER}
             case "commits":
-                return {"msg": "room.send", "id": PLACE, "room": room, "text": "a change"}
+                return {"msg": "room.send", "id": STAMP_PLACEHOLDER, "room": room, "text": "a change"}
             case "method":
-                return {"msg": self.method, "id": PLACE, **self.arguments}
-        return {"msg": "ping", "id": PLACE, "text": "thirty-two bytes of some content"}
+                return {"msg": self.method, "id": STAMP_PLACEHOLDER, **self.arguments}
+        return {"msg": "ping", "id": STAMP_PLACEHOLDER, "text": "thirty-two bytes of some content"}

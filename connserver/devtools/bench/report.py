@@ -13,7 +13,7 @@ def rows(results: Sequence[Result]) -> tuple[list[str], list[list[str]]]:
     kinds = [kind for kind in KINDS if any(kind in result.cpu_s for result in results)]
     columns = ["load", "clients", "messages/s", "p50 ms", "p99 ms", "max ms", "errors"]
     columns += [*(["CPU µs"] if kinds else []), *kinds, "bench"]
-    found = []
+    cells = []
     for result in results:
         cpu = result.cpu_us()
         row = [result.title, str(result.clients), f"{result.per_s:,.0f}"]
@@ -22,8 +22,8 @@ def rows(results: Sequence[Result]) -> tuple[list[str], list[list[str]]]:
         ]
         row += [f"{sum(result.errors.values()):,}"]
         row += [short(sum(cpu.values()))] if kinds else []
-        found.append([*row, *(short(cpu.get(kind, 0.0)) for kind in kinds), f"{result.generator_cores:.0%}"])
-    return columns, found
+        cells.append([*row, *(short(cpu.get(kind, 0.0)) for kind in kinds), f"{result.generator_cores:.0%}"])
+    return columns, cells
 
 
 def short(number: float) -> str:

@@ -10,9 +10,9 @@ from typing import Any, Final
 from connserver.devtools.bench.histogram import quantile
 from connserver.devtools.bench.job import Job
 
-BUSY: Final = 0.85
+BUSY_CORE_SHARE: Final = 0.85
 """A generator process that uses more of a core than this may be slower than the cluster."""
-NEARLY: Final = 0.9
+NEAR_LIMIT_SHARE: Final = 0.9
 """A client that sends this share of what it may is held back by the limit."""
 LATE_MS: Final = 20.0
 
@@ -86,41 +86,43 @@ class Result:
 def notes(result: Result, job: Job, limits: Mapping[str, Any], request_bytes: int) -> list[str]:
     """What has limited a load other than the cluster itself, with the setting. `limits`: those that a gateway
     names in its reply to `hello`."""
-    found = []
-    each = result.per_s / max(result.clients, 1)
+    lines = []
+    per_client = result.per_s / max(result.clients, 1)
     if job.load == "rooms":
-        each /= max(job.members, 1)
-    each = max(each, result.rate / max(result.clients, 1))
+        per_client /= max(job.members, 1)
+    per_client = max(per_client, result.rate / max(result.clients, 1))
     if job.load != "logins":
-        most, max_bytes = limits.get("messages_per_s", 0), limits.get("bytes_per_s", 0)
-        if most and each >= NEARLY * most:
-            found.append(f"each client may send {most} messages a second: raise messages_per_s in [limits]")
-        if max_bytes and each * request_bytes >= NEARLY * max_bytes:
-            found.append(f"each client may send {max_bytes} bytes a second: raise bytes_per_s in [limits]")
+        max_messages, max_bytes = limits.get("messages_per_s", 0), limits.get("bytes_per_s", 0)
+        if max_messages and per_client >= NEAR_LIMIT_SHARE * max_messages:
+            lines.append(
+                f"each client may send {max_messages} messages a second: raise messages_per_s in [limits]"
+            )
+        if max_bytes and per_client * request_bytes >= NEAR_LIMIT_SHARE * max_bytes:
+            lines.append(f"each client may send {max_bytes} bytes a second: raise bytes_per_s in [limits]")
     if any("too many connections" in error for error in result.errors):
-        found.append(
+        lines.append(
             "a gateway refused clients: raise connections_per_address (or connections) in [limits], "
             "or use fewer --clients"
         )
     if any("from this address; try again" in error for error in result.errors):
-        found.append(
+        lines.append(
             "this machine has reached a limit for its address: raise logins_per_minute and "
             "new_users_per_hour in [limits], or set them to 0"
         )
     elif any(error.startswith("rate_limited") for error in result.errors):
-        found.append(f"{job.method or job.load}: the method's own rate_hz refused calls")
-    if result.generator_cores > BUSY:
-        found.append(
+        lines.append(f"{job.method or job.load}: the method's own rate_hz refused calls")
+    if result.generator_cores > BUSY_CORE_SHARE:
+        lines.append(
             f"the load generator was the limit: a process of it used {result.generator_cores:.0%} of a core; "
             f"use --processes {result.generators + 1} or more, or another machine"
         )
     elif result.rate and result.late_us / 1000 > LATE_MS:
-        found.append(
+        lines.append(
             f"the load generator was up to {result.late_us / 1000:.0f} ms late, because this machine is busy"
         )
     if result.skipped:
-        found.append(f"the cluster could not keep up: {result.skipped} requests were left out")
-    return found
+        lines.append(f"the cluster could not keep up: {result.skipped} requests were left out")
+    return lines
 
 
 def add(result: Result, reports: Sequence[Mapping[str, Any]], *, measured: bool) -> None:

@@ -18,14 +18,14 @@ from typing import Any, Final
 
 from connserver.devtools.bench import wire
 from connserver.devtools.bench.cost import ServerProcesses
-from connserver.devtools.bench.generator import REPORT_S
+from connserver.devtools.bench.generator import REPORT_INTERVAL_S
 from connserver.devtools.bench.job import Job
 from connserver.devtools.bench.result import Result, add, notes
 from connserver.errors import ClusterError
 
-WARM_UP: Final = 4
+WARM_UP_REPORTS: Final = 4
 """Reports before the measurement begins."""
-START_S: Final = 0.2
+START_DELAY_S: Final = 0.2
 
 Show = Callable[[int, str], None]
 """Called with the progress in reports, and a text about it."""
@@ -48,11 +48,11 @@ class Interruption:
     @contextlib.contextmanager
     def handled(self) -> Iterator[None]:
         """Handle SIGINT here."""
-        before = signal.signal(signal.SIGINT, self)
+        previous_handler = signal.signal(signal.SIGINT, self)
         try:
             yield
         finally:
-            signal.signal(signal.SIGINT, before)
+            signal.signal(signal.SIGINT, previous_handler)
 
 
 class Generators:
@@ -79,7 +79,7 @@ class Generators:
             with contextlib.suppress(OSError):
                 process.communicate()
 
-    def tell(self, line: str) -> None:
+    def broadcast(self, line: str) -> None:
         """Send a command to all."""
         for process in self._processes:
             self._write(process, line)
@@ -103,7 +103,7 @@ class Generators:
             raise ClusterError("a process of the load generator has failed; see its output above")
         report: dict[str, Any] = json.loads(line)
         if "end" in report:
-            self._running = [one for one in self._running if one is not process]
+            self._running = [other for other in self._running if other is not process]
         return report
 
     @staticmethod
@@ -116,7 +116,7 @@ class Generators:
 
 def reports(seconds: float) -> int:
     """How many reports the generators write, if a load is measured for so many seconds."""
-    return WARM_UP + max(round(seconds / REPORT_S), 1)
+    return WARM_UP_REPORTS + max(round(seconds / REPORT_INTERVAL_S), 1)
 
 
 def run(
@@ -133,13 +133,13 @@ def run(
     processes = min(processes, job.clients)
     result = Result(job.load, job.title, rate=job.rate, generators=processes)
     with Generators(job, processes) as generators:
-        interruption.stop = lambda: generators.tell("stop")
+        interruption.stop = lambda: generators.broadcast("stop")
         if interruption.happened:
-            generators.tell("stop")
-        _enter(generators, result, show)
+            generators.broadcast("stop")
+        _wait_for_logins(generators, result, show)
         if result.clients and not interruption.happened:
             _measure(generators, result, reports(seconds), servers, show)
-        generators.tell("stop")
+        generators.broadcast("stop")
         for report in generators.until("end"):
             add(result, [report], measured=False)
         interruption.stop = lambda: None
@@ -153,7 +153,7 @@ def run(
     return result
 
 
-def _enter(generators: Generators, result: Result, show: Show) -> None:
+def _wait_for_logins(generators: Generators, result: Result, show: Show) -> None:
     """Wait until all clients have logged in, or failed to."""
     for report in generators.until("ready"):
         add(result, [report], measured=False)
@@ -165,22 +165,22 @@ def _measure(
     generators: Generators, result: Result, count: int, servers: ServerProcesses, show: Show
 ) -> None:
     """Start the load, and collect the reports of the warm-up and of the measured time."""
-    generators.tell(f"go {time.monotonic() + START_S}")
+    generators.broadcast(f"go {time.monotonic() + START_DELAY_S}")
     before: dict[str, float] = {}
-    begun, own_cpu = 0.0, [0.0]
+    started_at, own_cpu = 0.0, [0.0]
     for number in range(1, count + 1):
         newest = generators.interval()
-        add(result, newest, measured=number > WARM_UP)
-        show(1, f"{sum(report['done'] for report in newest) / REPORT_S:,.0f}/s")
-        if number == WARM_UP:
-            begun, before = time.monotonic(), servers.seconds()
+        add(result, newest, measured=number > WARM_UP_REPORTS)
+        show(1, f"{sum(report['done'] for report in newest) / REPORT_INTERVAL_S:,.0f}/s")
+        if number == WARM_UP_REPORTS:
+            started_at, before = time.monotonic(), servers.seconds()
             own_cpu = [report["cpu_s"] for report in newest]
         if any("end" in report for report in newest):
             break
     if not result.timeline:
         return
     # Reports are read a little later than they are made, so this is the average over nearly the same time.
-    after, share = servers.seconds(), result.seconds / (time.monotonic() - begun)
+    after, share = servers.seconds(), result.seconds / (time.monotonic() - started_at)
     result.cpu_s = {kind: (after[kind] - before[kind]) * share for kind in after}
     used = [report["cpu_s"] - first for report, first in zip(newest, own_cpu, strict=True)]
     result.generator_cores = max(used) * share / result.seconds

@@ -19,7 +19,7 @@ from typing import Any, Final
 
 FIRST_STAMP: Final = 10**15
 """Stamps begin here, so that all have 16 digits and are exact in JSON."""
-PLACE: Final = "%s"
+STAMP_PLACEHOLDER: Final = "%s"
 """Stands for the stamp in a request."""
 
 SWITCHED: Final = b"HTTP/1.1 101 "
@@ -34,7 +34,7 @@ REPLY: Final = re.compile(rb'\{"msg":"[^"]*",(?:"id":"?(\d{16})"?,)?' + _STATUS)
 ROOM: Final = re.compile(rb'"bench":(\d{16})[,}]|' + _STATUS)
 """A room message, or a reply. Groups as in REPLY; a reply has no stamp."""
 OID: Final = re.compile(rb'"oid":"([0-9a-f]{16})"')
-UNREAD: Final = 2_048
+MAX_UNREAD_BYTES: Final = 2_048
 """Received bytes that are kept for the next read, because a reply may be cut anywhere."""
 
 _CLOSE: Final = re.compile(rb"\x88[\x02-\x7d](..)([^\x00-\x1f]*)\Z", re.DOTALL)
@@ -67,15 +67,15 @@ def request(message: Mapping[str, Any], number: int = 0) -> tuple[bytes, bytes]:
     """A message in a frame, as what comes before and after the stamp. Its field with the value PLACE gets the
     stamp as an integer."""
     text = json.dumps(message, ensure_ascii=False, separators=(",", ":")).replace("%n", str(number))
-    head, found, tail = text.partition(f'"{PLACE}"')
-    assert found, "a request has a place for the stamp"
+    head, placeholder, tail = text.partition(f'"{STAMP_PLACEHOLDER}"')
+    assert placeholder, "a request has a place for the stamp"
     digits = len(str(FIRST_STAMP))
     return _framed(head.encode(), digits + len(tail.encode())), tail.encode()
 
 
-def _framed(payload: bytes, more: int) -> bytes:
-    """A frame with this beginning of its payload; `more`: bytes that follow."""
-    size = len(payload) + more
+def _framed(payload: bytes, remaining_bytes: int) -> bytes:
+    """A frame with this beginning of its payload; `remaining_bytes`: bytes that follow."""
+    size = len(payload) + remaining_bytes
     if size <= 125:
         head = struct.pack(">BB", 0x81, 0x80 | size)
     elif size < 1 << 16:
@@ -85,10 +85,10 @@ def _framed(payload: bytes, more: int) -> bytes:
     return head + bytes(4) + payload
 
 
-def why_closed(received: bytes) -> str:
+def close_reason(received: bytes) -> str:
     """The reason in the close frame at the end of what was received, or ""."""
-    found = _CLOSE.search(received)
-    if found is None:
+    match = _CLOSE.search(received)
+    if match is None:
         return ""
-    (code,) = struct.unpack(">H", found[1])
-    return f"{found[2].decode('utf-8', 'replace')} ({code})".lstrip()
+    (code,) = struct.unpack(">H", match[1])
+    return f"{match[2].decode('utf-8', 'replace')} ({code})".lstrip()

@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 from typing import Final, assert_never
 
 from connserver.devtools.game_types.description import Game, Method, RoomKind
-from connserver.devtools.game_types.shapes import unused
+from connserver.devtools.game_types.shapes import unique_name
 from connserver.protocol.annotations import (
     Choice,
     ListOf,
@@ -21,7 +21,7 @@ from connserver.protocol.annotations import (
     Word,
 )
 
-HEAD: Final = """\
+HEADER: Final = """\
 // Written by `cs-cluster types` from the plugins of cluster.toml. To use it:
 //
 //     var game = new %s(client);
@@ -33,7 +33,7 @@ namespace ConnServer
     using System.Threading.Tasks;
 """
 
-OWN: Final = """\
+HELPERS: Final = """\
 /// <summary>Adds the arguments that are not left out.</summary>
 static Map Given(Map fields, params object[] others)
 {
@@ -73,7 +73,7 @@ try typeof uint ulong unchecked unsafe ushort using virtual void volatile while
 """
 KEYWORDS: Final = frozenset(_KEYWORDS.split())
 
-_TAKEN: Final = """\
+_RESERVED: Final = """\
 Equals Finalize GetHashCode GetType MemberwiseClone ReferenceEquals ToString
 
 CallError Client ClientState ConnServerError DirectEvent EventsLost Map NetValue Prediction
@@ -81,27 +81,29 @@ PredictionOptions Refused Room RoomMessage SessionOver SharedChange Shares Smoot
 
 All Dictionary Fields Func Given List Shared Task
 """
-TAKEN: Final = frozenset(_TAKEN.split())
+RESERVED: Final = frozenset(_RESERVED.split())
 """Members of all objects, classes of the library, and names that the written classes use themselves."""
 
 
 @dataclass(frozen=True, slots=True)
 class _Shape:
-    """A type in C#. `received`: that of the received value. `made`: an expression that converts this."""
+    """A type in C#. `received`: that of the received value. `expression`: an expression that converts this."""
 
     name: str
     received: str
-    made: str = "{}"
+    expression: str = "{}"
     can_be_null: bool = False
 
     @property
-    def whole_name(self) -> str:
+    def declared_name(self) -> str:
         return f"{self.name}?" if self.can_be_null and self.name in ("long", "double", "bool") else self.name
 
     def read(self, value: str, typed: str) -> str:
         """An expression of this type. `value`: the received value as an `object`, `typed`: as `received`."""
-        made = self.made.format(typed)
-        return f"{value} == null ? ({self.whole_name})null : {made}" if self.can_be_null else made
+        expression = self.expression.format(typed)
+        return (
+            f"{value} == null ? ({self.declared_name})null : {expression}" if self.can_be_null else expression
+        )
 
     def read_item(self, value: str) -> str:
         """The same for a value in a list or map."""
@@ -117,7 +119,7 @@ class _Shape:
         return self.read(value, typed)
 
 
-WORDS: Final = {
+PRIMITIVE_TYPES: Final = {
     "text": _Shape("string", "string"),
     "integer": _Shape("long", "long"),
     "number": _Shape("double", "double"),
@@ -134,21 +136,21 @@ def write_csharp(game: Game, name: str) -> str:
     """The file as text. `name`: that of the file, without its ending, which the class gets."""
     records = {name: members for name, members in game.records.items() if name != "Done"}
     classes = {*map(_class, records), *map(_room_class, game.rooms)}
-    names = {*classes, *TAKEN}
-    whole = _name(name, names)
+    names = {*classes, *RESERVED}
+    game_class = _name(name, names)
     shared = _class(game.shared)
     parts = [
         "public readonly Client Client;",
         f"/// <summary>What the plugins share of the user's own object.</summary>\n"
         f"public {shared} Shared => new {shared}(Client.Shared);",
-        f"public {whole}(Client client)\n{{\n    Client = client;\n}}",
+        f"public {game_class}(Client client)\n{{\n    Client = client;\n}}",
         *(_method(method, "Client", names) for method in game.methods),
         *(_join(room, names) for room in game.rooms),
-        OWN,
+        HELPERS,
         *map(_room, game.rooms),
         *(_record(name, members) for name, members in records.items()),
     ]
-    return f"{HEAD % whole}\n{_indented(_block(f'public sealed class {whole}', parts))}\n}}\n"
+    return f"{HEADER % game_class}\n{_indented(_block(f'public sealed class {game_class}', parts))}\n}}\n"
 
 
 def _block(head: str, parts: list[str]) -> str:
@@ -171,38 +173,38 @@ def _room_class(room: RoomKind) -> str:
     return f"{room.class_name}Room"
 
 
-def _name(wanted: str, taken: set[str]) -> str:
+def _name(preferred: str, taken: set[str]) -> str:
     """A name in C#'s style, and none of these: `MatchSteer` for "match.steer"."""
-    valid = "".join(letter if f"a{letter}".isidentifier() else "_" for letter in wanted)
+    valid = "".join(letter if f"a{letter}".isidentifier() else "_" for letter in preferred)
     name = "".join(word[:1].upper() + word[1:] for word in valid.split("_"))
-    name = unused(name if name.isidentifier() else f"_{name}", taken)
+    name = unique_name(name if name.isidentifier() else f"_{name}", taken)
     taken.add(name)
     return name
 
 
-def _parameter(wanted: str, taken: set[str]) -> str:
-    name = _name(wanted, taken)
+def _parameter(preferred: str, taken: set[str]) -> str:
+    name = _name(preferred, taken)
     name = name[:1].lower() + name[1:]
     return f"@{name}" if name in KEYWORDS else name
 
 
 def _record(name: str, members: tuple[Member, ...]) -> str:
     class_ = _class(name)
-    names = {class_, *TAKEN}
+    names = {class_, *RESERVED}
     fields = []
     for member in members:
         shape, key = _shape(member.type), json.dumps(member.name, ensure_ascii=False)
         if member.is_optional:
             shape = replace(shape, can_be_null=True)
         read = shape.read(f"Fields.Get({key})", f"Fields.{GETTERS[shape.received]}({key})")
-        fields.append(f"public {shape.whole_name} {_name(member.name, names)} => {read};")
-    own = f"public readonly Map Fields;\n\npublic {class_}(Map fields)\n{{\n    Fields = fields;\n}}"
-    return _block(f"public sealed class {class_}", [own, *(["\n".join(fields)] if fields else [])])
+        fields.append(f"public {shape.declared_name} {_name(member.name, names)} => {read};")
+    constructor = f"public readonly Map Fields;\n\npublic {class_}(Map fields)\n{{\n    Fields = fields;\n}}"
+    return _block(f"public sealed class {class_}", [constructor, *(["\n".join(fields)] if fields else [])])
 
 
 def _room(room: RoomKind) -> str:
     class_, shared = _room_class(room), _class(room.shared)
-    names = {class_, *TAKEN}
+    names = {class_, *RESERVED}
     parts = [
         "public readonly Room Room;",
         f"public {shared} Shared => new {shared}(Room.Shared);",
@@ -214,32 +216,32 @@ def _room(room: RoomKind) -> str:
 
 
 def _join(room: RoomKind, names: set[str]) -> str:
-    listed, fields = _arguments(room.join)
+    parameters, fields = _arguments(room.join)
     class_ = _room_class(room)
     return (
-        f"public async Task<{class_}> {_name(f'join_{room.name}', names)}({listed}) =>\n"
+        f"public async Task<{class_}> {_name(f'join_{room.name}', names)}({parameters}) =>\n"
         f"    new {class_}(await Client.Join({json.dumps(room.name)}, {fields}));"
     )
 
 
 def _method(method: Method, target: str, names: set[str]) -> str:
-    listed, fields = _arguments(method)
+    parameters, fields = _arguments(method)
     call = f"{target}.Call({json.dumps(method.name)}, {fields})"
     name = _name(method.name, names)
     match method.result:
         case Record("Done"):
-            return f"public Task {name}({listed}) =>\n    {call};"
+            return f"public Task {name}({parameters}) =>\n    {call};"
         case Record(result):
             class_ = _class(result)
-            return f"public async Task<{class_}> {name}({listed}) =>\n    new {class_}(await {call});"
-    return f"public Task<Map> {name}({listed}) =>\n    {call};"
+            return f"public async Task<{class_}> {name}({parameters}) =>\n    new {class_}(await {call});"
+    return f"public Task<Map> {name}({parameters}) =>\n    {call};"
 
 
 def _input(method: Method, names: set[str]) -> str:
-    listed, fields = _arguments(method)
+    parameters, fields = _arguments(method)
     return (
         "/// <summary>Sends an input, which has no reply, and returns its number.</summary>\n"
-        f"public long {_name(f'input_{method.name}', names)}({listed}) =>\n"
+        f"public long {_name(f'input_{method.name}', names)}({parameters}) =>\n"
         f"    Room.Input({json.dumps(method.name)}, {fields});"
     )
 
@@ -247,24 +249,24 @@ def _input(method: Method, names: set[str]) -> str:
 def _arguments(method: Method) -> tuple[str, str]:
     """The parameters of a method, and what it sends. Those that can be left out are null then."""
     names: set[str] = set()
-    listed, required, others = [], [], []
-    for one in sorted(method.arguments, key=lambda one: one.is_optional):
-        type_, name = _argument(one.type, one.is_optional), _parameter(one.name, names)
-        key = json.dumps(one.name, ensure_ascii=False)
-        if one.is_optional:
-            listed.append(f"{type_} {name} = null")
-            others += [key, name]
+    parameters, required, optional = [], [], []
+    for argument in sorted(method.arguments, key=lambda argument: argument.is_optional):
+        type_, name = _argument(argument.type, argument.is_optional), _parameter(argument.name, names)
+        key = json.dumps(argument.name, ensure_ascii=False)
+        if argument.is_optional:
+            parameters.append(f"{type_} {name} = null")
+            optional += [key, name]
         else:
-            listed.append(f"{type_} {name}")
+            parameters.append(f"{type_} {name}")
             required.append(f"[{key}] = {name}")
-    made = "new Map()"
+    expression = "new Map()"
     if method.accepts_more:
         more = _parameter("more", names)
-        listed.append(f"Map {more} = null")
-        made = f"new Map({more} ?? new Map())"
+        parameters.append(f"Map {more} = null")
+        expression = f"new Map({more} ?? new Map())"
     if required:
-        made = f"{made.removesuffix('()')} {{ {', '.join(required)} }}"
-    return ", ".join(listed), f"Given({', '.join([made, *others])})" if others else made
+        expression = f"{expression.removesuffix('()')} {{ {', '.join(required)} }}"
+    return ", ".join(parameters), f"Given({', '.join([expression, *optional])})" if optional else expression
 
 
 def _argument(type_: Type, is_optional: bool) -> str:
@@ -272,33 +274,33 @@ def _argument(type_: Type, is_optional: bool) -> str:
     shape = _shape(type_)
     if shape.received in ("Map", "List<object>"):
         return "Map" if shape.received == "Map" else "System.Collections.IEnumerable"
-    return replace(shape, can_be_null=shape.can_be_null or is_optional).whole_name
+    return replace(shape, can_be_null=shape.can_be_null or is_optional).declared_name
 
 
 def _shape(type_: Type, level: int = 1) -> _Shape:
     """`level`: how many lists and maps are around it, which need variables of different names."""
-    anything, one = WORDS["any"], f"one{level}"
+    anything, variable = PRIMITIVE_TYPES["any"], f"one{level}"
     match type_:
         case Word(name):
-            return WORDS[name]
+            return PRIMITIVE_TYPES[name]
         case Record(name):
             return _Shape(_class(name), "Map", f"new {_class(name)}({{}})")
         case ListOf(item):
             inner = _shape(item, level + 1)
             if inner == anything:
                 return _Shape("List<object>", "List<object>")
-            made = f"{{}}.ConvertAll({one} => {inner.read_item(one)})"
-            return _Shape(f"List<{inner.whole_name}>", "List<object>", made)
+            expression = f"{{}}.ConvertAll({variable} => {inner.read_item(variable)})"
+            return _Shape(f"List<{inner.declared_name}>", "List<object>", expression)
         case MapOf(item):
             inner = _shape(item, level + 1)
             if inner == anything:
                 return _Shape("Map", "Map")
-            made = f"All({{}}, {one} => {inner.read_item(one)})"
-            return _Shape(f"Dictionary<string, {inner.whole_name}>", "Map", made)
+            expression = f"All({{}}, {variable} => {inner.read_item(variable)})"
+            return _Shape(f"Dictionary<string, {inner.declared_name}>", "Map", expression)
         case TupleOf():
             return _Shape("List<object>", "List<object>")
         case Choice(values):
-            return WORDS["text"] if all(isinstance(value, str) for value in values) else anything
+            return PRIMITIVE_TYPES["text"] if all(isinstance(value, str) for value in values) else anything
         case OneOf(options):
             others = [option for option in options if option != Word("null")]
             return replace(_shape(others[0], level), can_be_null=True) if len(others) == 1 else anything

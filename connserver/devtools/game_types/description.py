@@ -9,18 +9,18 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
-from connserver.devtools.game_types.shapes import ANY, Shapes, one_of, unused
+from connserver.devtools.game_types.shapes import ANY, Shapes, one_of, unique_name
 from connserver.plugin import Reply
 from connserver.plugin.rooms import RoomObject
 from connserver.protocol.annotations import MapOf, Member, OneOf, Record, Type, Word
 from partition.callbacks.loader import load_plugins
 
-NOT_CLASSES: Final = frozenset(
+RESERVED_CLASS_NAMES: Final = frozenset(
     {"Any", "Client", "False", "Literal", "None", "NotRequired", "True", "TypedDict"}
 )
 """Names that the classes of rooms cannot have."""
 
-NOT_RECORDS: Final = NOT_CLASSES | {
+RESERVED_RECORD_NAMES: Final = RESERVED_CLASS_NAMES | {
     "Game", "Room", "TYPE_CHECKING", "annotations", "client", "overload",
     "any", "bigint", "boolean", "case", "catch", "const", "debugger", "default", "delete", "do", "enum",
     "export", "extends", "function", "implements", "instanceof", "interface", "let", "never", "new", "null",
@@ -76,8 +76,10 @@ class _Reader:
         self._table = table
         self._classes: dict[str, str] = {}
         for kind in sorted(table.rooms):
-            self._classes[kind] = unused(class_name(kind), NOT_CLASSES | set(self._classes.values()))
-        self._shapes = Shapes(NOT_RECORDS | set(self._classes.values()))
+            self._classes[kind] = unique_name(
+                class_name(kind), RESERVED_CLASS_NAMES | set(self._classes.values())
+            )
+        self._shapes = Shapes(RESERVED_RECORD_NAMES | set(self._classes.values()))
 
     def read(self) -> Game:
         shapes, table = self._shapes, self._table
@@ -96,29 +98,29 @@ class _Reader:
         join = Method("room.join", (), False, ANY)
         if declared.cls.on_join is not RoomObject.on_join:
             join = self._method("room.join", declared.cls.on_join, 3)
-        asked = {one.name for one in join.arguments}
-        by = [
-            Member(one.name, self._shapes.of(hints[one.name]), not one.required)
-            for one in room.by
-            if one.name not in asked
+        join_arguments = {member.name for member in join.arguments}
+        matchmaking_fields = [
+            Member(member.name, self._shapes.of(hints[member.name]), not member.required)
+            for member in room.by
+            if member.name not in join_arguments
         ]
         watch = [Member("watch", Word("boolean"), True)] if "on_watch" in room.hooks else []
         methods = [
             Method(
                 method.name,
-                made.arguments,
-                made.accepts_more,
-                self._nothing() if method.fast else made.result,
+                signature.arguments,
+                signature.accepts_more,
+                self._empty_result() if method.fast else signature.result,
                 is_input=method.fast,
             )
             for method, function in declared.methods
-            for made in [self._method(method.name, function, 3)]
+            for signature in [self._method(method.name, function, 3)]
         ]
         return RoomKind(
             name=declared.name,
             class_name=name,
             shared=self._shared(name, room.kind),
-            join=Method("room.join", (*by, *join.arguments, *watch), join.accepts_more, ANY),
+            join=Method("room.join", (*matchmaking_fields, *join.arguments, *watch), join.accepts_more, ANY),
             methods=tuple(sorted(methods, key=lambda method: method.name)),
         )
 
@@ -136,9 +138,13 @@ class _Reader:
         hints = typing.get_type_hints(function)
         declared = list(inspect.signature(function).parameters.values())[leading:]
         arguments = tuple(
-            Member(one.name, self._shapes.of(hints.get(one.name, Any)), one.default is not one.empty)
-            for one in declared
-            if one.kind is not one.VAR_KEYWORD
+            Member(
+                parameter.name,
+                self._shapes.of(hints.get(parameter.name, Any)),
+                parameter.default is not parameter.empty,
+            )
+            for parameter in declared
+            if parameter.kind is not parameter.VAR_KEYWORD
         )
         returned = hints.get("return", Any)
         # A deferred reply has the fields that another handler returns.
@@ -154,10 +160,10 @@ class _Reader:
             case MapOf() | Record() | Word("any"):
                 return returned
             case Word("null"):
-                return self._nothing()
+                return self._empty_result()
         return self._shapes.add("Result", (Member("result", returned),))
 
-    def _nothing(self) -> Type:
+    def _empty_result(self) -> Type:
         """The fields of a reply that says only that the call succeeded."""
         return self._shapes.add("Done", ())
 

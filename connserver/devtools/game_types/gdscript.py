@@ -7,7 +7,7 @@ import re
 from typing import Final, assert_never
 
 from connserver.devtools.game_types.description import Game, Method, RoomKind
-from connserver.devtools.game_types.shapes import unused
+from connserver.devtools.game_types.shapes import unique_name
 from connserver.protocol.annotations import (
     Choice,
     ListOf,
@@ -21,7 +21,7 @@ from connserver.protocol.annotations import (
     Word,
 )
 
-HEAD: Final = """\
+HEADER: Final = """\
 extends RefCounted
 ## Written by `cs-cluster types` from the plugins of cluster.toml. To use it:
 ## [codeblock]
@@ -32,7 +32,7 @@ extends RefCounted
 ## Where a method has a result, [code]Game.NAME.new(reply.result)[/code] gives its fields.
 """
 
-OWN: Final = """\
+HELPERS: Final = """\
 class Fields:
 	extends RefCounted
 
@@ -48,7 +48,7 @@ static func _given(all: Dictionary, others: Dictionary) -> Dictionary:
 			all[name] = others[name]
 	return all"""
 
-WORDS: Final = {
+PRIMITIVE_TYPES: Final = {
     "text": "String",
     "integer": "int",
     "number": "float",
@@ -60,7 +60,7 @@ WORDS: Final = {
     "id": "String",
 }
 
-_TAKEN: Final = """\
+_RESERVED: Final = """\
 and as assert await bool break breakpoint class class_name const continue elif else enum extends false
 float for func if in int is match namespace not null or pass preload return self signal static super trait
 true var void when while yield
@@ -77,7 +77,7 @@ unreference
 
 _given client fields room shared
 """
-TAKEN: Final = frozenset(_TAKEN.split())
+RESERVED: Final = frozenset(_RESERVED.split())
 """Words of the language, members of all its objects, and names that the written classes have themselves."""
 
 
@@ -94,7 +94,7 @@ def write_gdscript(game: Game, path: str) -> str:
     calls += [_join(room, names) for room in game.rooms]
     classes = [_room(room) for room in game.rooms]
     classes += [_record(name, members) for name, members in game.records.items() if name != "Done"]
-    return HEAD % path + "\n" + "\n\n".join([*own, *calls, OWN, *classes]) + "\n"
+    return HEADER % path + "\n" + "\n\n".join([*own, *calls, HELPERS, *classes]) + "\n"
 
 
 def _class(record: str) -> str:
@@ -106,10 +106,10 @@ def _room_class(room: RoomKind) -> str:
     return room.class_name + "Room"
 
 
-def _name(wanted: str, others: list[str]) -> str:
+def _name(preferred: str, others: list[str]) -> str:
     """A valid name like this one, and none of the others: `match_steer` for "match.steer"."""
-    name = re.sub(r"\W", "_", wanted, flags=re.ASCII)
-    name = unused(f"{name}_" if name in TAKEN or name[:1].isdecimal() else name, {*others})
+    name = re.sub(r"\W", "_", preferred, flags=re.ASCII)
+    name = unique_name(f"{name}_" if name in RESERVED or name[:1].isdecimal() else name, {*others})
     others.append(name)
     return name
 
@@ -128,17 +128,17 @@ def _record(name: str, members: tuple[Member, ...]) -> str:
 
 def _read(type_: str, value: str) -> list[str]:
     """The body of a function that returns this value as this type."""
-    whole, _, item = type_.removesuffix("]").partition("[")
+    container, _, item = type_.removesuffix("]").partition("[")
     item = item.removeprefix("String, ")
     if not item:
         return [f"return {type_}.new({value})" if type_.endswith("Fields") else f"return {value}"]
     if not item.endswith("Fields"):
-        made = [f"found.assign({value})"]
-    elif whole == "Array":
-        made = [f"for one: Dictionary in {value}:", f"\tfound.append({item}.new(one))"]
+        statements = [f"found.assign({value})"]
+    elif container == "Array":
+        statements = [f"for one: Dictionary in {value}:", f"\tfound.append({item}.new(one))"]
     else:
-        made = [f"for key: String in {value}:", f"\tfound[key] = {item}.new({value}[key])"]
-    return [f"var found: {type_} = {'[]' if whole == 'Array' else '{}'}", *made, "return found"]
+        statements = [f"for key: String in {value}:", f"\tfound[key] = {item}.new({value}[key])"]
+    return [f"var found: {type_} = {'[]' if container == 'Array' else '{}'}", *statements, "return found"]
 
 
 def _room(room: RoomKind) -> str:
@@ -160,56 +160,58 @@ def _indented(text: str) -> str:
 
 
 def _join(room: RoomKind, names: list[str]) -> str:
-    listed, fields = _arguments(room.join)
-    made = f"{_room_class(room)}.new(await client.join({json.dumps(room.name)}, {fields}))"
+    parameters, fields = _arguments(room.join)
+    expression = f"{_room_class(room)}.new(await client.join({json.dumps(room.name)}, {fields}))"
     name = _name(f"join_{room.name}", names)
-    return f"func {name}({listed}) -> {_room_class(room)}:\n\treturn {made}"
+    return f"func {name}({parameters}) -> {_room_class(room)}:\n\treturn {expression}"
 
 
 def _method(method: Method, target: str, names: list[str]) -> str:
-    listed, fields = _arguments(method)
+    parameters, fields = _arguments(method)
     type_ = _type(method.result)
     result = "" if type_ in ("DoneFields", "Variant") else f"## Result: {type_}\n"
     called = f"await {target}.call_method({json.dumps(method.name)}, {fields})"
-    return f"{result}func {_name(method.name, names)}({listed}) -> ConnServerReply:\n\treturn {called}"
+    return f"{result}func {_name(method.name, names)}({parameters}) -> ConnServerReply:\n\treturn {called}"
 
 
 def _input(method: Method, names: list[str]) -> str:
-    listed, fields = _arguments(method)
+    parameters, fields = _arguments(method)
     name = _name(f"input_{method.name}", names)
-    return f"func {name}({listed}) -> int:\n\treturn room.input({json.dumps(method.name)}, {fields})"
+    return f"func {name}({parameters}) -> int:\n\treturn room.input({json.dumps(method.name)}, {fields})"
 
 
 def _arguments(method: Method) -> tuple[str, str]:
     """The parameters of a function, and what it sends. Those that can be left out are null then."""
     names: list[str] = []
-    listed: list[str] = []
+    parameters: list[str] = []
     required: list[str] = []
-    others: list[str] = []
-    for one in sorted(method.arguments, key=lambda one: one.is_optional):
-        name = _name(one.name, names)
-        listed.append(f"{name}: Variant = null" if one.is_optional else f"{name}: {_argument(one.type)}")
-        (others if one.is_optional else required).append(f"{json.dumps(one.name)}: {name}")
-    sent = f"{{{', '.join(required)}}}"
-    if others:
-        sent = f"_given({sent}, {{{', '.join(others)}}})"
+    optional: list[str] = []
+    for argument in sorted(method.arguments, key=lambda argument: argument.is_optional):
+        name = _name(argument.name, names)
+        parameters.append(
+            f"{name}: Variant = null" if argument.is_optional else f"{name}: {_argument(argument.type)}"
+        )
+        (optional if argument.is_optional else required).append(f"{json.dumps(argument.name)}: {name}")
+    fields = f"{{{', '.join(required)}}}"
+    if optional:
+        fields = f"_given({fields}, {{{', '.join(optional)}}})"
     if method.accepts_more:
         more = _name("more", names)
-        listed.append(f"{more} := {{}}")
-        sent = f"{more}.merged({sent}, true)"
-    return ", ".join(listed), sent
+        parameters.append(f"{more} := {{}}")
+        fields = f"{more}.merged({fields}, true)"
+    return ", ".join(parameters), fields
 
 
 def _argument(type_: Type) -> str:
     """Maps and lists can have any type inside: the server checks them."""
-    written = _type(type_).partition("[")[0]
-    return "Dictionary" if written.endswith("Fields") else written
+    name = _type(type_).partition("[")[0]
+    return "Dictionary" if name.endswith("Fields") else name
 
 
 def _type(type_: Type) -> str:
     match type_:
         case Word(name):
-            return WORDS[name]
+            return PRIMITIVE_TYPES[name]
         case Record(name):
             return _class(name)
         case ListOf(item):

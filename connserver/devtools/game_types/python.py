@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from typing import Final, assert_never
 
 from connserver.devtools.game_types.description import Game, Method, RoomKind
-from connserver.devtools.game_types.shapes import unused
+from connserver.devtools.game_types.shapes import unique_name
 from connserver.protocol.annotations import (
     Choice,
     ListOf,
@@ -22,7 +22,7 @@ from connserver.protocol.annotations import (
     Word,
 )
 
-HEAD: Final = '''\
+HEADER: Final = '''\
 """Written by `cs-cluster types` from the plugins of cluster.toml.
 
 Import `Client` from here instead of from connserver.client: it is the same class, with types.
@@ -38,7 +38,7 @@ from typing import TYPE_CHECKING, Any, Literal, NotRequired, TypedDict, overload
 from connserver import client
 '''
 
-WORDS: Final = {
+PRIMITIVE_TYPES: Final = {
     "text": "str",
     "integer": "int",
     "number": "float",
@@ -58,19 +58,19 @@ def write_python(game: Game) -> str:
     blocks.append("if TYPE_CHECKING:\n\n" + "\n\n".join(map(_indented, checked)))
     names = [f"    {room.class_name} = client.Room" for room in game.rooms]
     blocks[-1] += "\n\nelse:\n" + "\n".join([*names, "    Client = client.Client"])
-    return HEAD + "\n\n" + "\n\n\n".join(blocks) + "\n"
+    return HEADER + "\n\n" + "\n\n\n".join(blocks) + "\n"
 
 
 def _record(name: str, members: tuple[Member, ...]) -> str:
-    if all(_is_plain(one.name) for one in members):
-        fields = [f"    {one.name}: {_member(one)}" for one in members]
+    if all(_is_identifier(member.name) for member in members):
+        fields = [f"    {member.name}: {_member(member)}" for member in members]
         return "\n".join([f"class {name}(TypedDict):", *(fields or ["    pass"])])
     # the members are texts, because the others of the module may come after it
-    listed = "".join(f"    {one.name!r}: {_member(one)!r},\n" for one in members)
-    return f"{name} = TypedDict({name!r}, {{\n{listed}}})"
+    entries = "".join(f"    {member.name!r}: {_member(member)!r},\n" for member in members)
+    return f"{name} = TypedDict({name!r}, {{\n{entries}}})"
 
 
-def _is_plain(name: str) -> bool:
+def _is_identifier(name: str) -> bool:
     """Whether a class can have an attribute of this name; Python changes those that begin with two "_"."""
     return name.isidentifier() and not keyword.iskeyword(name) and not name.startswith("__")
 
@@ -104,34 +104,36 @@ def _calls(methods: Iterable[Method]) -> str:
     return _overloads("call", "method", calls)
 
 
-def _signature(function: str, first: str, name: str, method: Method, result: str, *more: str) -> str:
+def _signature(
+    function: str, first: str, name: str, method: Method, result: str, *extra_keywords: str
+) -> str:
     """A function whose first argument is this name."""
     named = [
-        f"{one.name}: {_type(one.type)}{' = ...' if one.is_optional else ''}"
-        for one in method.arguments
-        if _is_plain(one.name)
+        f"{member.name}: {_type(member.type)}{' = ...' if member.is_optional else ''}"
+        for member in method.arguments
+        if _is_identifier(member.name)
     ]
-    taken = {one.name for one in method.arguments}
-    keywords = [*more, *named]
+    taken = {member.name for member in method.arguments}
+    keywords = [*extra_keywords, *named]
     rest = ["**fields: Any"] if method.accepts_more else []
-    mark = ["/"] if function != "join" else []
-    listed = [
-        unused("self", taken),
-        f"{unused(first, taken)}: Literal[{json.dumps(name)}]",
-        *mark,
+    positional_marker = ["/"] if function != "join" else []
+    parameters = [
+        unique_name("self", taken),
+        f"{unique_name(first, taken)}: Literal[{json.dumps(name)}]",
+        *positional_marker,
         *(["*"] if keywords else []),
         *keywords,
         *rest,
     ]
-    return f"{_define(function)}({', '.join(listed)}) -> {result}: ..."
+    return f"{_define(function)}({', '.join(parameters)}) -> {result}: ..."
 
 
 def _overloads(function: str, first: str, signatures: list[str]) -> str:
     """One function with these signatures."""
     if len(signatures) > 1:
         mark = "/, " if function != "join" else ""
-        whole = f"{_define(function)}(self, {first}: str, {mark}**fields: Any) -> Any: ..."
-        signatures = [*(f"@overload\n{signature}" for signature in signatures), whole]
+        implementation = f"{_define(function)}(self, {first}: str, {mark}**fields: Any) -> Any: ..."
+        signatures = [*(f"@overload\n{signature}" for signature in signatures), implementation]
     return "\n".join(map(_indented, signatures))
 
 
@@ -147,7 +149,7 @@ def _indented(text: str) -> str:
 def _type(type_: Type) -> str:
     match type_:
         case Word(name):
-            return WORDS[name]
+            return PRIMITIVE_TYPES[name]
         case Record(name):
             return name
         case ListOf(item):

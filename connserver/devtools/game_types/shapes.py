@@ -31,10 +31,10 @@ class Shapes:
         self.records: dict[str, tuple[Member, ...]] = {}
         self._reserved = reserved
 
-    def add(self, wanted: str, members: tuple[Member, ...]) -> Record:
+    def add(self, preferred: str, members: tuple[Member, ...]) -> Record:
         """A record of this name, or with a number if another one has it."""
         others = {name for name, known in self.records.items() if known != members}
-        name = unused(wanted, self._reserved | others)
+        name = unique_name(preferred, self._reserved | others)
         self.records[name] = members
         return Record(name, members)
 
@@ -45,7 +45,9 @@ class Shapes:
     def _named(self, type_: Type) -> Type:
         match type_:
             case Record(name, members):
-                return self.add(name, tuple(replace(one, type=self._named(one.type)) for one in members))
+                return self.add(
+                    name, tuple(replace(member, type=self._named(member.type)) for member in members)
+                )
             case OneOf(options):
                 return one_of(map(self._named, options))
             case ListOf(item):
@@ -61,16 +63,16 @@ class Shapes:
         return type_
 
 
-def unused(wanted: str, taken: Set[str]) -> str:
+def unique_name(preferred: str, taken: Set[str]) -> str:
     """This name, or with a number if it is taken."""
-    name, number = wanted, 1
+    name, number = preferred, 1
     while name in taken:
         number += 1
-        name = f"{wanted}{number}"
+        name = f"{preferred}{number}"
     return name
 
 
 def one_of(options: Iterable[Type]) -> Type:
     """One of these types; the type itself if there is just one."""
-    different = tuple(dict.fromkeys(options))
-    return ANY if ANY in different else different[0] if len(different) == 1 else OneOf(different)
+    distinct = tuple(dict.fromkeys(options))
+    return ANY if ANY in distinct else distinct[0] if len(distinct) == 1 else OneOf(distinct)

@@ -21,7 +21,7 @@ from connserver.protocol.annotations import (
     Word,
 )
 
-WORDS: Final = {
+PRIMITIVE_TYPES: Final = {
     "text": "string",
     "integer": "number",
     "number": "number",
@@ -33,7 +33,7 @@ WORDS: Final = {
     "id": "string",
 }
 
-_is_plain = re.compile(r"[A-Za-z_]\w*\Z", re.ASCII).match
+_is_identifier = re.compile(r"[A-Za-z_]\w*\Z", re.ASCII).match
 
 
 def write_typescript(game: Game, module: str) -> str:
@@ -44,7 +44,7 @@ def write_typescript(game: Game, module: str) -> str:
         "//   const me = await Client.open<Game>(…);",
     ]
     for name, members in game.records.items():
-        lines += ["", f"export interface {name} {{", *(f"  {_member(one)};" for one in members), "}"]
+        lines += ["", f"export interface {name} {{", *(f"  {_member(member)};" for member in members), "}"]
     lines += ["", "export interface Game {", f"  shared: {game.shared};", *_methods(game.methods, "  ")]
     rooms = [line for room in game.rooms for line in _room(room)]
     lines += ["  rooms: {", *rooms, "  };", "}"]
@@ -66,14 +66,14 @@ def _methods(methods: Iterable[Method], indent: str) -> list[str]:
 
 
 def _method(method: Method) -> str:
-    mark = "?" if all(one.is_optional for one in method.arguments) else ""
+    mark = "?" if all(member.is_optional for member in method.arguments) else ""
     fields = f"fields{mark}: {_fields(method)}" if method.arguments or method.accepts_more else ""
     return f"{_key(method.name)}({fields}): {_type(method.result)}"
 
 
 def _fields(method: Method) -> str:
-    listed = [*map(_member, method.arguments), *(["[name: string]: any"] if method.accepts_more else [])]
-    return f"{{ {'; '.join(listed)} }}" if listed else "{}"
+    members = [*map(_member, method.arguments), *(["[name: string]: any"] if method.accepts_more else [])]
+    return f"{{ {'; '.join(members)} }}" if members else "{}"
 
 
 def _member(member: Member) -> str:
@@ -81,13 +81,13 @@ def _member(member: Member) -> str:
 
 
 def _key(name: str) -> str:
-    return name if _is_plain(name) else json.dumps(name)
+    return name if _is_identifier(name) else json.dumps(name)
 
 
 def _type(type_: Type) -> str:
     match type_:
         case Word(name):
-            return WORDS[name]
+            return PRIMITIVE_TYPES[name]
         case Record(name):
             return name
         case ListOf(item):

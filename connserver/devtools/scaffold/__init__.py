@@ -65,7 +65,7 @@ LOGINS: Final = {
 PLUGIN_TEMPLATES: Final = {"plugin_alone.toml": "plugin.toml", "plugin_main.py": "main.py"}
 """Template → path in the new folder of a plugin."""
 
-COPIES: Final = {
+CLIENT_FILES: Final = {
     name: f"web/{name}" for name in ("connserver.min.js", "connserver.min.d.ts", "connserver.d.ts")
 }
 """File of connserver.client that is copied → path in the new folder of a game."""
@@ -98,7 +98,7 @@ class Game:
             "GATEWAY_2": str(self.gateway_port + 1),
             "GATEWAY_3": str(self.gateway_port + 2),
         }
-        return re.sub("|".join(values), lambda found: values[found[0]], text)
+        return re.sub("|".join(values), lambda match: values[match[0]], text)
 
 
 def scaffold(game: Game, folder: Path, template: str = "gems") -> list[Path]:
@@ -108,7 +108,7 @@ def scaffold(game: Game, folder: Path, template: str = "gems") -> list[Path]:
     """
     game = replace(game, logins=LOGINS.get(template, ANONYMOUS))
     written = _write({**COMMON, **GAMES[template]}, game, folder)
-    for source, target in COPIES.items():
+    for source, target in CLIENT_FILES.items():
         path = folder / target
         path.write_bytes(files("connserver.client").joinpath(source).read_bytes())
         written.append(path)

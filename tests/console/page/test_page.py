@@ -291,7 +291,7 @@ def test_a_search_in_a_million_objects(tab: Tab, console: CannedConsole) -> None
     assert len(searches) == 10
 
 
-def test_texts_of_users_stay_texts(tab: Tab, console: CannedConsole) -> None:
+def test_user_content_is_not_interpreted_as_html(tab: Tab, console: CannedConsole) -> None:
     evil = "<img src=x onerror=alert(1)>\u202egnp"
     console.answers["object.get"] = lambda _: {**thing(7), "name": evil, "fields": {evil: evil}}
     console.answers["object.history"] = lambda _: {
@@ -317,7 +317,7 @@ def test_a_viewer_sees_only_what_it_may_do(tab: Tab, console: CannedConsole) -> 
         assert set(buttons) <= {"Show earlier changes", "Previous", "Next"}
 
 
-def test_by_keyboard(tab: Tab, console: CannedConsole) -> None:
+def test_the_page_is_usable_with_a_keyboard(tab: Tab, console: CannedConsole) -> None:
     tab.open(console.url)  # nothing has the focus then
     tab.sees("Cluster is healthy")
     tab.key("Tab")
@@ -341,7 +341,7 @@ def test_a_drill_is_drawn(tab: Tab, console: CannedConsole) -> None:
     tab.sees("None were lost or duplicated.")
 
 
-def test_the_end_of_the_console(tab: Tab, console: CannedConsole) -> None:
+def test_the_page_reports_that_the_console_has_stopped(tab: Tab, console: CannedConsole) -> None:
     tab.sees("Cluster is healthy")
     console.refusals["live"] = 503, "no gossip process of this machine answers; see `cs-cluster status`"
     tab.sees("The cluster is not responding")

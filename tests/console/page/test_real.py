@@ -38,7 +38,7 @@ def tab(running: Cluster, tmp_path: Path) -> Iterator[Tab]:
     made.close()
 
 
-def test_a_day_of_an_operator(tab: Tab, running: Cluster) -> None:
+def test_a_typical_operator_workflow(tab: Tab, running: Cluster) -> None:
     tab.sees("Cluster is healthy")
     with login(running.gateways[0], "Hanna") as voice:
         voice.good("chat.join", room="lobby", id=1)

@@ -15,8 +15,8 @@ from connserver.cli import main
 from connserver.cli.host.progress import progress, shown_endpoint
 from connserver.cli.output import console, echo, print_json, table
 from connserver.cli.screen import SLOW_S, Screen, as_typed, show_table
-from connserver.cli.short_form import argument_types, looks_typed, short_form, with_types
-from connserver.cli.talk import one_message
+from connserver.cli.short_form import argument_types, has_json_values, short_form, with_types
+from connserver.cli.talk import normalize_message
 from connserver.client.blocking import encoding_of
 from connserver.cluster.messages import ProcessRecord
 from connserver.devtools.saved_files import snapshot
@@ -237,7 +237,7 @@ class TestTalk:
         arguments = [{"name": "text", "type": "text"}, {"name": "to", "type": "object id or null"}]
         types = argument_types({"methods": [{"name": "say", "arguments": arguments}]})["say"]
         message = short_form("say text=42 to=null n=42 id=7")
-        assert looks_typed(message) and not looks_typed(short_form("say text=hi id=7"))
+        assert has_json_values(message) and not has_json_values(short_form("say text=hi id=7"))
         assert with_types(message, types) == {"msg": "say", "text": "42", "to": None, "n": 42, "id": 7}
 
     @pytest.mark.parametrize("text", ["ping hi", "ping =1", 'ping a="'])
@@ -246,8 +246,8 @@ class TestTalk:
             short_form(text)
 
     def test_a_file_of_several_lines_is_one_message(self) -> None:
-        assert one_message('\ufeff{\r\n "msg":\n"a\u2028b"}\n') == '{   "msg": "a\u2028b"}'
-        assert one_message("msg:a\ntext:b") == "msg:a\ntext:b"
+        assert normalize_message('\ufeff{\r\n "msg":\n"a\u2028b"}\n') == '{   "msg": "a\u2028b"}'
+        assert normalize_message("msg:a\ntext:b") == "msg:a\ntext:b"
 
 
 class TestDevAndNew:

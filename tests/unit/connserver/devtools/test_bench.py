@@ -15,8 +15,8 @@ from hypothesis import strategies as st
 from connserver.cli import group
 from connserver.devtools.bench import wire
 from connserver.devtools.bench.chart import html, svg
-from connserver.devtools.bench.histogram import bucket, counted, lowest, quantile
-from connserver.devtools.bench.job import NEIGHBOURS, Job
+from connserver.devtools.bench.histogram import bucket, count_buckets, lower_bound, quantile
+from connserver.devtools.bench.job import PARTITION_RANGES, Job
 from connserver.devtools.bench.report import rows
 from connserver.devtools.bench.result import Result, add, notes
 from connserver.errors import ClientError
@@ -36,7 +36,7 @@ def job(load: str = "echo", **more: Any) -> Job:
 def result(**more: Any) -> Result:
     timeline = [1_000.0, 1_040.0, 960.0, 1_000.0]
     made = Result("echo", "echo", 10, seconds=1.0, messages=1_000, max_us=9_000, timeline=timeline)
-    made.latencies = counted([1_000] * 900 + [5_000] * 90 + [9_000] * 10)
+    made.latencies = count_buckets([1_000] * 900 + [5_000] * 90 + [9_000] * 10)
     for name, value in more.items():
         setattr(made, name, value)
     return made
@@ -44,11 +44,13 @@ def result(**more: Any) -> Result:
 
 class TestBytes:
     @pytest.mark.parametrize("size", [1, 60, 200, 70_000])
-    def test_a_gateway_reads_what_is_sent(self, size: int) -> None:
+    def test_the_gateway_can_parse_the_generated_frames(self, size: int) -> None:
         socket, (answer,) = handshake(wire.upgrade("127.0.0.1:9000"), 1 << 20, (), "")
         assert socket is not None and isinstance(answer, Send) and answer.data.startswith(wire.SWITCHED)
         stamp = wire.now()
-        head, tail = wire.request({"msg": "x", "id": wire.PLACE, "text": "é" * size, "who": "c%n"}, 7)
+        head, tail = wire.request(
+            {"msg": "x", "id": wire.STAMP_PLACEHOLDER, "text": "é" * size, "who": "c%n"}, 7
+        )
         received = socket.feed(wire.frame({"msg": "login"}) + b"%b%d%b" % (head, stamp, tail))
         payloads = [payload for one in received if isinstance(one, Frames) for payload in one.payloads]
         login, request = map(json.loads, payloads)
@@ -67,21 +69,21 @@ class TestBytes:
         assert found[2:] == [(None, None, None)]
 
     def test_the_reason_of_a_close_frame_is_named(self) -> None:
-        assert wire.why_closed(b'{"msg":"x"}\x88\x09\x0f\xa3kicked!') == "kicked! (4003)"
-        assert wire.why_closed(b'{"msg":"x"}') == ""
+        assert wire.close_reason(b'{"msg":"x"}\x88\x09\x0f\xa3kicked!') == "kicked! (4003)"
+        assert wire.close_reason(b'{"msg":"x"}') == ""
 
 
 class TestLatencies:
     @given(st.integers(0, 10**12))
     def test_buckets_are_in_order_and_narrow(self, us: int) -> None:
         number = bucket(us)
-        assert lowest(number) <= us < lowest(number + 1)
-        assert lowest(number + 1) - lowest(number) <= max(us / 32, 1)
+        assert lower_bound(number) <= us < lower_bound(number + 1)
+        assert lower_bound(number + 1) - lower_bound(number) <= max(us / 32, 1)
 
     def test_quantiles(self) -> None:
         assert quantile({}, 0.5) == 0
-        assert quantile(counted(range(10_000)), 0.5) == pytest.approx(5_000, rel=0.03)
-        assert quantile(counted(range(10_000)), 0.99) == pytest.approx(9_900, rel=0.03)
+        assert quantile(count_buckets(range(10_000)), 0.5) == pytest.approx(5_000, rel=0.03)
+        assert quantile(count_buckets(range(10_000)), 0.99) == pytest.approx(9_900, rel=0.03)
 
 
 class TestJob:
@@ -93,7 +95,7 @@ class TestJob:
     def test_the_room_of_a_commit_is_near_its_user(self) -> None:
         user = named_id("user", "ann")
         room = job("commits").room(3, user)
-        near = {partition_of(oid) * NEIGHBOURS >> 16 for oid in (user, named_id("room", room))}
+        near = {partition_of(oid) * PARTITION_RANGES >> 16 for oid in (user, named_id("room", room))}
         assert len(near) == 1 and room.startswith("bench-test-3-")
 
 
@@ -113,11 +115,11 @@ class TestAdvice:
             ({"skipped": 40}, 50, "could not keep up"),
         ],
     )
-    def test_what_stopped_the_load_is_named(self, found: dict[str, Any], size: int, text: str) -> None:
+    def test_notes_name_the_bottleneck(self, found: dict[str, Any], size: int, text: str) -> None:
         (note,) = notes(result(**found), job(), LIMITS, size)
         assert text in note
 
-    def test_otherwise_there_is_none(self) -> None:
+    def test_there_are_no_notes_without_a_bottleneck(self) -> None:
         assert notes(result(), job(), LIMITS, 100) == []
 
     def test_only_the_measured_time_counts(self) -> None:

@@ -46,7 +46,7 @@ def test_without_an_address_only_this_machine_can_connect(tmp_path: Path) -> Non
     assert not loaded(tmp_path, HMAC).local.open_login
 
 
-def test_the_address_for_others_comes_beside_that_of_this_machine(tmp_path: Path) -> None:
+def test_the_public_address_is_added_to_the_loopback_address(tmp_path: Path) -> None:
     config = loaded(tmp_path, 'provider = "anonymous"\nallow_anonymous = true\n', PHONE)
     assert gateways(config) == ["127.0.0.1:9000", "10.1.2.3:9000", "0.0.0.0:9001"]
     config = loaded(tmp_path, HMAC, Developer(host="0.0.0.0"))
@@ -73,7 +73,7 @@ def test_gateways_accept_the_page_for_phones_and_no_other(tmp_path: Path) -> Non
     assert Pages().include("http://10.1.2.3:8080", ["10.1.2.3:9000"]), "without allowed_origins, too"
 
 
-def test_a_page_is_told_gateways_that_its_browser_reaches(tmp_path: Path) -> None:
+def test_a_page_gets_only_gateways_that_its_browser_can_reach(tmp_path: Path) -> None:
     endpoints = [Endpoint.parse(text) for text in ("127.0.0.1:9000", "10.1.2.3:9000", "0.0.0.0:9001")]
     pages = PageServer(tmp_path, "0.0.0.0", 0, PageNotes(), endpoints)
     try:

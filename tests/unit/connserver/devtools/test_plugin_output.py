@@ -12,17 +12,17 @@ from threading import Thread
 import pytest
 
 from connserver.config import Endpoint
-from connserver.devtools.pages import BOX, GATEWAYS, NOTES, PageServer
+from connserver.devtools.pages import GATEWAYS, NOTES_PATH, OVERLAY_PATH, PageServer
 from connserver.devtools.plugin_output import (
-    AT_ONCE,
-    LONGEST_PAUSE_S,
-    PAGE_NOTES,
+    MAX_IMMEDIATE_REPEATS,
+    MAX_PAGE_NOTES,
+    MAX_REPEAT_INTERVAL_S,
     Note,
     PageNotes,
     PluginOutput,
-    Repeats,
+    RepeatThrottle,
     Sources,
-    note_of,
+    parse_note,
 )
 from connserver.telemetry.lines import json_line, logfmt, prepare
 
@@ -60,7 +60,7 @@ def written(event: str, form: str = "logfmt", **fields: object) -> str:
 
 def test_a_failure_names_the_lines_of_the_plugin(plugin: Path) -> None:
     what = "game.tick of plugin game 0.1.0 failed; the call was rolled back"
-    note = note_of({"event": "plugin.incident", "what": what, "traceback": TRACEBACK}, sources(plugin))
+    note = parse_note({"event": "plugin.incident", "what": what, "traceback": TRACEBACK}, sources(plugin))
     assert note == Note(
         "error",
         "game.tick failed: AttributeError: no 'xx'\ndid you mean 'x'?",
@@ -88,34 +88,34 @@ def test_a_refused_change_begins_with_file_and_line(plugin: Path, problem: str, 
 
 def test_a_call_that_reaches_nothing_is_an_error(plugin: Path) -> None:
     what = "a call of game.give at 00 had no effect: there is no object 00"
-    note = note_of(
+    note = parse_note(
         {"event": "plugin.incident", "what": what, "traceback": "The caller …"},
         sources(plugin),
     )
     assert note == Note("error", what)
 
 
-def test_lines_of_the_server_itself_are_left_out(plugin: Path) -> None:
-    assert note_of({"event": "group.promoted", "view": 3}, sources(plugin)) is None
+def test_the_servers_own_log_lines_are_omitted(plugin: Path) -> None:
+    assert parse_note({"event": "group.promoted", "view": 3}, sources(plugin)) is None
 
 
 def test_a_repeated_error_is_counted() -> None:
-    repeats, error = Repeats(), Note("error", "it failed")
-    shown = [repeats.shows(error, now / 60) for now in range(60)]
+    repeats, error = RepeatThrottle(), Note("error", "it failed")
+    shown = [repeats.admit(error, now / 60) for now in range(60)]
     assert shown == [True] + 59 * [False]
     assert repeats.due(0.99) == []
     assert repeats.due(1.0) == [(error, 59)]
-    assert not repeats.shows(error, 1.1)
+    assert not repeats.admit(error, 1.1)
     assert repeats.due(2.5) == []  # the pause has doubled
     assert repeats.due(3.0) == [(error, 1)]
-    assert repeats.due(3.0 + LONGEST_PAUSE_S) == []
+    assert repeats.due(3.0 + MAX_REPEAT_INTERVAL_S) == []
     assert repeats.next_due is None
-    assert repeats.shows(error, 100.0)  # it is news again
+    assert repeats.admit(error, 100.0)  # it is news again
 
 
-def test_equal_lines_are_shown_until_they_are_many() -> None:
-    repeats, line = Repeats(), Note("info", "collected")
-    assert sum(repeats.shows(line, 0.0) for _ in range(30)) == AT_ONCE
+def test_identical_lines_are_throttled_after_a_few_repeats() -> None:
+    repeats, line = RepeatThrottle(), Note("info", "collected")
+    assert sum(repeats.admit(line, 0.0) for _ in range(30)) == MAX_IMMEDIATE_REPEATS
 
 
 @pytest.mark.parametrize("form", ["logfmt", "json"])
@@ -147,7 +147,7 @@ def test_new_lines_reach_the_terminal_and_the_pages(plugin: Path, form: str) -> 
     assert [note["text"] for note in notes.wait(-1, 0)[1]] == ["a pawn name=ann"]
 
 
-def test_errors_of_the_former_version_are_shown_before_its_reload(plugin: Path) -> None:
+def test_errors_of_the_previous_version_are_shown_before_the_reload(plugin: Path) -> None:
     log = plugin.parent / "w-n1-0.log"
     log.touch()
     shown: list[tuple[str, int]] = []
@@ -171,12 +171,12 @@ def test_errors_of_the_former_version_are_shown_before_its_reload(plugin: Path) 
 
 def test_pages_keep_the_last_notes() -> None:
     notes = PageNotes()
-    for number in range(PAGE_NOTES + 5):
+    for number in range(MAX_PAGE_NOTES + 5):
         notes.add(Note("info", str(number)))
     assert [note["text"] for note in notes.wait(-1, 0)[1]][:1] == ["5"]
 
 
-def test_a_served_page_has_the_box_and_gets_the_notes(tmp_path: Path) -> None:
+def test_a_served_page_includes_the_overlay_and_receives_the_notes(tmp_path: Path) -> None:
     (tmp_path / "index.html").write_text("<p>a game")
     (tmp_path / "game.js").write_text("1")
     notes = PageNotes()
@@ -184,14 +184,14 @@ def test_a_served_page_has_the_box_and_gets_the_notes(tmp_path: Path) -> None:
     (url,) = server.urls
     try:
         page = urllib.request.urlopen(url, timeout=15).read().decode()
-        assert page.startswith("<p>a game\n<script") and BOX in page
+        assert page.startswith("<p>a game\n<script") and OVERLAY_PATH in page
         # A module would run after those of the page, which need the gateways.
         assert f'<script src="{GATEWAYS}"></script>' in page
         script = urllib.request.urlopen(url + GATEWAYS[1:], timeout=15).read()
         assert script == b'window.GATEWAYS = ["127.0.0.1:9003"];\n'
         assert urllib.request.urlopen(url + "game.js", timeout=15).read() == b"1"
-        assert b"EventSource" in urllib.request.urlopen(url + BOX[1:], timeout=15).read()
-        with urllib.request.urlopen(url + NOTES[1:], timeout=15) as events:
+        assert b"EventSource" in urllib.request.urlopen(url + OVERLAY_PATH[1:], timeout=15).read()
+        with urllib.request.urlopen(url + NOTES_PATH[1:], timeout=15) as events:
             assert events.readline() == b"data: []\n"
             notes.add(Note("error", "<b>\n\ndata: []"))
             assert events.readline() == b"\n"

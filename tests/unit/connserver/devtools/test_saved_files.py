@@ -45,13 +45,15 @@ def test_saved_new_and_deleted_files_are_named_together(tmp_path: Path) -> None:
     assert names_after(tmp_path, lambda: None, replace, new, old.unlink) == ["1.tmx", "main.py", "old.py"]
 
 
-def test_a_file_that_was_only_there_for_a_moment_reloads_nothing(tmp_path: Path) -> None:
+def test_a_temporary_file_does_not_trigger_a_reload(tmp_path: Path) -> None:
     file, later = tmp_path / "a.py", tmp_path / "b.py"
     assert names_after(tmp_path, file.touch, file.unlink, lambda: None, later.touch) == ["b.py"]
 
 
-@pytest.mark.parametrize(("clock", "pause_s"), [("thread_time", saved_files.PAUSE), ("perf_counter", 1)])
-def test_many_files_or_a_slow_drive_are_looked_at_less_often(
+@pytest.mark.parametrize(
+    ("clock", "pause_s"), [("thread_time", saved_files.CPU_TIME_FACTOR), ("perf_counter", 1)]
+)
+def test_polling_slows_down_for_many_files_or_a_slow_drive(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, clock: str, pause_s: float
 ) -> None:
     """So `dev` needs at most a fiftieth of a processor core. A look also takes long on a busy machine, where
