@@ -115,14 +115,14 @@ USE_WSL: Final = "ConnServer does not run on Windows itself; run it in WSL: http
 
 
 class LazyGroup(click.Group):
-    """A group of commands that imports only the one that is called."""
+    """A command group that imports only the command being run."""
 
     def list_commands(self, ctx: click.Context) -> list[str]:
         """All commands, in the order in which a new user needs them."""
         return list(COMMANDS)
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
-        """Import a command; None for an unknown name."""
+        """Import a command. Return None if the name is unknown."""
         if cmd_name not in COMMANDS:
             return None
         command = getattr(import_module(COMMANDS[cmd_name][0]), f"{cmd_name}_command")
@@ -179,12 +179,12 @@ def group(ctx: click.Context, cluster: str, state_dir: str | None, node: str | N
 
 
 def main(arguments: list[str] | None = None) -> NoReturn:
-    """The program `cs-cluster`."""
+    """The entry point of `cs-cluster`."""
     if sys.platform == "win32":
         sys.exit(USE_WSL)
-    atexit.register(gc.freeze)  # or the interpreter would look for garbage before it ends, for 40 ms
+    atexit.register(gc.freeze)  # skips the final garbage collection, which takes 40 ms
     if isinstance(sys.stdout, TextIOWrapper):
-        sys.stdout.reconfigure(errors="backslashreplace")  # a terminal can lack characters of a name
+        sys.stdout.reconfigure(errors="backslashreplace")  # the terminal's encoding may lack some characters
     arguments = sys.argv[1:] if arguments is None else arguments
     options: dict[str, str | None] = {}
     try:
@@ -222,7 +222,7 @@ def main(arguments: list[str] | None = None) -> NoReturn:
 
 
 def require_utf8(argument: str) -> None:
-    """UsageError if an argument is not UTF-8, unless it names a file."""
+    """Raise UsageError if an argument is not UTF-8, unless it names a file."""
     try:
         argument.encode()
     except UnicodeEncodeError:

@@ -1,4 +1,4 @@
-"""`cs-cluster bench`: finds the gateways and the login of a cluster, and runs the loads in turn."""
+"""`cs-cluster bench`: finds a cluster's gateways and login method, and runs the workloads in turn."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ HELLO_TIMEOUT_S: Final = 5.0
 
 
 def _parse_json_objects(context: click.Context, parameter: click.Parameter, value: Any) -> Any:
-    """The JSON objects of an option, which may be given several times."""
+    """Parse the JSON object of an option, or each object of a repeatable option."""
     if value is None or isinstance(value, tuple):
         return value and tuple(_parse_json_objects(context, parameter, text) for text in value)
     try:
@@ -213,7 +213,7 @@ def _run(
     processes: int,
     limits: Mapping[str, Any],
 ) -> tuple[list[Result], bool, ClusterError | None]:
-    """The results, whether the user has ended the bench, and the error that has ended it."""
+    """Return the results, whether the user interrupted the benchmark, and the error that ended it, if any."""
     from connserver.devtools.bench.run import Interruption, reports, run
 
     results: list[Result] = []
@@ -244,7 +244,7 @@ def _run(
 
 
 def _load_config(context: click.Context, *, required: bool) -> ClusterConfig | None:
-    """The configuration. Without one, a gateway can be measured that needs no token."""
+    """Load the configuration. It is optional when benchmarking a gateway that needs no token."""
     try:
         return load(context)
     except ClusterError:
@@ -256,7 +256,7 @@ def _load_config(context: click.Context, *, required: bool) -> ClusterConfig | N
 def _find_gateways(
     config: ClusterConfig | None, addresses: Sequence[str]
 ) -> tuple[list[tuple[str, int]], ServerProcesses]:
-    """The addresses of the gateways, and the processes of their cluster as far as they are known."""
+    """Return the gateways' addresses, and their cluster's processes if those are known."""
     from connserver.cli.drill.command import full_status
     from connserver.config import Endpoint, Locations
     from connserver.devtools.bench.cost import ServerProcesses, of_cluster
@@ -286,7 +286,7 @@ def _find_gateways(
 
 
 def _reachable(endpoint: Endpoint, host: str | None) -> Endpoint:
-    """Where clients reach a gateway of the node with this host, if it listens on all addresses."""
+    """Replace a gateway's wildcard address with the `host` of its node."""
     from connserver.config import Endpoint
 
     return Endpoint(host, endpoint.port) if host and endpoint.host in WILDCARD_HOSTS else endpoint
@@ -302,7 +302,7 @@ def _resolve(endpoint: Endpoint) -> tuple[str, int]:
 
 
 def _read_limits(address: tuple[str, int]) -> Mapping[str, Any]:
-    """What a client may send, according to the gateway; ClusterError if it is another server."""
+    """Return the gateway's rate limits. Raises ClusterError if the server is not a gateway."""
     from connserver.client.blocking import Client
     from connserver.protocol.encodings import Encoding
 

@@ -1,6 +1,6 @@
-"""`cs-cluster dev`: runs the game in this folder on this machine, and reloads it when a file is saved.
+"""`cs-cluster dev`: runs the game in this folder locally, and hot-reloads it when a file is saved.
 
-What the plugins print and what fails is shown on the terminal and in the page (`plugin_output`).
+The development server itself is in `connserver.devtools`; this module wires it up and prints its output.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ if TYPE_CHECKING:
 STABLE_S: Final = 2.0
 """How long gateways that crashed during the start must stay up before the page's address is printed."""
 MAX_LAG_MS: Final = 1_000
-"""With much more, client libraries would take their gateway for dead."""
+"""With much more lag, client libraries would consider their gateway dead."""
 STYLES: Final = {"error": "red", "warning": "yellow"}
 
 
@@ -135,10 +135,10 @@ def dev_command(context: click.Context, host: str, port: int, lag: int, yes: boo
 
 
 class DevReporter(TerminalReporter):
-    """Shows the addresses of the page and the gateway instead of a table of processes.
+    """Prints the addresses of the page and the gateways instead of a table of processes.
 
-    `is_public`: other machines can connect, too. `is_synced`: the game runs the plugins as they are on
-    disk, or cannot. The start is complete only then.
+    `is_public` means that other machines can connect. The start is complete only once the reloader has set
+    `is_synced`.
     """
 
     def __init__(
@@ -157,7 +157,7 @@ class DevReporter(TerminalReporter):
         self._gateway_restarts = 0
         self._stable_at = 0.0
         self._deferred_output: list[Callable[[], None]] = []
-        """Print results of reloads during the start, after the addresses."""
+        """Reload results from during the start, which are printed after the addresses."""
 
     def starting(self, records: Sequence[ProcessRecord]) -> bool:
         """See Reporter."""
@@ -198,11 +198,11 @@ class DevReporter(TerminalReporter):
             show()
 
     def _print_network_access(self, urls: Sequence[str]) -> None:
-        """Say that other machines can connect, and show the page's address for phones."""
+        """Warn that other machines can connect, and show the page's URL as a QR code for phones."""
         import segno
 
         if urls and console().is_terminal:
-            segno.make((urls[1:] or urls)[0]).terminal(compact=True)  # the first can be that for this machine
+            segno.make((urls[1:] or urls)[0]).terminal(compact=True)  # the first may be the loopback URL
         echo("Everyone in your network can play, too, and log in under any name.")
 
     def reload(self, text: str) -> None:
@@ -215,7 +215,7 @@ class DevReporter(TerminalReporter):
             echo(text)
 
     def invisible(self, fields: Sequence[InvisibleField]) -> None:
-        """Print which stored data a reload has made invisible, and ask what to do if someone may answer."""
+        """Print which stored data a reload has made invisible, and offer a rollback at a terminal."""
         if not self._is_up:
             self._deferred_output.append(partial(self.invisible, fields))
             return
@@ -231,7 +231,7 @@ class DevReporter(TerminalReporter):
             )
 
     def plugin_note(self, note: Note, times: int) -> None:
-        """Print what a plugin has printed, or its failure, which has happened so many times."""
+        """Print a plugin's output or error. `times` is the number of repeats that it summarizes."""
         if self._as_json:
             print_json({"plugin": asdict(note) | {"times": times}}, pretty=False)
             return

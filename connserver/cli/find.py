@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 
 def _is_missing(path: Path) -> bool:
-    """False also without permission; reading the file then gives the error."""
+    """Return False if permission is denied, so that reading the file reports that error."""
     try:
         return not path.exists()
     except OSError:
@@ -29,9 +29,9 @@ def load(
     developer: Developer | None = None,
     text: str | None = None,
 ) -> ClusterConfig:
-    """Load the configuration that the flags and variables select; ConfigError with all its faults.
+    """Load the configuration that the flags and environment select. Raises ConfigError with all its faults.
 
-    `developer`: for `dev`. `text`: see `load_cluster`.
+    `developer` holds the overrides of `dev`. For `text`, see `load_cluster`.
     """
     from connserver.config import Overrides, load_cluster
 

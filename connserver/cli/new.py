@@ -58,7 +58,9 @@ def new_command(game: str, gateway_port: int, template: str, as_json: bool) -> N
 
 
 def write_folder(path: str, param_hint: str, write: Callable[[Path], list[Path]]) -> tuple[Path, list[Path]]:
-    """Call `write` to create the folder of a new game or plugin; returns the folder and its files."""
+    """Validate the name of a new game or plugin, call `write` to create it, and return its folder and
+    files.
+    """
     folder = Path(path)
     if not is_game_name(folder.name) or folder.name in RESERVED:
         raise click.BadParameter(

@@ -1,8 +1,9 @@
-"""The output of commands: tables for people, JSON for programs.
+"""Command output: tables for people, JSON for programs.
 
-Only rich writes colours, because it leaves them out in files and pipes, and if NO_COLOR is set.
-Invariant: everything that commands print has passed `escaped`. Names and texts of users can contain
-characters that move the cursor, change colours or reverse the order of a line.
+Colours are written only through rich, which omits them in files and pipes, and if NO_COLOR is set.
+
+Invariant: everything that commands print passes through `escaped`, because user-supplied strings can contain
+characters that move the cursor, change colours or reverse the text direction.
 """
 
 from __future__ import annotations
@@ -27,8 +28,9 @@ GOOD: Final = frozenset({"ready", "alive", "ok", "standby"})
 BAD: Final = frozenset({"failed", "dead", "down", "unavailable", "critical", "refused"})
 
 _CONTROLS: Final = re.compile("[\x00-\x08\x0b-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069\ud800-\udfff]")
-"""Control characters, line separators, marks that reverse what follows, and broken characters. Not joiners,
-which many scripts and emoji need."""
+"""Matches control characters, line separators, bidirectional overrides and lone surrogates. Joiners are
+allowed, because many scripts and emoji need them.
+"""
 
 RecordT = TypeVar("RecordT")
 Column: TypeAlias = tuple[str, Callable[[RecordT], object]]
@@ -38,12 +40,12 @@ json_option = click.option("--json", "as_json", is_flag=True, help="Print machin
 
 
 def escaped(text: str) -> str:
-    """The text without control characters except tabs and line ends: they become `\\u001b`, as in JSON."""
+    """Replace control characters, except tabs and newlines, with JSON-style Unicode escapes."""
     return _CONTROLS.sub(lambda match: f"\\u{ord(match[0]):04x}", text)
 
 
 def on_one_line(value: object) -> str:
-    """A name or value as a part of a line or a cell of a table."""
+    """Format a value for a table cell or part of a line, escaping tabs and newlines too."""
     return escaped(str(value)).replace("\n", "\\n").replace("\t", "\\t")
 
 
@@ -58,7 +60,7 @@ def megabytes(size: int) -> str:
 
 
 def echo(text: str = "", *, nl: bool = True, err: bool = False) -> None:
-    """Print a text, on standard error with `err`, without a line end if `nl` is False."""
+    """Print a string, escaped. `nl` and `err` are those of `click.echo`."""
     click.echo(escaped(text), nl=nl, err=err)
 
 
@@ -74,7 +76,7 @@ def open_page(address: str) -> None:
 
 
 def words(text: str = "", style: str = "") -> Text:
-    """A text for rich."""
+    """Return a string as escaped rich `Text`."""
     from rich.text import Text
 
     return Text(escaped(text), style=style)
@@ -88,7 +90,7 @@ def print_json(document: Any, *, pretty: bool = True) -> None:
 
 
 def at_terminal() -> bool:
-    """Whether standard output is a terminal; it can also be closed."""
+    """Whether standard output is open and a terminal."""
     return sys.stdout is not None and sys.stdout.isatty()
 
 
@@ -100,7 +102,7 @@ def console() -> Console:
 
 
 class ChangingText:
-    """One text on the terminal that changes in place; nothing in files and pipes."""
+    """A status line that is updated in place. It prints nothing to files and pipes."""
 
     def __init__(self) -> None:
         self._live: Live | None = None
@@ -158,9 +160,10 @@ def styled(state: str) -> RenderableType:
 
 
 def table(columns: Sequence[str], rows: Iterable[Sequence[Any]], *, title: str = "") -> RenderableType:
-    """A table without lines. Cells of the column `state` are coloured; markup in cells is not interpreted.
+    """Return a borderless table. Markup in cells is not interpreted.
 
-    Those of the column `action` stay on one line, to be copied.
+    Cells in the column `state` are coloured. Cells in the column `action` are not wrapped, so that they can
+    be copied.
     """
     from rich.table import Table
 

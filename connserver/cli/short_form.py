@@ -1,6 +1,6 @@
 """The short form of messages in `cs-cluster client`: `method field=value …`.
 
-A value that can be JSON, such as 42, is JSON unless the method wants text there.
+A value that is valid JSON, such as 42, is sent as JSON unless the method expects a string there.
 """
 
 from __future__ import annotations
@@ -17,13 +17,15 @@ from connserver.protocol.model import Message, Value, check_value
 _FIELD: Final = re.compile(
     r"""\s*([^\s=]+)(?:=(?:'([^']*)'|"((?:[^"\\]|\\.)*)"|((?!['"])(?:\\[ ]|\S)*)))?(?=\s|\Z)""", re.DOTALL
 )
-"""A name with a value: in quotes, or up to the next blank that has no backslash before it."""
+"""Matches `name=value`. The value is quoted, or ends at the next unescaped space."""
 _STRING_TYPES: Final = frozenset({"text", "base64", "object id"})
-"""Types whose values are text; so are those of `one of 'red', 'blue'`."""
+"""The argument types that take a string, apart from enumerations such as `one of 'red', 'blue'`."""
 
 
 def short_form(text: str) -> Message:
-    """Parse a line; all values are text. ValueError with a message for the user."""
+    """Parse a line into a message whose values are all strings. Raises ValueError with a message for the
+    user.
+    """
     method, *rest = text.split(None, 1)
     message: Message = {"msg": method}
     line = rest[0].rstrip() if rest else ""
@@ -45,12 +47,12 @@ def short_form(text: str) -> Message:
 
 
 def has_json_values(message: Message) -> bool:
-    """Whether a value could also be JSON: then the types of the method's arguments decide."""
+    """Whether any value could also be read as JSON, so that the method's argument types are needed."""
     return any(_parse_json(value) != value for name, value in message.items() if name not in ("msg", "id"))
 
 
 def with_types(message: Message, types: Mapping[str, str]) -> Message:
-    """The message with JSON values where the method does not want text. `types`: those of its arguments."""
+    """Parse the values as JSON, except where the method's argument `types` call for a string."""
     return {
         name: value
         if name == "msg" or _expects_string(types.get(name, "anything"), value)
@@ -60,10 +62,10 @@ def with_types(message: Message, types: Mapping[str, str]) -> Message:
 
 
 def argument_types(reply: Message) -> dict[str, dict[str, str]]:
-    """The types of all arguments, by method, from the reply to `methods`."""
+    """Return each method's argument types, given the reply to `methods`."""
     methods: Any = reply.get("methods", [])
     types: dict[str, dict[str, str]] = {}
-    for method in methods:  # one that several kinds of rooms have is listed for each
+    for method in methods:  # a method is listed once for each room kind that has it
         named = {argument["name"]: argument["type"] for argument in method["arguments"]}
         types.setdefault(method["name"], {}).update(named)
     return types
@@ -77,7 +79,7 @@ def _expects_string(type_name: str, value: Value) -> bool:
 
 
 def _parse_json(value: Value) -> Value:
-    """A text as JSON, if messages can contain the value; else the text."""
+    """Parse a string as JSON if the result is valid in a message, and otherwise return it unchanged."""
     assert isinstance(value, str)
     try:
         parsed: Value = json.loads(value, parse_constant=_reject_constant)

@@ -1,4 +1,4 @@
-"""`cs-cluster send` and `client`: clients for the terminal."""
+"""`cs-cluster send` and `cs-cluster client`: game clients for the terminal."""
 
 from __future__ import annotations
 
@@ -22,13 +22,11 @@ if TYPE_CHECKING:
     from connserver.protocol.encodings import Encoding
 
 REPLY_TIMEOUT_S: Final = 10.0
-"""Timeout of a reply."""
 DRAIN_TIMEOUT_S: Final = 5.0
-"""Time for the last replies after the end of input."""
+"""How long to wait for outstanding replies after the end of input."""
 ASCII_WHITESPACE: Final = " \t\r\n"
-"""What is removed around a message; other white space can belong to its last value."""
+"""Only these are stripped from a message, because other white space can be part of its last value."""
 MAX_LINE_BYTES: Final = 1 << 20
-"""Longest line of input."""
 
 gateway_option = click.option(
     "--gateway",
@@ -84,8 +82,7 @@ def send_command(
 
 
 def normalize_message(text: str) -> str:
-    """The text of a file without its byte order mark, and JSON on one line, because a gateway takes each line
-    for a message."""
+    """Remove a byte order mark, and put JSON on one line, because a gateway reads one message per line."""
     text = text.removeprefix("\ufeff").strip(ASCII_WHITESPACE)
     try:
         json.loads(text)
@@ -95,7 +92,7 @@ def normalize_message(text: str) -> str:
 
 
 def connect(context: click.Context, gateway: str | None, encoding: Encoding) -> Client:
-    """Connect to the given gateway, or to the first of the configuration that accepts."""
+    """Connect to `gateway`, or else to the first configured gateway that accepts the connection."""
     from connserver.client.blocking import Client
     from connserver.config import Endpoint
 
@@ -227,7 +224,7 @@ class Terminal:
         )
 
     def _types_of(self, method: str) -> Mapping[str, str]:
-        """The types of a method's arguments, from the server; nothing if it does not know the method."""
+        """Return a method's argument types according to the server, or an empty map if it is unknown."""
         if method not in self._types:
             self._client.send({"msg": "methods"})
             deadline = time.monotonic() + REPLY_TIMEOUT_S

@@ -1,4 +1,4 @@
-"""Reads what is typed at the terminal while a command runs, without waiting for it."""
+"""Reads lines from the terminal while a command runs, without blocking it."""
 
 from __future__ import annotations
 
@@ -10,14 +10,13 @@ from contextlib import contextmanager
 from typing import Final
 
 MAX_LINE_BYTES: Final = 4096
-"""The most that a terminal passes on at once."""
+"""The size of a terminal's line buffer."""
 BACKGROUND_POLL_INTERVAL_S: Final = 1.0
-"""If another program is to read what was typed, how long to wait before looking again."""
+"""How often a command in the background checks whether it may read the terminal again."""
 
 
 def can_answer() -> bool:
-    """Whether someone may type an answer: standard input is a terminal, and this command is not in the
-    background."""
+    """Whether the user can type an answer: standard input is a terminal, and this is the foreground job."""
     try:
         descriptor = sys.stdin.fileno()
         if not os.isatty(descriptor):
@@ -26,13 +25,13 @@ def can_answer() -> bool:
         return False
     try:
         return os.tcgetpgrp(descriptor) == os.getpgrp()
-    except OSError:  # the terminal does not control this session, so it has no background
+    except OSError:  # not this session's controlling terminal, so job control does not apply
         return True
 
 
 @contextmanager
 def typed_lines(receive: Callable[[str], None]) -> Iterator[None]:
-    """Pass each line that is typed meanwhile to `receive`, if `can_answer`. Called in an event loop."""
+    """Pass each line typed during the block to `receive`, if `can_answer`. Needs a running event loop."""
     loop = asyncio.get_running_loop()
     if not can_answer():
         yield

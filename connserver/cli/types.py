@@ -1,4 +1,4 @@
-"""`cs-cluster types`: writes the types of a game for its clients."""
+"""`cs-cluster types`: generates a game's client types."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from connserver.cli.output import echo
 from connserver.cli.output_files import refuse_foreign_file, save
 
 MARKER: Final = "Written by `cs-cluster types`"
-"""In the first comment of every generated file."""
+"""Identifies a generated file, in whose first comment it appears."""
 
 
 @click.command("types")

@@ -1,4 +1,4 @@
-"""`cs-cluster console`: starts the console of this host, and prints an address with which one can log in."""
+"""`cs-cluster console`: starts this host's web console, and prints a login URL."""
 
 from __future__ import annotations
 
@@ -103,7 +103,7 @@ def _process(status: dict[str, Any], config: ClusterConfig, listen: str) -> dict
 
 
 def _origin(listen: Endpoint) -> str:
-    """The address of the page, without what follows the port."""
+    """Return the console's URL without a path."""
     from dataclasses import replace
 
     from connserver.util.addresses import is_wildcard

@@ -1,8 +1,8 @@
-"""Decides who uses the console: one-time tokens, the passes that pages get for them, and roles.
+"""Authenticates operators: a single-use login token is exchanged for a *pass*, which identifies a session.
 
-Both are JWTs, signed with a key that only the account of the cluster can read. So a restarted console knows
-its operators again. A token works once: the console remembers those that were used, and refuses those from
-before its own start.
+Both are JWTs, signed with a key that only the cluster's account can read, so passes survive a restart of the
+console. To keep tokens single-use, the console remembers the used ones, and rejects those issued before it
+started.
 """
 
 from __future__ import annotations
@@ -27,26 +27,26 @@ REMEDY: Final = "run `cs-cluster console` to get a new login URL"
 
 
 class LoginNeeded(ClusterError):
-    """The token or pass does not count. The text says what to do."""
+    """The token or pass is invalid or has expired. The message says how to log in again."""
 
 
 class Access:
-    """Makes and checks tokens and passes with this key. `clock`: the Unix time."""
+    """Issues and verifies tokens and passes. `clock` returns the Unix time."""
 
     def __init__(self, key: str, clock: Callable[[], float] = time.time) -> None:
         self._key = OctKey.import_key(key.encode())
         self._clock = clock
         self._started_at = clock()
         self._used: dict[str, float] = {}
-        """The tokens that were used, with the times when they expire."""
+        """The expiry time of each used token, by its id."""
         self._lock = Lock()
 
     def token(self, operator: Operator) -> str:
-        """A token with which this operator can log in once."""
+        """Issue a single-use login token."""
         return self._sign(operator, "token", TOKEN_LIFETIME_S)
 
     def log_in(self, token: str) -> tuple[Operator, str]:
-        """The operator of a token, and the pass; LoginNeeded if the token does not count any more."""
+        """Redeem a token, and return its operator and a pass. Raises LoginNeeded."""
         claims = self._claims(token, "token")
         with self._lock:
             now = self._clock()
@@ -58,7 +58,7 @@ class Access:
         return operator, self._sign(operator, "pass", PASS_LIFETIME_S)
 
     def operator_of(self, session_pass: str) -> Operator:
-        """The operator of a pass; LoginNeeded if it does not count."""
+        """Return the operator that a pass identifies. Raises LoginNeeded."""
         claims = self._claims(session_pass, "pass")
         return Operator(claims["sub"], claims["role"])
 

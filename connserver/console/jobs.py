@@ -1,4 +1,4 @@
-"""Work of the console that takes long. It goes on if its operator closes the page."""
+"""The console's background jobs. A job continues if its operator closes the page."""
 
 from __future__ import annotations
 
@@ -14,14 +14,14 @@ from connserver.errors import ClusterError, ConnServerError
 from connserver.telemetry.lines import timestamp
 
 RETENTION_S: Final = 600.0
-"""How long a job is shown after its end."""
+"""How long a finished job is still shown."""
 MAX_LINES: Final = 100
 
 log = telemetry.get_logger(__name__)
 
 
 class Job:
-    """One piece of work. It calls `say` with each step, and sets `progress`, which is read meanwhile."""
+    """A long operation. It reports steps with `say`, and the page polls `progress` while it runs."""
 
     def __init__(self, number: int, operation: str, operator: Operator) -> None:
         self.number = number
@@ -39,7 +39,7 @@ class Job:
         self._lines.append(line)
 
     def show(self, text: str) -> None:
-        """Show how far the work is, instead of what was shown before."""
+        """Report how far the current step is, replacing the previous report."""
         self.progress = lambda: {"text": text}
 
     def run(self, work: Callable[[Job], Any]) -> None:
@@ -54,7 +54,7 @@ class Job:
         self.ended_at = time.monotonic()
 
     def document(self) -> dict[str, Any]:
-        """The job for the page."""
+        """Describe the job for the page."""
         state = "running" if self.ended_at is None else "failed" if self._error else "done"
         return {
             "id": self.number,
@@ -70,7 +70,7 @@ class Job:
 
 
 class Jobs:
-    """All jobs that run, and those that ended within KEPT_S."""
+    """The running jobs, and those that finished within RETENTION_S."""
 
     def __init__(self) -> None:
         self._jobs: list[Job] = []
@@ -78,7 +78,7 @@ class Jobs:
         self._lock = Lock()
 
     def start(self, operation: str, operator: Operator, work: Callable[[Job], Any]) -> dict[str, int]:
-        """Begin a job; returns its number. ClusterError if one of the same kind runs."""
+        """Start a job and return its number. Raises ClusterError if the same operation is already running."""
         with self._lock:
             if any(job.operation == operation and job.ended_at is None for job in self._jobs):
                 raise ClusterError(f"another {operation} is already running; wait for it to finish")
@@ -89,7 +89,7 @@ class Jobs:
         return {"job": job.number}
 
     def documents(self) -> list[dict[str, Any]]:
-        """The jobs for the page."""
+        """Describe all jobs for the page."""
         with self._lock:
             cutoff = time.monotonic() - RETENTION_S
             self._jobs = [job for job in self._jobs if job.ended_at is None or job.ended_at > cutoff]

@@ -1,4 +1,4 @@
-"""The process `console` of a host; see `connserver.console`."""
+"""The entry point of a host's `console` process."""
 
 from __future__ import annotations
 

@@ -1,11 +1,11 @@
-"""The HTTP server of the console: the files of its page, and `POST /api/NAME` for each operation.
+"""The console's HTTP server: the page's files, and `POST /api/NAME` for each operation.
 
-No other site can use it through the browser of an operator. A request for an operation must come from the
-page itself: its `Origin` must be the very address that it was sent to, and its content JSON. Without TLS,
-that address must be localhost or an IP address, because any other name can be that of another site.
+To prevent cross-site request forgery, an API request must have a JSON body, and an `Origin` equal to the
+address it was sent to. Without TLS, that address must be localhost or an IP address, to prevent DNS
+rebinding.
 
-The page sends its pass in a header, and keeps it in its storage. Cookies would go to all other servers on
-this machine, too, because browsers ignore their ports.
+The page keeps its pass in local storage and sends it in a header. A cookie would also be sent to every other
+server on this machine, because cookies ignore ports.
 """
 
 from __future__ import annotations
@@ -37,7 +37,6 @@ API: Final = "/api/"
 JSON: Final = "application/json"
 MAX_REQUEST_BYTES: Final = 1 << 20
 USE_REPORT_INTERVAL_S: Final = 60.0
-"""Interval for reporting that the console is used."""
 HEADERS: Final = {
     "Cache-Control": "no-store",
     "Referrer-Policy": "no-referrer",
@@ -52,7 +51,7 @@ log = telemetry.get_logger(__name__)
 
 
 class Refused(Exception):
-    """A request that is not carried out."""
+    """A rejected request, with its HTTP status and error code."""
 
     def __init__(self, status: HTTPStatus, code: str, text: str) -> None:
         super().__init__(text)
@@ -61,9 +60,9 @@ class Refused(Exception):
 
 
 class ConsoleServer(WebServer):
-    """Serves the console at this address. `on_use` is called now and then while it is used.
+    """Serves the console on `listen`, and calls `on_use` periodically while operators are active.
 
-    `tls()`: the present certificate; None if there is none.
+    `tls()` returns the context with the current certificate, or None for plain HTTP.
     """
 
     def __init__(
@@ -84,7 +83,7 @@ class ConsoleServer(WebServer):
         super().__init__(RESOLVER.own_address(listen.host), listen.port, _Handler)
 
     def record_use(self) -> None:
-        """An operator has used the console."""
+        """Note that an operator is active, which postpones the idle shutdown."""
         if time.monotonic() - self._used_at >= USE_REPORT_INTERVAL_S:
             self._used_at = time.monotonic()
             self._on_use()
@@ -140,7 +139,7 @@ class _Handler(WebHandler):
         self.respond(status, JSON, content, HEADERS)
 
     def _read_arguments(self) -> dict[str, Any]:
-        """Read the content of the request, also if it is refused, because another one can follow."""
+        """Parse the body. It is read even if the request is rejected, to keep the connection usable."""
         length = self.headers.get("Content-Length", "")
         if not length.isascii() or not length.isdecimal() or int(length) > MAX_REQUEST_BYTES:
             self.close_connection = True
@@ -164,7 +163,7 @@ class _Handler(WebHandler):
             raise Refused(HTTPStatus.FORBIDDEN, "forbidden", text)
 
     def _call(self, name: str, arguments: Mapping[str, Any]) -> Any:
-        """Carry out an operation."""
+        """Handle a login, or authenticate the request and run its operation."""
         if name == "login":
             operator, session_pass = self.server.access.log_in(str(arguments.get("token", "")))
             self.server.console.log.add(operator.name, operator.role, "login", {}, "")
@@ -183,7 +182,7 @@ class _Handler(WebHandler):
 
 
 def allowed_operations(operator: Operator) -> list[dict[str, Any]]:
-    """The operations that an operator may use."""
+    """Describe the operations that an operator may use."""
     return [
         {"name": operation.name, "harms": operation.harms, "arguments": operation.arguments}
         for operation in OPERATIONS.values()

@@ -1,5 +1,5 @@
-// A box in the corner of a page that `cs-cluster dev` serves: what the plugins print, and what fails there or here.
-// It is hidden until there is something. Texts are only ever set as text.
+// An overlay in the corner of each page that `cs-cluster dev` serves. It shows plugin output, plugin errors and browser
+// errors, and is hidden until there are any. Content is only ever assigned to textContent, never parsed as HTML.
 
 const STYLE = `
   :host { all: initial; position: fixed; right: 8px; bottom: 8px; z-index: 2147483647; max-width: min(44rem, calc(100vw - 16px)); }

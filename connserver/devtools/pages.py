@@ -1,13 +1,12 @@
-"""A web server for the page of a game under development (`cs-cluster dev`).
+"""The web server for a game's client during development (`cs-cluster dev`).
 
-Invariant: it serves only files of one folder (`connserver.runtime.web_files`), and only to this machine,
-unless the developer names an address for others. Requests for a host name other than localhost are refused:
-it can be that of another site, which resolves to this machine, and whose page could read the files through
-the browser.
+Invariant: it serves only the files in one folder (see `connserver.runtime.web_files`), and only to this
+machine unless the developer passes another address. Host names other than localhost are rejected to prevent
+DNS rebinding, with which another site could read the files through the browser.
 
-Each page gets two scripts at its end. One sets `window.GATEWAYS`, before the modules of the page run. The
-other (`notes_box.js`) shows what the plugins print and what fails. It receives that from `NOTES_PATH` as
-server-sent events. Requests for anything else go to a gateway, whose plugins can answer them.
+Two scripts are appended to each page. One sets `window.GATEWAYS` before the page's modules run. The other,
+`notes_box.js`, is an overlay with plugin output and errors, which it receives from NOTES_PATH as server-sent
+events. All other requests are proxied to a gateway, so that plugins can handle them.
 """
 
 from __future__ import annotations
@@ -35,23 +34,21 @@ LOOPBACK: Final = "127.0.0.1"
 
 OVERLAY_PATH: Final = "/.connserver/notes_box.js"
 NOTES_PATH: Final = "/.connserver/notes"
-"""Paths of the other script and the events. No file has a path with a name that begins with a dot."""
+"""These paths cannot collide with a file, because names that begin with a dot are never served."""
 SCRIPTS: Final = SCRIPT + f'<script type="module" src="{OVERLAY_PATH}"></script>\n'.encode()
 EVENT_INTERVAL_S: Final = 0.2
-"""Pause between two events, because a plugin can print a lot."""
+"""The minimum time between two events, because a plugin can print a lot."""
 KEEPALIVE_INTERVAL_S: Final = 15.0
-"""Interval of a comment in the events, by which the server notices that the page was closed."""
+"""Writing a comment to the event stream lets the server detect that the page was closed."""
 GATEWAY_TIMEOUT_S: Final = 40.0
-"""A gateway answers within this time."""
 HOP_BY_HOP_HEADERS: Final = frozenset({"connection", "keep-alive", "transfer-encoding", "host"})
-"""Headers that are about one connection."""
 MAX_CONNECTIONS: Final = 256
-"""Each open page has one for the events."""
+"""Each open page holds one connection for its event stream."""
 NO_STORE: Final = {"Cache-Control": "no-store"}
 
 
 def page_urls(host: str, port: int) -> list[str]:
-    """The addresses of a page that is served at `host`, which can stand for all addresses of this machine."""
+    """Return the URLs of a page served at `host`, expanding a wildcard to this machine's addresses."""
     hosts = [host]
     if is_wildcard(host):
         import psutil
@@ -64,7 +61,7 @@ def page_urls(host: str, port: int) -> list[str]:
 
 
 class Handler(WebHandler):
-    """Sends files, and lets plugins answer other requests."""
+    """Serves files, and proxies other requests to the plugins."""
 
     protocol_version = "HTTP/1.1"
     server: PageServer
@@ -127,12 +124,12 @@ class Handler(WebHandler):
             self.wfile.writelines(response.body)
 
     def _proxy_to_gateway(self, server: PageServer) -> None:
-        """Pass the request on to a gateway, and its answer back."""
+        """Forward the request to a gateway, and relay its response."""
         gateway = server.gateway
         if gateway is None:
             self.send_error(HTTPStatus.NOT_FOUND)
             return
-        if "Transfer-Encoding" in self.headers:  # its body would be taken for the next request
+        if "Transfer-Encoding" in self.headers:  # the unread body would be parsed as the next request
             self.send_error(HTTPStatus.LENGTH_REQUIRED)
             return
         body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
@@ -175,10 +172,10 @@ class Handler(WebHandler):
 
 
 class PageServer(WebServer):
-    """Serves `folder` at a port (0: any) of the address `host` in a thread, until closed.
+    """Serves `folder` on `host` and `port` (0 picks a free one) in a thread, until it is closed.
 
-    `notes`: what the pages show of the plugins. `gateways`: to which the pages connect; `tls`: by TLS.
-    `config`: the cluster whose headers, fallback page and private files apply.
+    Pages display `notes`, and connect to `gateways`, with TLS if `tls` is set. `config` supplies the response
+    headers, the fallback page and the list of private files.
     """
 
     def __init__(
@@ -206,7 +203,7 @@ class PageServer(WebServer):
 
     @property
     def gateway(self) -> Endpoint | None:
-        """The address of a gateway for this process; None if there is none without TLS."""
+        """The gateway to proxy requests to, or None if there is none without TLS."""
         if self._tls or not self._gateways:
             return None
         first = self._gateways[0]
@@ -214,11 +211,11 @@ class PageServer(WebServer):
 
     @property
     def urls(self) -> list[str]:
-        """The addresses for browsers."""
+        """The URLs at which browsers can open the page."""
         return page_urls(self._host, self.server_port)
 
     def gateways_for(self, host: str) -> list[str]:
-        """The addresses of the gateways for a page that a browser has opened at `host`."""
+        """Return the gateway addresses that a browser can reach if it opened the page at `host`."""
         reachable = [
             replace(gateway, host=host) if is_wildcard(gateway.host) else gateway
             for gateway in self._gateways

@@ -1,7 +1,7 @@
-"""What plugins print, log and fail with, for `cs-cluster dev`: read from the logs of the workers.
+"""Reads plugin output and errors from the workers' logs, for `cs-cluster dev`.
 
-`parse_note` makes a `Note` of a log line. `RepeatThrottle` decides when a repeated note is shown on the terminal, and
-`PageNotes` keeps the last notes for the web page. `PluginOutput` reads the logs while the game runs.
+`parse_note` turns a log line into a `Note`. `RepeatThrottle` limits repeated notes on the terminal, and
+`PageNotes` keeps the latest notes for the web page. `PluginOutput` follows the logs while the game runs.
 """
 
 from __future__ import annotations
@@ -21,28 +21,28 @@ from connserver.admin.log_files import LogFile, parse
 
 MIN_REPEAT_INTERVAL_S: Final = 1.0
 MAX_REPEAT_INTERVAL_S: Final = 64.0
-"""How long a repeated note is only counted: at first, and if it goes on. The time doubles each time."""
+"""The interval between summaries of a repeating note starts at the minimum, and doubles up to this."""
 MAX_IMMEDIATE_REPEATS: Final = 10
-"""So many equal lines that a plugin prints are shown before they are counted. An error is shown once."""
+"""How many identical lines are shown before they are only counted. An error is shown once."""
 MAX_PAGE_NOTES: Final = 100
 DEBOUNCE_MS: Final = 100
-"""Lines that are written within this time are read together."""
+"""Lines written within this time are read together."""
 
 _STAGED = re.compile(r"/plugins/\d+/([^/]+)/[0-9a-f]{32}/(.+)")
 """The path of a file in a worker's copy of a plugin."""
 _FRAME = re.compile(r'  File "(.+)", line (\d+), in ')
 _ERROR_FILE = re.compile(r"(?:plugin [^ :]+: )?(/[^:]+)(?=:)")
-"""The file with which an error begins, perhaps after the name of the plugin."""
+"""Matches the file name at the start of an error, after an optional plugin name."""
 SWITCHED: Final = "plugins.switched"
-"""The event of a worker that runs other code from now on."""
+"""The event that a worker logs when it switches to another plugin set."""
 _COMMON_FIELDS = frozenset({"time", "level", "node", "process", "event", "plugin", "version"})
 
 
 @dataclass(frozen=True, slots=True)
 class Note:
-    """Something that a plugin has printed or logged, or a failure. `level`: info, warning or error.
+    """A line that a plugin printed or logged, or an error. `level` is info, warning or error.
 
-    `where`: lines of the plugin's files that were running when it failed, the innermost last.
+    `where` lists the traceback frames that are in plugin files, innermost last.
     """
 
     level: str
@@ -51,9 +51,9 @@ class Note:
 
 
 class Sources:
-    """Finds the file that the author knows for a worker's copy of it.
+    """Maps the paths of a worker's staged plugin files back to the developer's source files.
 
-    `folders`: those of the plugins. Paths are shown relative to `home`, the folder of the game.
+    `folders` are the plugins' source folders. Paths are shown relative to `home`, the game's folder.
     """
 
     def __init__(self, folders: Iterable[Path], home: Path) -> None:
@@ -61,13 +61,13 @@ class Sources:
         self._home = home.resolve()
 
     def locate(self, problem: str) -> str:
-        """Why a plugin cannot be loaded, beginning with file and line if they are known."""
+        """Rewrite a load error so that it starts with the source file and line, if they are known."""
         match = _ERROR_FILE.match(problem)
         path = self._path(match[1]) if match else ""
         return f"{path}{problem[match.end(1) :]}" if match and path else problem
 
     def frames(self, traceback: str) -> tuple[str, ...]:
-        """The lines of a traceback that are in plugins, as `plugin/main.py:7: the code`."""
+        """Return the traceback frames that are in plugins, formatted as `plugin/main.py:7: code`."""
         lines = traceback.splitlines()
         frames = []
         for number, line in enumerate(lines):
@@ -79,7 +79,7 @@ class Sources:
         return tuple(frames)
 
     def _path(self, path: str) -> str:
-        """The path relative to the game, if possible; "" if the file is not a plugin's."""
+        """Return the source path, relative to the game if possible, or "" if it is not a plugin file."""
         staged = _STAGED.search(path)
         for folder in self._folders:
             if staged and _plugin_name(folder) == staged[1]:
@@ -100,7 +100,7 @@ def _plugin_name(folder: Path) -> str:
 
 
 def parse_note(fields: Mapping[str, Any], sources: Sources) -> Note | None:
-    """The note for a line of a worker's log; None if it is not about a plugin."""
+    """Return the note for a worker's log line, or None if the line is not about a plugin."""
     event = fields.get("event")
     if event is None:  # written by C code, or by the interpreter when it crashed
         return Note("info", str(fields.get("message", "")))
@@ -133,7 +133,7 @@ def _incident_note(what: str, traceback: str, sources: Sources) -> Note:
 
 
 def _generic_note(event: str, level: str, fields: Mapping[str, Any], sources: Sources) -> Note:
-    """A line of a library, a warning, or an exception in a thread."""
+    """Return the note for a library's log line, a warning, or an exception in a thread."""
     text = fields.get("exception") or fields.get("message")
     if text is None:
         text = " ".join(
@@ -151,13 +151,13 @@ class _RepeatState:
 
 
 class RepeatThrottle:
-    """Counts notes that come again and again, so that the terminal shows each of them now and then."""
+    """Suppresses repeated notes, and summarizes them at growing intervals."""
 
     def __init__(self) -> None:
         self._notes: dict[Note, _RepeatState] = {}
 
     def admit(self, note: Note, now: float) -> bool:
-        """Whether to show the note at once; else it is counted."""
+        """Return whether to show the note now. Otherwise it is counted for the next summary."""
         repeated = self._notes.get(note)
         if repeated is None:
             self._notes[note] = _RepeatState(now + MIN_REPEAT_INTERVAL_S, MIN_REPEAT_INTERVAL_S)
@@ -169,7 +169,7 @@ class RepeatThrottle:
         return False
 
     def due(self, now: float) -> list[tuple[Note, int]]:
-        """The notes that were counted and are to be shown now, each with its number."""
+        """Return the suppressed notes whose summary is due, each with its count."""
         summaries = []
         for note, repeated in list(self._notes.items()):
             if repeated.until > now:
@@ -185,24 +185,24 @@ class RepeatThrottle:
 
     @property
     def next_due(self) -> float | None:
-        """When to call `due`; None if nothing is counted."""
+        """When to call `due` next, or None if no notes are tracked."""
         return min((repeated.until for repeated in self._notes.values()), default=None)
 
     def clear(self) -> None:
-        """Show everything anew, because the code was changed."""
+        """Forget all notes, because the code has changed."""
         self._notes.clear()
 
 
 @dataclass(slots=True)
 class PageNotes:
-    """The last notes for the web page, each once with its number. Used by several threads."""
+    """The latest distinct notes and their counts, for the web page. Thread-safe."""
 
     _notes: dict[Note, int] = field(default_factory=dict)
     _changed: threading.Condition = field(default_factory=threading.Condition)
     _version: int = 0
 
     def add(self, note: Note) -> None:
-        """Add a note, or count it if it is there."""
+        """Add a note, or increment its count."""
         with self._changed:
             self._notes[note] = self._notes.pop(note, 0) + 1
             if len(self._notes) > MAX_PAGE_NOTES:
@@ -216,7 +216,9 @@ class PageNotes:
             self._notify()
 
     def wait(self, version: int, timeout_s: float) -> tuple[int, list[dict[str, Any]]]:
-        """The present version and its notes, as soon as the version is another one or the time is over."""
+        """Wait until the version differs from `version` or the timeout expires; return the version and
+        notes.
+        """
         with self._changed:
             self._changed.wait_for(lambda: self._version != version, timeout_s)
             notes = [
@@ -231,7 +233,7 @@ class PageNotes:
 
 
 class WorkerLogs:
-    """The logs of the workers in a folder, from the lines on that are written from now on."""
+    """Tails the workers' log files in a folder, starting at their current end."""
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
@@ -239,16 +241,16 @@ class WorkerLogs:
         self.read()
 
     def read(self) -> list[dict[str, Any]]:
-        """The fields of the lines since the last call, in the order of their times."""
+        """Return the parsed lines written since the last call, in time order."""
         for path in sorted(self._folder.glob("w-*.log")):
             self._files.setdefault(path, LogFile(path))
         return [parse(line.text) for line in merge(*[file.read() for file in self._files.values()])]
 
 
 class PluginOutput:
-    """Passes on what plugins write to the logs in `folder`.
+    """Forwards what plugins write to the logs in `folder`.
 
-    `show(note, times)` is for the terminal; `notes` gets every note.
+    `show(note, times)` prints the throttled notes on the terminal, and `notes` receives every note.
     """
 
     def __init__(
@@ -262,9 +264,9 @@ class PluginOutput:
         self._repeats = RepeatThrottle()
         self._timer: asyncio.TimerHandle | None = None
         self._deferred_lines: list[dict[str, Any]] = []
-        """Lines of the new version that wait until its reload was reported."""
+        """The new version's lines, held back until its reload has been reported."""
         self._revision = 0
-        """Of the plugins; all replicas of a group log the switch to it."""
+        """The last plugin set revision seen. Every replica logs the switch, but only the first counts."""
 
     async def run(self) -> None:
         """Follow the logs until cancelled."""
@@ -276,7 +278,7 @@ class PluginOutput:
                 watch_filter=lambda _, path: Path(path).name.startswith("w-"),
                 debounce=DEBOUNCE_MS,
                 step=DEBOUNCE_MS // 2,
-                force_polling=False,  # the default in WSL, where events of this folder arrive, too
+                force_polling=False,  # polling is the default in WSL, but this folder does get events
             ):
                 self._read()
         finally:
@@ -284,7 +286,7 @@ class PluginOutput:
                 self._timer.cancel()
 
     def not_reloaded(self, problem: str) -> str:
-        """Show in the pages why a change could not be loaded; returns the text for the terminal."""
+        """Show in the pages why a change failed to load, and return the text for the terminal."""
         text = f"{self._sources.locate(problem)}; not reloaded, the previous version keeps running"
         self._notes.add(Note("error", text))
         return text
@@ -294,7 +296,7 @@ class PluginOutput:
         self._notes.add(Note("warning", text))
 
     def end_version(self) -> None:
-        """Show what the former version has left, before a reload is reported; the rest follows after that."""
+        """Flush the previous version's output before a reload is reported, and defer the new version's."""
         lines = [*self._deferred_lines, *self._logs.read()]
         end = max(
             (index + 1 for index, fields in enumerate(lines) if fields.get("event") == SWITCHED), default=0

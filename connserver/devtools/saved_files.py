@@ -1,7 +1,7 @@
-"""Notices when files of plugins are saved, for `cs-cluster dev`.
+"""Detects saved plugin files, for `cs-cluster dev`.
 
-It looks at them a few times a second. Events of the file system would not arrive everywhere: not in a
-container on macOS, nor in WSL for files of Windows, nor from a network drive.
+It polls a few times a second, because file system events are not delivered everywhere: not in a container on
+macOS, not in WSL for Windows files, and not from network drives.
 """
 
 from __future__ import annotations
@@ -19,19 +19,20 @@ from connserver.plugin.package import is_packed
 
 POLL_INTERVAL_S: Final = 0.2
 CPU_TIME_FACTOR: Final = 50
-"""The shortest pause between two looks, as a multiple of the processor time that a look takes. What it only
-waits, for a slow drive or for other programs, counts once."""
+"""The pause between two scans is at least this multiple of a scan's CPU time, and at least its elapsed time,
+which includes waiting for a slow drive.
+"""
 SETTLE_S: Final = 0.1
 """Changes within this time count as one save, because editors write a file in several steps."""
 
 _is_editor_file = re.compile(r"4913|flycheck_.*|.*(~|\.py[cod]|\.sw.|___jb_\w+___)").fullmatch
-"""Files that editors and Python write beside those of a plugin. Vim makes 4913 to see whether it can."""
+"""Matches the temporary files of editors and Python. Vim creates 4913 to test whether it can write."""
 
 Snapshot = dict[str, tuple[int, int]]
 
 
 def snapshot(folders: Iterable[Path]) -> Snapshot:
-    """Path → when it was written, and its size, of each file of the plugins in these folders."""
+    """Return the modification time and size of every plugin file in these folders, by path."""
     files = {}
     pending = [os.fspath(folder) for folder in folders]
     while pending:
@@ -49,7 +50,7 @@ def snapshot(folders: Iterable[Path]) -> Snapshot:
 
 
 class SavedFiles:
-    """Waits for files that are saved from now on."""
+    """Waits for files to be saved after its creation."""
 
     def __init__(self, folders: Iterable[Path]) -> None:
         self._folders = tuple(folders)

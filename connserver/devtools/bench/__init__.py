@@ -1,5 +1,5 @@
-"""`cs-cluster bench`: puts load on a running cluster and measures it.
+"""The load generator behind `cs-cluster bench`.
 
-`command` reads the command line and finds the gateways. `run` starts the processes of `generator`, which are
-the clients, and computes a `result` for each load. `report` and `chart` show the results.
+A `job` describes a workload. `run` starts `generator` processes, which simulate the clients, and computes a
+`result` from their reports. `report` and `chart` format the results.
 """

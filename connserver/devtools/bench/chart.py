@@ -1,6 +1,6 @@
-"""Draws the results: for each load the distribution of its latency, and its throughput over time.
+"""Draws each workload's latency distribution and its throughput over time.
 
-The chart is one SVG without other files. Its colours follow the reader's light or dark mode.
+The chart is a self-contained SVG whose colours follow the reader's light or dark mode.
 """
 
 from __future__ import annotations
@@ -24,7 +24,6 @@ PLOT_HEIGHT: Final = 118
 LEFT: Final = (56, 496)
 """Left edges of both plots."""
 PLOT_WIDTH: Final = 336
-"""Width of a plot."""
 PER_OCTAVE: Final = 4
 """Bars for each doubling of the latency."""
 
@@ -151,7 +150,7 @@ def _throughput(result: Result, left: float) -> list[str]:
 
 
 def axis_maximum(value: float) -> float:
-    """The end of an axis for values up to `value`."""
+    """Round a value up to a convenient end for an axis."""
     power: float = 10.0 ** math.floor(math.log10(max(value, 1)))
     return next(step * power for step in (1, 1.5, 2, 3, 4, 5, 6, 8, 10) if step * power >= value)
 

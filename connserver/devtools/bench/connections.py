@@ -1,4 +1,4 @@
-"""Many client connections in one polling loop, without the cost that asyncio adds to each message."""
+"""Many client connections in one polling loop, without asyncio's per-message overhead."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ READ_BYTES: Final = 1 << 18
 
 @dataclass(slots=True, eq=False)
 class Connection:
-    """One connection. `receive` handles its input, after what it has left in `unread` the last time."""
+    """One connection. `receive` gets new input, preceded by what it left in `unread` on its last call."""
 
     receive: Callable[[Any, bytes], None]
     socket: socket.socket | None = None
@@ -27,10 +27,10 @@ class Connection:
 
 
 class Connections:
-    """The open connections. `on_close` is called with each one that has ended, and why.
+    """The open connections. `on_close` is called with each connection that ends, and the reason.
 
-    `command_fd` is another descriptor to wait for, and `on_command` is called when it has input. `has_input`: a
-    connection has received something.
+    `on_command` is called when `command_fd` is readable. `has_input` is set whenever a connection receives
+    data.
     """
 
     def __init__(
@@ -52,11 +52,11 @@ class Connections:
         return [*self._open.values()]
 
     def ignore_commands(self) -> None:
-        """The other descriptor has ended."""
+        """Stop polling the command descriptor, which has reached its end."""
         self._poller.unregister(self._command_fd)
 
     def open(self, connection: Connection, host: str, port: int, data: bytes) -> None:
-        """Connect to an IP address, and send `data` when that has succeeded."""
+        """Connect to an IP address, and send `data` once the connection is established."""
         family = socket.AF_INET6 if ":" in host else socket.AF_INET
         connection.socket = sock = socket.socket(family, socket.SOCK_STREAM)
         sock.setblocking(False)
@@ -91,7 +91,7 @@ class Connections:
                 self._read(connection)
 
     def send(self, connection: Connection, data: bytes) -> None:
-        """Send now, or when the socket can take it."""
+        """Send data now, or buffer it until the socket is writable."""
         assert connection.socket is not None
         if connection.unsent:
             connection.unsent += data
@@ -101,7 +101,7 @@ class Connections:
         except BlockingIOError:
             sent = 0
         except OSError:
-            return  # reading tells why
+            return  # the next read reports the error
         if sent < len(data):
             connection.unsent = data[sent:]
             self._poller.modify(connection.socket, select.POLLIN | select.POLLOUT)

@@ -10,11 +10,11 @@ import psutil
 from connserver.system import runs_here
 
 KINDS: Final = ("gateway", "worker", "gossip", "storage")
-"""Roles of the processes that messages cost CPU time."""
+"""The process roles whose CPU time is attributed to messages."""
 
 
 class ServerProcesses:
-    """The processes in `pids`, with the kind of each. PostgreSQL has a process for each connection."""
+    """The processes in `pids`, which maps each to its role, including PostgreSQL's child processes."""
 
     def __init__(self, pids: Mapping[int, str]) -> None:
         self._processes: dict[psutil.Process, str] = {}
@@ -36,7 +36,7 @@ class ServerProcesses:
         return [process.pid for process in self._processes]
 
     def seconds(self) -> dict[str, float]:
-        """CPU time by kind since each process was started. One that has exited keeps its last value."""
+        """Return the cumulative CPU time by role. A process that has exited keeps its last value."""
         total = dict.fromkeys(self._processes.values(), 0.0)
         for process, kind in self._processes.items():
             try:

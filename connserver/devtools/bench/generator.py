@@ -1,7 +1,7 @@
-"""A process with many clients, started by `run`: `python -m connserver.devtools.bench.generator`.
+"""A process that simulates many clients, started by `run`.
 
-It reads a Job from standard input, logs its clients in, and writes a report every REPORT_S. The line `go`
-with a monotonic time starts the load, and `stop` ends it. Then the clients log out, also when the input ends.
+It reads a Job from standard input, logs its clients in, and writes a report every REPORT_INTERVAL_S. The line
+`go TIME` starts the load at that monotonic time. On `stop`, or at the end of input, the clients log out.
 """
 
 from __future__ import annotations
@@ -24,25 +24,22 @@ from connserver.devtools.bench.job import Job
 
 REPORT_INTERVAL_S: Final = 0.25
 MAX_CONCURRENT_LOGINS: Final = 64
-"""Clients that log in at the same time."""
 LOGIN_TIMEOUT_S: Final = 30.0
-"""Time without any login after which the others are given up."""
+"""The remaining logins are abandoned if none succeeds for this long."""
 MAX_IN_FLIGHT: Final = 32
-"""Unanswered requests of a client at a fixed rate. Above it, the cluster is too slow, and requests are left
-out."""
+"""The limit on a client's unanswered requests at a fixed rate. Beyond it, requests are skipped."""
 RETRY_DELAY_S: Final = 0.1
-"""Pause of a client after an error, if it otherwise waits for each reply."""
+"""How long a closed-loop client, which waits for each reply, pauses after an error."""
 DRAIN_TIMEOUT_S: Final = 5.0
-"""Time for the last replies, and then for the logouts."""
+"""How long to wait for the last replies, and again for the logouts."""
 QUIET_S: Final = 0.3
-"""Members of rooms have got everything when nothing was received for this time."""
+"""All room messages count as delivered once nothing has been received for this long."""
 MAX_DISTINCT_ERRORS: Final = 8
-"""Errors with different texts that are reported."""
 
 
 @dataclass(slots=True, eq=False)
 class Client(Connection):
-    """One client. Its `receive` changes with each step from the connection to the load."""
+    """One simulated client. Its `receive` handler changes with each phase: upgrade, login, setup, load."""
 
     number: int = 0
     head: bytes = b""
@@ -50,7 +47,7 @@ class Client(Connection):
     room: int = 0
     pending: int = 0
     login_stamp: int = 0
-    """The stamp of the connection, for `logins`."""
+    """When the connection was opened, for the `logins` workload."""
     setup_messages: list[Any] = field(default_factory=list)
 
 
@@ -142,7 +139,7 @@ class Generator:
         self._running = False
 
     def _drain(self) -> None:
-        """Wait for the last replies; those that do not come count as errors."""
+        """Wait for the outstanding replies, and count the missing ones as errors."""
         deadline, quiet_s = time.monotonic() + DRAIN_TIMEOUT_S, QUIET_S if self.job.load == "rooms" else 0.0
         while time.monotonic() < deadline and self._connections:
             is_pending = any(client.pending for client in self._clients)
@@ -262,7 +259,7 @@ class Generator:
         client.unread = data[end:][-wire.MAX_UNREAD_BYTES :]
 
     def _finish_request(self, client: Client, error: bytes | None, reason: bytes) -> None:
-        """A request is answered: send the next one, unless the rate is fixed."""
+        """Count a failed request. In a closed loop, also send the next one."""
         if error is not None:
             self._count_error(f"{error.decode()}: {reason.decode('utf-8', 'replace')}")
         if self._running and not self.job.rate:
@@ -272,13 +269,14 @@ class Generator:
                 self._paused.append((int((time.monotonic() + RETRY_DELAY_S) * 1e6), client))
 
     def _on_logout_reply(self, client: Client, data: bytes) -> None:
-        """After a logout the gateway closes the connection. It does so first, because ports of connections
-        that this machine closes stay in use for a while."""
+        """Wait for the gateway's close frame, so that the TIME_WAIT state does not use up this machine's
+        ports.
+        """
         if b"\x88" in data:
             self._connections.send(client, wire.CLOSE)
 
     def _on_close(self, client: Client, reason: str) -> None:
-        """A connection has ended: in order after a logout, else too early."""
+        """Handle a closed connection, which is an error unless the client has logged out."""
         is_repeated = self._running and not self.job.rate
         if client.receive == self._on_logout_reply:
             if is_repeated:
@@ -314,7 +312,7 @@ class Generator:
         ] += 1
 
     def _report(self, **more: int) -> None:
-        """Write what has happened since the last report."""
+        """Write the counters and latencies since the last report."""
         latencies, self._latencies = self._latencies, []
         usage, now = resource.getrusage(resource.RUSAGE_SELF), time.monotonic()
         document = {

@@ -1,4 +1,4 @@
-"""Counts latencies in buckets that are 3 % wide at most, so that millions of them take little memory."""
+"""A logarithmic latency histogram. Buckets are at most 3% wide, so millions of samples need little memory."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def lower_bound(number: int) -> int:
 
 
 def count_buckets(latencies: Iterable[int]) -> Counter[int]:
-    """Bucket → number of latencies."""
+    """Return the number of latencies in each bucket."""
     counts: Counter[int] = Counter()
     for us, count in Counter(latencies).items():
         counts[bucket(max(us, 0))] += count
@@ -30,7 +30,7 @@ def count_buckets(latencies: Iterable[int]) -> Counter[int]:
 
 
 def quantile(counts: Mapping[int, int], share: float) -> float:
-    """The latency in microseconds that this share of all does not exceed; 0 if there are none."""
+    """Return a quantile of the latency in microseconds, or 0 if the histogram is empty."""
     remaining = share * sum(counts.values())
     for number in sorted(counts):
         remaining -= counts[number]

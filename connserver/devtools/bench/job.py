@@ -1,4 +1,4 @@
-"""The loads: what the clients of each one send after their login, and what they repeat."""
+"""The workloads: what clients send after logging in, and which request they repeat."""
 
 from __future__ import annotations
 
@@ -11,22 +11,23 @@ from connserver.protocol.ids import named_id, partition_of
 from connserver.protocol.names import BENCH_ROOMS
 
 PREFIX: Final = BENCH_ROOMS
-"""Rooms and users of the bench have names that begin with this."""
+"""The prefix of the names of the benchmark's rooms and users."""
 PARTITION_RANGES: Final = 64
-"""A client that measures commits uses a room in the same one of so many parts of the object space as its
-user. So both are in the same partition group, and a change is one log entry."""
+"""The `commits` workload divides the partitions into this many ranges, and picks a room in its user's range.
+Both are then in the same group, so each change is one log entry.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Job:
-    """What one generator process does: every `step`-th of `clients` clients, beginning with `first`.
+    """The work of one generator process: every `step`-th of `clients` clients, starting at `first`.
 
-    `load`: "echo", a request that changes nothing; "rooms", messages that count when a member receives them;
-    "commits", a change that is stored before it is answered; "logins", connect, log in and log out; "method",
-    a method of a plugin.
-    `rate`: requests per second of all clients of this process; 0: each client sends its next request when the
-    last one is answered. `logins`: the login message of each client, or one for all. `before`: what a client
-    sends after its login.
+    * `load`: "echo" (a read-only request), "rooms" (messages, counted when a member receives them),
+      "commits" (a change that is stored before its reply), "logins" (connect, log in, log out) or "method"
+      (a plugin method).
+    * `rate`: this process's total requests per second; with 0, each client waits for its previous reply.
+    * `logins`: the login fields of each client, or one entry for all.
+    * `before`: the messages that a client sends after logging in.
     """
 
     load: str
@@ -49,7 +50,7 @@ class Job:
 
     @property
     def title(self) -> str:
-        """The load in a few words."""
+        """A short name for the workload."""
         return f"rooms of {self.members}" if self.load == "rooms" else self.method or self.load
 
     @property
@@ -66,7 +67,7 @@ class Job:
         return {"msg": "login", **self.logins[number % len(self.logins)]}
 
     def room(self, number: int, oid: int) -> str:
-        """The room of a client whose user object has this id; "" if it needs none."""
+        """Return the room for a client whose user object has the id `oid`, or "" if it needs none."""
         if self.load == "rooms":
             return f"{PREFIX}{self.run}-{number % self.rooms}"
         if self.load != "commits":
@@ -79,11 +80,11 @@ class Job:
             attempt += 1
 
     def setup_messages(self, room: str) -> list[Mapping[str, Any]]:
-        """What a client sends between its login and the load."""
+        """Return the messages that a client sends between its login and the load."""
         return [*([{"msg": "room.join", "room": room}] if room else []), *self.before]
 
     def request(self, room: str) -> Mapping[str, Any]:
-        """What a client repeats, with a place for the stamp."""
+        """Return the request that a client repeats, with a placeholder for the stamp."""
         match self.load:
             case "rooms":
                 return {"msg": "room.send", "room": room, "bench": STAMP_PLACEHOLDER}

@@ -9,7 +9,7 @@ from connserver.devtools.bench.result import Result
 
 
 def rows(results: Sequence[Result]) -> tuple[list[str], list[list[str]]]:
-    """The columns and rows. Without the CPU time of the cluster, its columns are left out."""
+    """Return the column titles and the rows. The CPU columns are omitted if the CPU time is unknown."""
     kinds = [kind for kind in KINDS if any(kind in result.cpu_s for result in results)]
     columns = ["load", "clients", "messages/s", "p50 ms", "p99 ms", "max ms", "errors"]
     columns += [*(["CPU µs"] if kinds else []), *kinds, "bench"]
@@ -27,12 +27,12 @@ def rows(results: Sequence[Result]) -> tuple[list[str], list[list[str]]]:
 
 
 def short(number: float) -> str:
-    """A number with three digits or so."""
+    """Format a number with about three significant digits."""
     return f"{number:,.0f}" if number >= 100 else f"{number:.1f}" if number >= 1 else f"{number:.2f}"
 
 
 def explanation(results: Sequence[Result]) -> list[str]:
-    """What the columns mean, and what the user should know about the results."""
+    """Return the table's legend, followed by the errors and notes of each result."""
     lines = []
     if any(result.cpu_s for result in results):
         lines.append("CPU µs: of the cluster's processes per message, in total and by kind.")

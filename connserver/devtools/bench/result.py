@@ -11,18 +11,19 @@ from connserver.devtools.bench.histogram import quantile
 from connserver.devtools.bench.job import Job
 
 BUSY_CORE_SHARE: Final = 0.85
-"""A generator process that uses more of a core than this may be slower than the cluster."""
+"""A generator process that uses more than this share of a core may be the bottleneck."""
 NEAR_LIMIT_SHARE: Final = 0.9
-"""A client that sends this share of what it may is held back by the limit."""
+"""A client that reaches this share of its rate limit is considered throttled."""
 LATE_MS: Final = 20.0
 
 
 @dataclass(slots=True)
 class Result:
-    """What one load has shown. `seconds`: the measured time, without the warm-up.
+    """The measurements of one workload. `seconds` excludes the warm-up.
 
-    `latencies`: bucket → number. `timeline`: messages per second in each interval. `cpu_s`: CPU time of the
-    cluster by kind of process; empty if it is unknown. `generator_cores`: of the busiest generator.
+    `latencies` is a histogram, and `timeline` has the messages per second of each interval. `cpu_s` is the
+    cluster's CPU time by process role, or empty if unknown. `generator_cores` is the busiest generator's
+    load.
     """
 
     load: str
@@ -60,7 +61,7 @@ class Result:
         return {kind: seconds * 1e6 / self.messages for kind, seconds in self.cpu_s.items()}
 
     def document(self) -> dict[str, Any]:
-        """For --json."""
+        """Return the result as `--json` prints it."""
         return {
             "load": self.load,
             "clients": self.clients,
@@ -84,8 +85,10 @@ class Result:
 
 
 def notes(result: Result, job: Job, limits: Mapping[str, Any], request_bytes: int) -> list[str]:
-    """What has limited a load other than the cluster itself, with the setting. `limits`: those that a gateway
-    names in its reply to `hello`."""
+    """Describe each bottleneck that distorted the result, and the setting that removes it.
+
+    `limits` comes from the gateway's reply to `hello`.
+    """
     lines = []
     per_client = result.per_s / max(result.clients, 1)
     if job.load == "rooms":
@@ -126,8 +129,10 @@ def notes(result: Result, job: Job, limits: Mapping[str, Any], request_bytes: in
 
 
 def add(result: Result, reports: Sequence[Mapping[str, Any]], *, measured: bool) -> None:
-    """Add the reports of all generators about one interval. Before and after the measured time only errors
-    count, and how many members have received the messages of rooms."""
+    """Add all generators' reports for one interval to the result.
+
+    Outside the measured time, only errors and room deliveries are counted.
+    """
     done = sum(report["done"] for report in reports)
     for report in reports:
         result.errors.update(report["failed"])

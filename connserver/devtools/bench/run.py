@@ -1,6 +1,6 @@
-"""Runs one load: starts the generator processes, follows their reports, and ends them in order.
+"""Runs one workload: starts the generator processes, collects their reports, and shuts them down.
 
-All generators report at the same times, so their reports are read in turn.
+All generators report on the same schedule, so their reports are read round-robin.
 """
 
 from __future__ import annotations
@@ -24,15 +24,14 @@ from connserver.devtools.bench.result import Result, add, notes
 from connserver.errors import ClusterError
 
 WARM_UP_REPORTS: Final = 4
-"""Reports before the measurement begins."""
 START_DELAY_S: Final = 0.2
 
 Show = Callable[[int, str], None]
-"""Called with the progress in reports, and a text about it."""
+"""Receives the number of reports completed since the last call, and a status text."""
 
 
 class Interruption:
-    """The first SIGINT ends the present load in order, and the second one the program."""
+    """A SIGINT handler: the first signal ends the workload gracefully, and the second ends the program."""
 
     def __init__(self) -> None:
         self.happened = False
@@ -47,7 +46,7 @@ class Interruption:
 
     @contextlib.contextmanager
     def handled(self) -> Iterator[None]:
-        """Handle SIGINT here."""
+        """Install the handler for the duration of the block."""
         previous_handler = signal.signal(signal.SIGINT, self)
         try:
             yield
@@ -56,8 +55,11 @@ class Interruption:
 
 
 class Generators:
-    """The processes that run the clients of one job. They are not in the terminal's group, so ^C reaches only
-    this program, and they log their clients out when their input ends."""
+    """The processes that run one job's clients.
+
+    They are outside the terminal's process group, so Ctrl-C reaches only this program. They log their clients
+    out when their input ends.
+    """
 
     def __init__(self, job: Job, processes: int) -> None:
         command = [sys.executable, "-P", "-m", "connserver.devtools.bench.generator"]
@@ -80,12 +82,12 @@ class Generators:
                 process.communicate()
 
     def broadcast(self, line: str) -> None:
-        """Send a command to all."""
+        """Send a command to every process."""
         for process in self._processes:
             self._write(process, line)
 
     def until(self, key: str) -> Iterator[dict[str, Any]]:
-        """The reports of all that have not ended, up to the one of each that has this key."""
+        """Yield each running process's reports, up to and including the first that contains `key`."""
         for process in self._running:
             report: dict[str, Any] = {}
             while key not in report and "end" not in report:
@@ -93,7 +95,7 @@ class Generators:
                 yield report
 
     def interval(self) -> list[dict[str, Any]]:
-        """The next report of each; fewer than there are processes if some have ended."""
+        """Return the next report of each process that is still running."""
         return [self._next(process) for process in self._running]
 
     def _next(self, process: subprocess.Popen[str]) -> dict[str, Any]:
@@ -115,7 +117,7 @@ class Generators:
 
 
 def reports(seconds: float) -> int:
-    """How many reports the generators write, if a load is measured for so many seconds."""
+    """Return how many reports each generator writes during the warm-up and a measurement of this length."""
     return WARM_UP_REPORTS + max(round(seconds / REPORT_INTERVAL_S), 1)
 
 
@@ -129,7 +131,7 @@ def run(
     processes: int = 1,
     limits: Mapping[str, Any] | None = None,
 ) -> Result:
-    """Run a load, and return its result; after SIGINT, the one of the time until then."""
+    """Run a workload and return its result. After SIGINT, the result covers the time until then."""
     processes = min(processes, job.clients)
     result = Result(job.load, job.title, rate=job.rate, generators=processes)
     with Generators(job, processes) as generators:

@@ -1,11 +1,11 @@
-"""What a bench client sends and receives: JSON in WebSocket frames.
+"""The benchmark clients' wire format: JSON in WebSocket frames.
 
-The generator must cost far less than the cluster that it measures. So a request is joined from prepared
-bytes, and replies are found by regular expressions, without cutting frames or decoding JSON. Frames are
-masked with zeros, which leaves their text as it is.
+The generator must use far less CPU than the cluster it measures. Requests are therefore assembled from
+prepared bytes, and replies are matched by regular expressions, without parsing frames or decoding JSON.
+Frames are masked with zeros, which leaves the payload unchanged.
 
-A *stamp* is a time in microseconds with a fixed number of digits. A request has it as its `id`, and a room
-message as the field `bench`, so the latency follows from what is received.
+A *stamp* is a fixed-width timestamp in microseconds. A request carries it as its `id`, and a room message as
+the field `bench`, so latency can be computed from the received bytes alone.
 """
 
 from __future__ import annotations
@@ -18,9 +18,8 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 FIRST_STAMP: Final = 10**15
-"""Stamps begin here, so that all have 16 digits and are exact in JSON."""
+"""This offset gives every stamp 16 digits, which a JSON number still represents exactly."""
 STAMP_PLACEHOLDER: Final = "%s"
-"""Stands for the stamp in a request."""
 
 SWITCHED: Final = b"HTTP/1.1 101 "
 HEAD_END: Final = b"\r\n\r\n"
@@ -30,12 +29,12 @@ CLOSE: Final = b"\x88\x82\0\0\0\0\x03\xe8"
 
 _STATUS: Final = rb'"status":(?:0|1,"error":"([^"]*)","reason":"((?:[^"\\]|\\.)*)")'
 REPLY: Final = re.compile(rb'\{"msg":"[^"]*",(?:"id":"?(\d{16})"?,)?' + _STATUS)
-"""The beginning of a reply. Groups: its stamp, and `error` and `reason` if it is an error."""
+"""Matches the start of a reply. The groups are its stamp, and `error` and `reason` if it failed."""
 ROOM: Final = re.compile(rb'"bench":(\d{16})[,}]|' + _STATUS)
-"""A room message, or a reply. Groups as in REPLY; a reply has no stamp."""
+"""Matches a room message or a reply, with the same groups as REPLY. Only a room message has a stamp."""
 OID: Final = re.compile(rb'"oid":"([0-9a-f]{16})"')
 MAX_UNREAD_BYTES: Final = 2_048
-"""Received bytes that are kept for the next read, because a reply may be cut anywhere."""
+"""How much unmatched input is kept for the next read, because a reply can be split anywhere."""
 
 _CLOSE: Final = re.compile(rb"\x88[\x02-\x7d](..)([^\x00-\x1f]*)\Z", re.DOTALL)
 
@@ -46,26 +45,25 @@ def stamp(at: float) -> int:
 
 
 def now() -> int:
-    """The stamp of the present time."""
+    """Return the stamp of the current time."""
     return FIRST_STAMP + time.monotonic_ns() // 1_000
 
 
 def upgrade(host: str) -> bytes:
-    """The request for a WebSocket."""
+    """Return the WebSocket upgrade request."""
     head = f"GET / HTTP/1.1\r\nHost: {host}\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n"
     head += "Sec-WebSocket-Key: Y29ubnNlcnZlci1iZW5jaA==\r\nSec-WebSocket-Version: 13\r\n\r\n"
     return head.encode()
 
 
 def frame(message: Mapping[str, Any], number: int = 0) -> bytes:
-    """A message in a frame. `%n` in its texts becomes the client's `number`."""
+    """Encode a message as a frame. `%n` in its strings is replaced by the client's `number`."""
     text = json.dumps(message, ensure_ascii=False, separators=(",", ":")).replace("%n", str(number))
     return _framed(text.encode(), 0)
 
 
 def request(message: Mapping[str, Any], number: int = 0) -> tuple[bytes, bytes]:
-    """A message in a frame, as what comes before and after the stamp. Its field with the value PLACE gets the
-    stamp as an integer."""
+    """Encode a message as a frame, and return the bytes before and after STAMP_PLACEHOLDER."""
     text = json.dumps(message, ensure_ascii=False, separators=(",", ":")).replace("%n", str(number))
     head, placeholder, tail = text.partition(f'"{STAMP_PLACEHOLDER}"')
     assert placeholder, "a request has a place for the stamp"
@@ -74,7 +72,7 @@ def request(message: Mapping[str, Any], number: int = 0) -> tuple[bytes, bytes]:
 
 
 def _framed(payload: bytes, remaining_bytes: int) -> bytes:
-    """A frame with this beginning of its payload; `remaining_bytes`: bytes that follow."""
+    """Return a frame header and the first part of its payload."""
     size = len(payload) + remaining_bytes
     if size <= 125:
         head = struct.pack(">BB", 0x81, 0x80 | size)
@@ -86,7 +84,7 @@ def _framed(payload: bytes, remaining_bytes: int) -> bytes:
 
 
 def close_reason(received: bytes) -> str:
-    """The reason in the close frame at the end of what was received, or ""."""
+    """Return the reason in the close frame that ends `received`, or ""."""
     match = _CLOSE.search(received)
     if match is None:
         return ""

@@ -1,4 +1,4 @@
-"""`cs-cluster types`: what clients can call and see, as types for their languages.
+"""Generates client types for a game's methods and shared state (`cs-cluster types`).
 
-`description` reads it from the plugins; there is a module for each language that writes it.
+`description` reads them from the plugins, and one module per language writes the source code.
 """

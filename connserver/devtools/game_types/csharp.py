@@ -82,12 +82,12 @@ PredictionOptions Refused Room RoomMessage SessionOver SharedChange Shares Smoot
 All Dictionary Fields Func Given List Shared Task
 """
 RESERVED: Final = frozenset(_RESERVED.split())
-"""Members of all objects, classes of the library, and names that the written classes use themselves."""
+"""The members of `object`, the library's classes, and the names that the generated code uses itself."""
 
 
 @dataclass(frozen=True, slots=True)
 class _Shape:
-    """A type in C#. `received`: that of the received value. `expression`: an expression that converts this."""
+    """A C# type. `received` is the decoded value's type, and `expression` a template that converts it."""
 
     name: str
     received: str
@@ -99,14 +99,16 @@ class _Shape:
         return f"{self.name}?" if self.can_be_null and self.name in ("long", "double", "bool") else self.name
 
     def read(self, value: str, typed: str) -> str:
-        """An expression of this type. `value`: the received value as an `object`, `typed`: as `received`."""
+        """Return an expression of this type, given the received value as `object` (`value`) and cast
+        (`typed`).
+        """
         expression = self.expression.format(typed)
         return (
             f"{value} == null ? ({self.declared_name})null : {expression}" if self.can_be_null else expression
         )
 
     def read_item(self, value: str) -> str:
-        """The same for a value in a list or map."""
+        """Return an expression of this type for an element of a list or map."""
         match self.received:
             case "object":
                 return value
@@ -133,7 +135,7 @@ PRIMITIVE_TYPES: Final = {
 
 
 def write_csharp(game: Game, name: str) -> str:
-    """The file as text. `name`: that of the file, without its ending, which the class gets."""
+    """Return the source code. The class is named after `name`, the file's name without its extension."""
     records = {name: members for name, members in game.records.items() if name != "Done"}
     classes = {*map(_class, records), *map(_room_class, game.rooms)}
     names = {*classes, *RESERVED}
@@ -174,7 +176,7 @@ def _room_class(room: RoomKind) -> str:
 
 
 def _name(preferred: str, taken: set[str]) -> str:
-    """A name in C#'s style, and none of these: `MatchSteer` for "match.steer"."""
+    """Return a unique PascalCase name, such as `MatchSteer` for "match.steer", and add it to `taken`."""
     valid = "".join(letter if f"a{letter}".isidentifier() else "_" for letter in preferred)
     name = "".join(word[:1].upper() + word[1:] for word in valid.split("_"))
     name = unique_name(name if name.isidentifier() else f"_{name}", taken)
@@ -247,7 +249,7 @@ def _input(method: Method, names: set[str]) -> str:
 
 
 def _arguments(method: Method) -> tuple[str, str]:
-    """The parameters of a method, and what it sends. Those that can be left out are null then."""
+    """Return a method's parameter list, and the expression for its message. Optional ones default to null."""
     names: set[str] = set()
     parameters, required, optional = [], [], []
     for argument in sorted(method.arguments, key=lambda argument: argument.is_optional):
@@ -270,7 +272,9 @@ def _arguments(method: Method) -> tuple[str, str]:
 
 
 def _argument(type_: Type, is_optional: bool) -> str:
-    """Maps and lists can have any type inside: the server checks them."""
+    """Return a parameter's type. The elements of maps and lists are untyped, because the server checks
+    them.
+    """
     shape = _shape(type_)
     if shape.received in ("Map", "List<object>"):
         return "Map" if shape.received == "Map" else "System.Collections.IEnumerable"
@@ -278,7 +282,7 @@ def _argument(type_: Type, is_optional: bool) -> str:
 
 
 def _shape(type_: Type, level: int = 1) -> _Shape:
-    """`level`: how many lists and maps are around it, which need variables of different names."""
+    """Return the C# type. `level` is the nesting depth, which keeps the lambdas' variables distinct."""
     anything, variable = PRIMITIVE_TYPES["any"], f"one{level}"
     match type_:
         case Word(name):

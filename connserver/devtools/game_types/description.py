@@ -1,4 +1,4 @@
-"""Reads from the plugins what clients can call and see: methods, kinds of rooms and shared fields."""
+"""Reads a game's client-facing API from its plugins: methods, room kinds and shared fields."""
 
 from __future__ import annotations
 
@@ -18,7 +18,6 @@ from partition.callbacks.loader import load_plugins
 RESERVED_CLASS_NAMES: Final = frozenset(
     {"Any", "Client", "False", "Literal", "None", "NotRequired", "True", "TypedDict"}
 )
-"""Names that the classes of rooms cannot have."""
 
 RESERVED_RECORD_NAMES: Final = RESERVED_CLASS_NAMES | {
     "Game", "Room", "TYPE_CHECKING", "annotations", "client", "overload",
@@ -27,13 +26,16 @@ RESERVED_RECORD_NAMES: Final = RESERVED_CLASS_NAMES | {
     "number", "object", "package", "private", "protected", "public", "static", "string", "super", "switch",
     "symbol", "this", "throw", "typeof", "undefined", "unknown", "var", "void",
 }  # fmt: skip
-"""Names that records cannot have: those that the written files use, and the words of TypeScript."""
+"""The names that the generated files use themselves, and TypeScript's keywords."""
 
 
 @dataclass(frozen=True, slots=True)
 class Method:
-    """A method that clients call. `accepts_more`: also other fields. `result`: the fields of its reply.
-    `is_input`: a fast method of a room, which also accepts `room.input`."""
+    """A method that clients can call. `result` describes the fields of its reply.
+
+    `accepts_more` is true if it takes `**kwargs`. `is_input` marks a fast room method, which can also be sent
+    with `room.input`.
+    """
 
     name: str
     arguments: tuple[Member, ...]
@@ -44,8 +46,7 @@ class Method:
 
 @dataclass(frozen=True, slots=True)
 class RoomKind:
-    """A kind of room, and the class of its rooms. `shared`: the name of the record that its members see.
-    `join`: what a join can say."""
+    """A room kind. `shared` names the record that its members see, and `join` has the join arguments."""
 
     name: str
     class_name: str
@@ -56,7 +57,7 @@ class RoomKind:
 
 @dataclass(frozen=True, slots=True)
 class Game:
-    """Everything that clients can call and see. `shared`: the record that a user sees of its own object."""
+    """A game's client-facing API. `shared` names the record that users see of their own object."""
 
     shared: str
     methods: tuple[Method, ...]
@@ -65,7 +66,7 @@ class Game:
 
 
 def read_game(folders: Iterable[Path]) -> Game:
-    """Load the plugins in these folders; PluginLoadError if one cannot be loaded."""
+    """Load the plugins in these folders and describe them. Raises PluginLoadError."""
     return _Reader(load_plugins(folders)).read()
 
 
@@ -125,16 +126,19 @@ class _Reader:
         )
 
     def _shared(self, owner: str, kind: Any) -> str:
-        """The record of the fields that clients see. Those with roles are missing for others."""
+        """Register the record of a kind's shared fields, and return its name. Role-restricted ones are
+        optional.
+        """
         hints = typing.get_type_hints(kind.cls)
         fields = [field for field in kind.fields.values() if field.shared is not None]
         members = [
-            Member(one.name, self._shapes.of(hints[one.name]), bool(one.shared.roles)) for one in fields
+            Member(field.name, self._shapes.of(hints[field.name]), bool(field.shared.roles))
+            for field in fields
         ]
         return self._shapes.add(f"{owner}Shared", tuple(members)).name
 
     def _method(self, name: str, function: Callable[..., Any], leading: int) -> Method:
-        """A callback without its first parameters, which the server fills."""
+        """Describe a callback, skipping the `leading` parameters that the server supplies."""
         hints = typing.get_type_hints(function)
         declared = list(inspect.signature(function).parameters.values())[leading:]
         arguments = tuple(
@@ -153,7 +157,7 @@ class _Reader:
         return Method(name, arguments, len(arguments) < len(declared), result)
 
     def _result(self, returned: Type) -> Type:
-        """The fields of a reply: those of a returned map, or `result` with any other value."""
+        """Return the reply type for a return type: a map's own fields, or else a single field `result`."""
         match returned:
             case OneOf(options):
                 return one_of(map(self._result, options))
@@ -164,10 +168,10 @@ class _Reader:
         return self._shapes.add("Result", (Member("result", returned),))
 
     def _empty_result(self) -> Type:
-        """The fields of a reply that says only that the call succeeded."""
+        """Return the type of a reply that only reports success."""
         return self._shapes.add("Done", ())
 
 
 def class_name(name: str) -> str:
-    """The name of a class for a kind of room: "turn-based" becomes TurnBased."""
+    """Return the class name for a room kind: "turn-based" becomes TurnBased."""
     return "".join(word[:1].upper() + word[1:] for word in name.replace("-", "_").split("_"))

@@ -1,4 +1,4 @@
-"""Writes a game as a script for Godot 4, whose editor then knows its methods and what they take."""
+"""Writes a game as a Godot 4 script, so that the editor can complete its methods and their arguments."""
 
 from __future__ import annotations
 
@@ -78,11 +78,11 @@ unreference
 _given client fields room shared
 """
 RESERVED: Final = frozenset(_RESERVED.split())
-"""Words of the language, members of all its objects, and names that the written classes have themselves."""
+"""GDScript's keywords, the members of `RefCounted`, and the names that the generated code uses itself."""
 
 
 def write_gdscript(game: Game, path: str) -> str:
-    """The script as text. `path`: where it is in its project."""
+    """Return the script. `path` is its location in the Godot project."""
     shared = _class(game.shared)
     own = [
         "var client: ConnServerClient",
@@ -98,7 +98,7 @@ def write_gdscript(game: Game, path: str) -> str:
 
 
 def _class(record: str) -> str:
-    """The class of a record. With this ending it cannot have the name of one of Godot's own classes."""
+    """Return a record's class name. The suffix prevents collisions with Godot's own classes."""
     return record + "Fields"
 
 
@@ -107,7 +107,7 @@ def _room_class(room: RoomKind) -> str:
 
 
 def _name(preferred: str, others: list[str]) -> str:
-    """A valid name like this one, and none of the others: `match_steer` for "match.steer"."""
+    """Return a unique identifier, such as `match_steer` for "match.steer", and append it to `others`."""
     name = re.sub(r"\W", "_", preferred, flags=re.ASCII)
     name = unique_name(f"{name}_" if name in RESERVED or name[:1].isdecimal() else name, {*others})
     others.append(name)
@@ -181,7 +181,9 @@ def _input(method: Method, names: list[str]) -> str:
 
 
 def _arguments(method: Method) -> tuple[str, str]:
-    """The parameters of a function, and what it sends. Those that can be left out are null then."""
+    """Return a function's parameter list, and the expression for its message. Optional ones default to
+    null.
+    """
     names: list[str] = []
     parameters: list[str] = []
     required: list[str] = []
@@ -203,7 +205,9 @@ def _arguments(method: Method) -> tuple[str, str]:
 
 
 def _argument(type_: Type) -> str:
-    """Maps and lists can have any type inside: the server checks them."""
+    """Return a parameter's type. The elements of maps and lists are untyped, because the server checks
+    them.
+    """
     name = _type(type_).partition("[")[0]
     return "Dictionary" if name.endswith("Fields") else name
 

@@ -1,4 +1,4 @@
-"""Writes a game as a Python module, whose `Client` type checkers know in detail."""
+"""Writes a game as a Python module with a fully typed `Client`."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ PRIMITIVE_TYPES: Final = {
 
 
 def write_python(game: Game) -> str:
-    """The module as text."""
+    """Return the module's source code."""
     blocks = [_record(name, members) for name, members in game.records.items()]
     checked = [_room(room) for room in game.rooms] + [_client(game)]
     blocks.append("if TYPE_CHECKING:\n\n" + "\n\n".join(map(_indented, checked)))
@@ -65,13 +65,13 @@ def _record(name: str, members: tuple[Member, ...]) -> str:
     if all(_is_identifier(member.name) for member in members):
         fields = [f"    {member.name}: {_member(member)}" for member in members]
         return "\n".join([f"class {name}(TypedDict):", *(fields or ["    pass"])])
-    # the members are texts, because the others of the module may come after it
+    # The types are quoted, because they may refer to records that are defined later.
     entries = "".join(f"    {member.name!r}: {_member(member)!r},\n" for member in members)
     return f"{name} = TypedDict({name!r}, {{\n{entries}}})"
 
 
 def _is_identifier(name: str) -> bool:
-    """Whether a class can have an attribute of this name; Python changes those that begin with two "_"."""
+    """Whether the name can be a class attribute. Python mangles names that begin with two underscores."""
     return name.isidentifier() and not keyword.iskeyword(name) and not name.startswith("__")
 
 
@@ -107,7 +107,7 @@ def _calls(methods: Iterable[Method]) -> str:
 def _signature(
     function: str, first: str, name: str, method: Method, result: str, *extra_keywords: str
 ) -> str:
-    """A function whose first argument is this name."""
+    """Return the signature of an overload whose first argument is the literal `name`."""
     named = [
         f"{member.name}: {_type(member.type)}{' = ...' if member.is_optional else ''}"
         for member in method.arguments
@@ -129,7 +129,7 @@ def _signature(
 
 
 def _overloads(function: str, first: str, signatures: list[str]) -> str:
-    """One function with these signatures."""
+    """Return the definition of a function with these overloads."""
     if len(signatures) > 1:
         mark = "/, " if function != "join" else ""
         implementation = f"{_define(function)}(self, {first}: str, {mark}**fields: Any) -> Any: ..."

@@ -1,4 +1,4 @@
-"""The types of values that clients get and send, with a name for each record."""
+"""Converts annotations to client-side types, and gives each record a unique name."""
 
 from __future__ import annotations
 
@@ -24,22 +24,21 @@ ANY: Final = Word("any")
 
 
 class Shapes:
-    """Turns annotations into types for clients. `records`: the members of all records, by name. `reserved`:
-    names that no record can have."""
+    """Collects the members of every record in `records`, by name. No record gets a `reserved` name."""
 
     def __init__(self, reserved: Set[str]) -> None:
         self.records: dict[str, tuple[Member, ...]] = {}
         self._reserved = reserved
 
     def add(self, preferred: str, members: tuple[Member, ...]) -> Record:
-        """A record of this name, or with a number if another one has it."""
+        """Register a record. A number is appended to its name if a different record already has it."""
         others = {name for name, known in self.records.items() if known != members}
         name = unique_name(preferred, self._reserved | others)
         self.records[name] = members
         return Record(name, members)
 
     def of(self, annotation: Any) -> Type:
-        """The type for an annotation; `any` for what it cannot tell."""
+        """Return the type for an annotation, or `any` if it cannot be determined."""
         return self._named(read_annotation(annotation))
 
     def _named(self, type_: Type) -> Type:
@@ -64,7 +63,7 @@ class Shapes:
 
 
 def unique_name(preferred: str, taken: Set[str]) -> str:
-    """This name, or with a number if it is taken."""
+    """Return `preferred`, with a number appended if it is taken."""
     name, number = preferred, 1
     while name in taken:
         number += 1
@@ -73,6 +72,6 @@ def unique_name(preferred: str, taken: Set[str]) -> str:
 
 
 def one_of(options: Iterable[Type]) -> Type:
-    """One of these types; the type itself if there is just one."""
+    """Return the union of these types, simplified if possible."""
     distinct = tuple(dict.fromkeys(options))
     return ANY if ANY in distinct else distinct[0] if len(distinct) == 1 else OneOf(distinct)

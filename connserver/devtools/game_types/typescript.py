@@ -37,7 +37,7 @@ _is_identifier = re.compile(r"[A-Za-z_]\w*\Z", re.ASCII).match
 
 
 def write_typescript(game: Game, module: str) -> str:
-    """The definitions as text. `module`: the name of the file without its ending."""
+    """Return the definitions. `module` is the file's name without its extension."""
     lines = [
         "// Written by `cs-cluster types` from the plugins of cluster.toml. To use it:",
         f'//   import type {{ Game }} from "./{module}.js";',

@@ -1,7 +1,7 @@
-"""Templates of the files that `cs-cluster new` and `cs-cluster plugin new` create.
+"""The templates for `cs-cluster new` and `cs-cluster plugin new`.
 
-In the `*.template` files of this folder and those of the games below it, only GAME_NAME,
-GAME_MODULE, GAME_LOGINS, CS_CLUSTER_COMMAND, GATEWAY_PORT, GATEWAY_2 and GATEWAY_3 are replaced.
+The `*.template` files in this folder and its subfolders are copied verbatim, except for the placeholders in
+`Game.fill`.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ COMMON: Final = {
     "pytest.ini": "pytest.ini",
     "gitignore": ".gitignore",
 }
-"""Template → path in the new folder of a game."""
+"""The templates that all games share, with their paths in the new folder."""
 
 GAMES: Final = {
     "gems": {
@@ -60,18 +60,18 @@ ANONYMOUS: Final = 'provider = "anonymous"              # no passwords: only for
 LOGINS: Final = {
     "trade": 'provider = "plugin"                 # each browser keeps a key, and is the same player again'
 }
-"""Template → how players log in, if it is not ANONYMOUS."""
+"""The login setting of each template that does not use ANONYMOUS."""
 
 PLUGIN_TEMPLATES: Final = {"plugin_alone.toml": "plugin.toml", "plugin_main.py": "main.py"}
-"""Template → path in the new folder of a plugin."""
+"""The templates of a standalone plugin, with their paths in the new folder."""
 
 CLIENT_FILES: Final = {
     name: f"web/{name}" for name in ("connserver.min.js", "connserver.min.d.ts", "connserver.d.ts")
 }
-"""File of connserver.client that is copied → path in the new folder of a game."""
+"""The files that are copied from connserver.client, with their paths in the new folder."""
 
 RESERVED: Final = frozenset({"cs", "room", "session"})
-"""Prefixes of built-in methods, which a plugin cannot have as its name."""
+"""The prefixes of built-in methods, which cannot be plugin names."""
 
 is_game_name = re.compile(r"[a-z][a-z0-9-]{0,31}\Z").match
 """Matches valid names of games; a game's cluster and plugin have the same name."""
@@ -79,16 +79,16 @@ is_game_name = re.compile(r"[a-z][a-z0-9-]{0,31}\Z").match
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Game:
-    """The values for the templates."""
+    """The values of the placeholders."""
 
     name: str
     gateway_port: int
     logins: str = ANONYMOUS
     command: str = "cs-cluster"
-    """How its author calls the command line from the game's directory."""
+    """How the developer invokes the command line from the game's directory."""
 
     def fill(self, text: str) -> str:
-        """Replace the placeholders in a text or path."""
+        """Replace the placeholders in a file's content or path."""
         values = {
             "GAME_NAME": self.name,
             "GAME_MODULE": self.name.replace("-", "_"),
@@ -102,10 +102,7 @@ class Game:
 
 
 def scaffold(game: Game, folder: Path, template: str = "gems") -> list[Path]:
-    """Create the folder of a game; returns its files. FileExistsError if the folder exists.
-
-    `template`: one of GAMES.
-    """
+    """Create a game's folder from one of GAMES, and return its files. Raises FileExistsError."""
     game = replace(game, logins=LOGINS.get(template, ANONYMOUS))
     written = _write({**COMMON, **GAMES[template]}, game, folder)
     for source, target in CLIENT_FILES.items():
@@ -116,7 +113,7 @@ def scaffold(game: Game, folder: Path, template: str = "gems") -> list[Path]:
 
 
 def scaffold_plugin(name: str, folder: Path) -> list[Path]:
-    """Create the folder of a plugin; returns its files. FileExistsError if the folder exists."""
+    """Create a plugin's folder, and return its files. Raises FileExistsError."""
     return _write(PLUGIN_TEMPLATES, Game(name=name, gateway_port=0), folder)
 
 
