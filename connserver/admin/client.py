@@ -6,6 +6,7 @@ of a running cluster, so it reports what the cluster itself knows.
 
 from __future__ import annotations
 
+import dataclasses
 import os
 import shlex
 import socket
@@ -71,8 +72,13 @@ class Admin:
         return self
 
     def __exit__(self, *exception: object) -> None:
+        self.disconnect()
+
+    def disconnect(self) -> None:
+        """Close the connection. The next request connects to the gossip processes that are listening then."""
         if self._connection is not None:
             self._connection.close()
+            self._connection = None
 
     def call(self, request: Request[ResultT], *, timeout_s: float | None = None) -> ResultT:
         """Send a request and return its result. `timeout_s` overrides the timeout of its command.
@@ -112,9 +118,15 @@ class Admin:
         """Open a second connection for the same operator, as a `RetryingAdmin`."""
         return RetryingAdmin(self.config, self.locations, self.operator)
 
+    def on_node(self, node: str) -> Admin:
+        """Open a second connection for the same operator, to the gossip process of one local node."""
+        config = dataclasses.replace(self.config, local=dataclasses.replace(self.config.local, node=node))
+        return Admin(config, self.locations, self.operator)
+
     def audit(self, operation: str, arguments: Mapping[str, object], error: str) -> None:
-        """Add an entry to the audit log, unless the cluster has no log folder on this host."""
-        if self.locations.log_dir.is_dir():
+        """Add an entry to the audit log, unless the cluster has no state on this host."""
+        # `locations` would create the folder, which commands take as a sign that a world exists.
+        if (self.config.local.state_dir / self.config.cluster.name).is_dir():
             log = OperatorLog(self.locations.log_file("operators"), self.config.host_nodes[0].name)
             log.add(self.operator.name or self.operator.role, self.operator.role, operation, arguments, error)
 

@@ -12,9 +12,9 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 
 from connserver.admin.client import Admin
+from connserver.admin.output_files import refuse_foreign_file, save
 from connserver.cli.find import load
 from connserver.cli.output import console, json_option, print_json, table
-from connserver.cli.output_files import refuse_foreign_file, save
 from connserver.errors import ClusterError
 
 if TYPE_CHECKING:

@@ -6,12 +6,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from connserver.admin.plugins.check import plugin_problem
-from connserver.cli.find import load
-from connserver.cli.group_ports import described, next_ports
-from connserver.cli.host.deletions import deletions_at_start
-from connserver.cli.host.kept_state import database_problem, missing_nodes_problem, state_problem
-from connserver.cli.host.outside import (
+from connserver.admin.host.prerequisites import (
     certificate_problem,
     exposed_secrets,
     few_nodes,
@@ -19,6 +14,11 @@ from connserver.cli.host.outside import (
     provider_problem,
     storage_problem,
 )
+from connserver.admin.plugins.check import plugin_problem
+from connserver.cli.find import load
+from connserver.cli.group_ports import described, next_ports
+from connserver.cli.host.deletions import deletions_at_start
+from connserver.cli.host.kept_state import database_problem, missing_nodes_problem, state_problem
 from connserver.cli.output import echo, json_option, print_json
 from connserver.errors import ConfigError, Fault
 

@@ -15,11 +15,11 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
+from connserver.admin.host.database import is_running
+from connserver.admin.host.prerequisites import other_game
+from connserver.admin.host.startup_progress import progress
 from connserver.cli.find import load
-from connserver.cli.host.database import is_running
 from connserver.cli.host.deletions import confirm_start, yes_option
-from connserver.cli.host.outside import other_game
-from connserver.cli.host.progress import progress
 from connserver.cli.host.reporters import TerminalReporter
 from connserver.cli.host.watch import run_supervisor
 from connserver.cli.output import console, echo, json_option, print_json, words

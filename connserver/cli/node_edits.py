@@ -16,15 +16,15 @@ from typing import Any, Final
 
 import click
 
+from connserver.admin.host.ports import refuse_taken_endpoints
+from connserver.admin.host.prerequisites import storage_problem
+from connserver.admin.output_files import save
 from connserver.admin.polling import until
 from connserver.cli.find import load
 from connserver.cli.host.apply import on_this_host
-from connserver.cli.host.outside import storage_problem
 from connserver.cli.host.settings import Change, RunningSettings
-from connserver.cli.host.taken_ports import refuse_taken_endpoints
 from connserver.cli.node_outlook import refuse_lost_groups
 from connserver.cli.output import echo
-from connserver.cli.output_files import save
 from connserver.config import ClusterConfig, Locations, NodeConfig, worker_ports
 from connserver.config.checks import check_all
 from connserver.config.differences import Difference, differences

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 import click
 
 from connserver.admin.client import Admin
-from connserver.cli.host.outside import few_nodes
+from connserver.admin.host.prerequisites import few_nodes
 from connserver.cli.node_outlook import LIVING, current_move, outlook_of
 from connserver.cli.output import echo
 from connserver.cli.waiting import confirm

@@ -156,7 +156,7 @@ def _read_value(name: str, file: Path | None) -> str:
 
 def warn_if_unreadable(config: ClusterConfig, dsn: str) -> None:
     """Say what to do about the secrets of a restored world that this machine cannot decrypt."""
-    from connserver.cli.host.loading import BOUNDS
+    from connserver.admin.backup.loading import BOUNDS
     from connserver.plugin.secret_cipher import decrypt, key_file
     from connserver.plugin.secrets import SecretUnavailable
     from connserver.protocol.records import record_reader

@@ -16,7 +16,7 @@ from typing import Final
 
 import click
 
-from connserver.cli.host.progress import Progress, progress, shown_endpoint
+from connserver.admin.host.startup_progress import Progress, progress, shown_endpoint
 from connserver.cli.output import ChangingText, at_terminal, console, echo, table
 from connserver.cluster.messages import ProcessRecord
 

@@ -7,9 +7,9 @@ from typing import Final
 
 import click
 
+from connserver.admin.output_files import refuse_foreign_file, save
 from connserver.cli.find import load
 from connserver.cli.output import echo
-from connserver.cli.output_files import refuse_foreign_file, save
 
 MARKER: Final = "Written by `cs-cluster types`"
 """Identifies a generated file, in whose first comment it appears."""

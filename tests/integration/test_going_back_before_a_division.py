@@ -8,8 +8,7 @@ from collections import Counter
 import msgpack
 import pytest
 
-from connserver.cli.host.backup import READ_MOMENT
-from connserver.cli.host.loading import _become
+from connserver.admin.backup.loading import READ_MOMENT, _become
 from connserver.cluster.messages import Image
 from connserver.errors import PREPARED, StorageError
 from connserver.protocol.ids import SPLIT_ERA, Groups, even_groups, object_id, op_before

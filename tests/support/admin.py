@@ -33,5 +33,8 @@ class FakeAdmin(Admin):
     def retrying(self) -> Admin:
         return self
 
+    def on_node(self, node: str) -> Admin:
+        return self
+
     def audit(self, operation: str, arguments: Mapping[str, object], error: str) -> None:
         self.audited.append((operation, dict(arguments), error))

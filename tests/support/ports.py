@@ -11,7 +11,7 @@ import fcntl
 import os
 from pathlib import Path
 
-from connserver.cli.host.taken_ports import why_taken
+from connserver.admin.host.ports import why_taken
 from connserver.config import Endpoint
 from tests.support import shared
 

@@ -15,9 +15,9 @@ from itertools import islice
 from typing import Any, Final, Protocol
 from uuid import UUID
 
+from connserver.admin.backup.loading import READ_MOMENT
 from connserver.admin.client import Admin
 from connserver.admin.history.declarations import Declarations
-from connserver.cli.host.backup import READ_MOMENT
 from connserver.cluster.admin_api.objects import GetLogPosition
 from connserver.cluster.messages import Image
 from connserver.config.in_force import active_config

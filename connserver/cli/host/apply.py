@@ -48,8 +48,8 @@ def apply_command(
       cs-cluster apply
       cs-cluster apply --undo
     """
+    from connserver.admin.host.ports import refuse_taken_endpoints
     from connserver.cli.host.settings import Change, RunningSettings
-    from connserver.cli.host.taken_ports import refuse_taken_endpoints
     from connserver.config import Locations
     from connserver.config.shared import shared_text, with_shared
     from connserver.supervisor.node_settings import read_settings, with_dsn

@@ -15,14 +15,15 @@ from typing import IO, TYPE_CHECKING, Any, Final
 
 import click
 
+from connserver.admin.backup.loading import READ_MOMENT
 from connserver.admin.client import Admin
+from connserver.admin.host.database import database_of_stopped, is_running
+from connserver.admin.output_files import replacing
 from connserver.admin.polling import until
 from connserver.cli.find import load
 from connserver.cli.host.backup_target import backup_path, replaced_bytes
-from connserver.cli.host.database import database_of_stopped, is_running
 from connserver.cli.host.kept_state import database_problem
 from connserver.cli.output import ChangingText, echo, json_option, megabytes, print_json
-from connserver.cli.output_files import replacing
 from connserver.errors import ClusterError, ConnServerError
 
 if TYPE_CHECKING:
@@ -38,16 +39,6 @@ ARCHIVE_S: Final = 15.0
 """A backup waits for so long, twice, for the changes that were made before it."""
 WITHOUT_ROWS: Final = ("history", "history_groups")
 """A world that begins with a backup begins a new history."""
-READ_MOMENT: Final = """
-SELECT is_newest OR complete_at >= %s,
-    to_char((CASE WHEN is_newest THEN now() ELSE complete_at END) AT TIME ZONE 'UTC',
-        'YYYY-MM-DD HH24:MI:SS')
-FROM cluster, (
-    SELECT round = 0 OR complete >= (SELECT max(changed) FROM partition_groups) AS is_newest
-    FROM cluster
-) AS state
-"""
-"""Whether PostgreSQL has a moment after the given one, and which."""
 
 
 @click.command("backup")
@@ -178,7 +169,7 @@ def restore_command(context: click.Context, file: Path, as_json: bool) -> None:
     Example:
       cs-cluster restore world.backup
     """
-    from connserver.cli.host.loading import load_as_it_is
+    from connserver.admin.backup.loading import load_as_it_is
     from connserver.cli.plugin_secrets import warn_if_unreadable
     from connserver.config import Locations
 

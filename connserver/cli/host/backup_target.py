@@ -7,7 +7,7 @@ from datetime import UTC, datetime
 from itertools import count
 from pathlib import Path
 
-from connserver.cli.output_files import has_content
+from connserver.admin.output_files import has_content
 from connserver.errors import ClusterError
 
 

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import click
 
-from connserver.cli.host.database import existing_database
+from connserver.admin.host.database import existing_database
 from connserver.cli.output import ChangingText, counted, echo
 from connserver.cli.typed_lines import can_answer
 from connserver.errors import ClusterError, StorageError

@@ -36,9 +36,9 @@ ANSWER_S: Final = 2.0
 
 def begin_from(config: ClusterConfig, file: Path, *, quiet: bool) -> None:
     """Steps 1 to 3. ClusterError or StorageError, and nothing is changed, if that is impossible."""
+    from connserver.admin.backup.loading import load_as
+    from connserver.admin.host.database import database_of_stopped
     from connserver.cli.host.backup import open_backup
-    from connserver.cli.host.database import database_of_stopped
-    from connserver.cli.host.loading import load_as
     from connserver.cluster.feature_levels import KNOWN
     from connserver.config import Locations
     from gossip.placement.node_folder import NodeFolder

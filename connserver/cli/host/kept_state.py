@@ -8,7 +8,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any
 
-from connserver.cli.host.outside import LAST_FILE, refuse_renamed_node
+from connserver.admin.host.prerequisites import LAST_FILE, refuse_renamed_node
 from connserver.cli.node_outlook import refuse_lost_groups
 from connserver.config import ClusterConfig, Locations
 from connserver.config.differences import listed

@@ -113,7 +113,7 @@ class PipeReporter(Reporter):
 
     def starting(self, records: Sequence[ProcessRecord]) -> bool:
         """See Reporter."""
-        from connserver.cli.host.progress import progress
+        from connserver.admin.host.startup_progress import progress
 
         self._send({"starting": [asdict(record) for record in records]})
         return progress(records).ready

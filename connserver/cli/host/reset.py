@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
+from connserver.admin.host.database import is_running
 from connserver.cli.find import load
-from connserver.cli.host.database import is_running
 from connserver.cli.host.deletions import counting
 from connserver.cli.host.from_backup import read_note
 from connserver.cli.output import counted, echo, json_option, megabytes, print_json

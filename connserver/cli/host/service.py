@@ -12,10 +12,10 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
+from connserver.admin.output_files import save
 from connserver.cli.find import load
 from connserver.cli.host.deletions import confirm_start, yes_option
 from connserver.cli.output import echo
-from connserver.cli.output_files import save
 from connserver.errors import ClusterError
 
 if TYPE_CHECKING:

@@ -10,8 +10,8 @@ import os
 import socket
 from collections.abc import Sequence
 
+from connserver.admin.host.startup_progress import progress
 from connserver.cli.host.outlook import Outlook
-from connserver.cli.host.progress import progress
 from connserver.cli.host.reporters import CRASHES, Reporter
 from connserver.cli.output import echo
 from connserver.cluster.messages import ProcessRecord

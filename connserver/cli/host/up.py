@@ -8,12 +8,12 @@ from pathlib import Path
 
 import click
 
+from connserver.admin.host.database import is_running
+from connserver.admin.host.prerequisites import file_faults, full_disks, other_game
 from connserver.cli.find import load
-from connserver.cli.host.database import is_running
 from connserver.cli.host.deletions import confirm_start, yes_option
 from connserver.cli.host.detached import Detached
 from connserver.cli.host.from_backup import begin_from, begins_from_backup
-from connserver.cli.host.outside import file_faults, full_disks, other_game
 from connserver.cli.host.reporters import PipeReporter, TerminalReporter
 from connserver.cli.host.watch import run_supervisor
 from connserver.cli.output import echo, json_option

@@ -9,10 +9,10 @@ import sys
 from collections.abc import Callable, Coroutine, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
+from connserver.admin.host.ports import refuse_taken_endpoints
+from connserver.admin.host.prerequisites import refuse_renamed_node, remember_file
 from connserver.cli.host.outlook import SETTLED_S, Outlook, ask
-from connserver.cli.host.outside import refuse_renamed_node, remember_file
 from connserver.cli.host.reporters import TASK_FAILED, Reporter
-from connserver.cli.host.taken_ports import refuse_taken_endpoints
 from connserver.errors import ClusterError, ConnServerError
 from connserver.runtime import hangup
 
@@ -207,7 +207,7 @@ class Watch:
             self._loop.call_later(UPDATE_DELAY_S, self._update)
 
     def _update(self) -> None:
-        from connserver.cli.host.progress import progress
+        from connserver.admin.host.startup_progress import progress
 
         self._update_pending = False
         records = self._supervisor.records()

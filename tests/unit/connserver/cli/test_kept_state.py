@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
+from connserver.admin.host.prerequisites import remember_file
 from connserver.admin.plugins.check import plugin_problem
 from connserver.cli.host.kept_state import state_problem
-from connserver.cli.host.outside import remember_file
 from connserver.config import ClusterConfig, ClusterSection, LocalConfig, NodeConfig
 from connserver.config.in_force import InForce, NodeSettings, store_settings
 from connserver.config.schema import PluginConfig

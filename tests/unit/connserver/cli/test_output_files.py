@@ -10,10 +10,10 @@ from unittest.mock import MagicMock, Mock
 import pytest
 from click.testing import CliRunner
 
+from connserver.admin.output_files import replacing, save
 from connserver.cli import gateway, group
 from connserver.cli.host import service
 from connserver.cli.new import write_folder
-from connserver.cli.output_files import replacing, save
 from connserver.errors import ClusterError, PluginLoadError
 from connserver.native.build import build_plugin
 from connserver.supervisor.added_gateways import read_added

@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 
+from connserver.admin.host.startup_progress import progress, shown_endpoint
 from connserver.admin.log_files import LogFile, lines, parse
 from connserver.cli import main
-from connserver.cli.host.progress import progress, shown_endpoint
 from connserver.cli.output import console, echo, print_json, table
 from connserver.cli.screen import SLOW_S, Screen, as_typed, show_table
 from connserver.cli.short_form import argument_types, has_json_values, short_form, with_types

@@ -12,15 +12,15 @@ from typing import Any
 
 import pytest
 
-from connserver.cli.host.outlook import Outlook, read_outlook
-from connserver.cli.host.outside import (
+from connserver.admin.host.ports import refuse_taken_endpoints
+from connserver.admin.host.prerequisites import (
     exposed_secrets,
     full_disks,
     other_game,
     refuse_renamed_node,
     remember_file,
 )
-from connserver.cli.host.taken_ports import refuse_taken_endpoints
+from connserver.cli.host.outlook import Outlook, read_outlook
 from connserver.cli.screen import SLOW_S, Screen
 from connserver.cluster.messages import ProcessRecord
 from connserver.config import (

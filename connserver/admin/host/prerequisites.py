@@ -1,8 +1,7 @@
-"""What a configuration needs outside cluster.toml: certificate and keys, login secret, PostgreSQL.
+"""Checks what a configuration needs outside cluster.toml: certificates, secrets, PostgreSQL, disk space.
 
-`file_faults` finds what would keep gateways or PostgreSQL from working; `up` refuses to start with it.
-`check` also connects to PostgreSQL and to the identity provider. If it cannot reach them from where it runs,
-that is only a note.
+`up` refuses to start if `file_faults` finds anything. `check` also connects to PostgreSQL and the identity
+provider. If it cannot reach them, that is only a note, because it may be running on another machine.
 """
 
 from __future__ import annotations
@@ -10,117 +9,127 @@ from __future__ import annotations
 from contextlib import suppress
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 from connserver.config import ClusterConfig
 from connserver.errors import ClusterError, ConfigError, Fault, StorageError
 from connserver.runtime.free_space import disk_of, full_disk
 
-LOADING: Final = 4
+SPARE_CONNECTIONS: Final = 4
 """Connections for workers that load their groups, and for operators."""
 LAST_FILE: Final = "started-with"
-"""In the state folder: the path of the cluster.toml of the last start."""
+"""The file in the state folder that holds the path of the most recently started cluster.toml."""
+
+
+class Finding(NamedTuple):
+    """The result of one check: a fault that prevents a start, and a note that does not. Each may be ""."""
+
+    fault: str = ""
+    note: str = ""
 
 
 def file_faults(config: ClusterConfig) -> list[Fault]:
     """Load certificate, key and login secret as gateways do, and parse the DSN."""
-    found: list[Fault] = []
-    # By name, because this package must not import the process packages; only if used, because it takes long.
+    faults: list[Fault] = []
+    # The gateway's modules are slow to import, so they are imported only if they are used.
     try:
         if config.gateway.tls_certificate_file is not None:
             from gateway.certificate import server_context
 
             server_context(config.gateway)
     except ConfigError as error:
-        found += error.faults
+        faults += error.faults
     try:
         if config.auth.secret_file is not None and config.auth.provider in ("hmac", "jwt"):
             from gateway.authentication import authenticator
 
             authenticator(config.auth, str)
     except ConfigError as error:
-        found += error.faults
+        faults += error.faults
     if config.storage.dsn:
         from connserver.storage.connection import whereabouts
 
         try:
             whereabouts(config.storage.dsn)
         except StorageError as error:
-            found.append(Fault(str(config.storage.dsn_file or config.file), 0, str(error)))
-    return found
+            faults.append(Fault(str(config.storage.dsn_file or config.file), 0, str(error)))
+    return faults
 
 
-def few_nodes(config: ClusterConfig) -> tuple[str, str]:
-    """A fault and a note about the number of nodes; the fault is always ""."""
+def few_nodes(config: ClusterConfig) -> Finding:
+    """Note that two nodes tolerate no failure."""
     if len(config.nodes) != 2:
-        return "", ""
-    return "", (
-        "with two nodes, all groups are on one of them, because a majority must be left when one fails. Add "
-        "a third one with `cs-cluster node add`"
+        return Finding()
+    return Finding(
+        note="with two nodes, all groups are on one of them, because a majority must be left when one "
+        "fails. Add a third one with `cs-cluster node add`"
     )
 
 
-def certificate_problem(config: ClusterConfig) -> tuple[str, str]:
-    """A fault and a note about the dates of the TLS certificate; each can be ""."""
+def certificate_problem(config: ClusterConfig) -> Finding:
+    """Check the validity period of the TLS certificate."""
     if config.gateway.tls_certificate_file is None:
-        return "", ""
+        return Finding()
     from gateway.certificate import Certificate
 
     now, certificate = datetime.now(UTC), Certificate(config.gateway)
     problem = certificate.problem(now)
-    return ("", problem) if certificate.is_valid(now) else (problem, "")
+    return Finding(note=problem) if certificate.is_valid(now) else Finding(problem)
 
 
-def exposed_secrets(config: ClusterConfig) -> tuple[str, str]:
-    """No fault, and a note about files with secrets that other users can read; it can be ""."""
+def exposed_secrets(config: ClusterConfig) -> Finding:
+    """Note the secret files that other users can read."""
     from connserver.transport.security import is_exposed
 
-    found = []
+    notes = []
     if config.auth.secret_file is not None and config.auth.provider in ("hmac", "jwt"):
         from gateway.authentication import authenticator
 
-        found.append(authenticator(config.auth, str).problem)  # a public key is no secret
+        notes.append(authenticator(config.auth, str).problem)  # a public key is no secret
     for file in filter(None, (config.gateway.tls_key_file, config.storage.dsn_file)):
         with file.open("rb") as stream:
             if is_exposed(stream.fileno()):
-                found.append(f"{file}: other users can read this secret: run `chmod 600 {file}`")
-    return "", "; ".join(filter(None, found))
+                notes.append(f"{file}: other users can read this secret: run `chmod 600 {file}`")
+    return Finding(note="; ".join(filter(None, notes)))
 
 
-def provider_problem(config: ClusterConfig) -> tuple[str, str]:
-    """A fault and a note about the keys of the identity provider; each can be ""."""
+def provider_problem(config: ClusterConfig) -> Finding:
+    """Fetch and check the identity provider's keys."""
     if not config.auth.jwks:
-        return "", ""
+        return Finding()
     from connserver.auth import jwks
 
     try:
         jwks.fetch(config.auth.jwks)
     except jwks.NoAnswer as error:
-        return "", f"not checked: {error}"
+        return Finding(note=f"not checked: {error}")
     except ValueError as error:
-        return f"[auth] jwks: {error}", ""
-    return "", ""
+        return Finding(f"[auth] jwks: {error}")
+    return Finding()
 
 
 def refuse_renamed_node(config: ClusterConfig, folder: Path) -> None:
-    """ClusterError if a node has got another name since the last start.
+    """Raise ClusterError if a node seems to have been renamed since the last start.
 
-    Then `folder`, where this host keeps the cluster's state, has that of a node which cluster.toml lacks, and
-    none of one that this host runs."""
-    kept = {path.parent.name for path in folder.glob("*/incarnation")}
-    former = sorted(kept - {node.name for node in config.nodes})
-    new = [node.name for node in config.host_nodes if node.name not in kept]
-    if former and new:
+    That is the case if the state folder has state of an unlisted node, and none of a node that this host
+    runs.
+    """
+    stored = {path.parent.name for path in folder.glob("*/incarnation")}
+    unlisted = sorted(stored - {node.name for node in config.nodes})
+    new = [node.name for node in config.host_nodes if node.name not in stored]
+    if unlisted and new:
         raise ClusterError(
-            f"the state in {folder} belongs to node {', '.join(former)}, which {config.file} does not have, "
-            f"and there is none of node {', '.join(new)}. A node keeps its name: write the old one again. If "
-            f"these are really different nodes, move {folder / former[0]} away"
+            f"the state in {folder} belongs to node {', '.join(unlisted)}, which {config.file} does not "
+            f"have, and there is none of node {', '.join(new)}. A node keeps its name: write the old one "
+            f"again. If these are really different nodes, move {folder / unlisted[0]} away"
         )
 
 
 def other_game(config: ClusterConfig) -> str:
-    """What to say if the world that is about to start was last run from another folder, which still exists:
-    then two games have the same name. Otherwise ""."""
+    """Return a warning if two games share a cluster name, and therefore a world; else "".
+
+    The sign is that the world was last started from another directory, which still exists.
+    """
     folder = config.local.state_dir / config.cluster.name
     try:
         last = Path((folder / LAST_FILE).read_text())
@@ -135,9 +144,9 @@ def other_game(config: ClusterConfig) -> str:
 
 
 def full_disks(config: ClusterConfig) -> str:
-    """What to say if disks that this host's processes write to are full, else "".
+    """Return a warning if a disk that this host writes to is full; else "".
 
-    ClusterError if a node would start for the first time on one.
+    Raises ClusterError instead if a node is about to start for the first time.
     """
     folder = config.local.state_dir / config.cluster.name
     nodes = [folder / node.name for node in config.host_nodes]
@@ -155,15 +164,15 @@ def full_disks(config: ClusterConfig) -> str:
 
 
 def remember_file(config: ClusterConfig, folder: Path) -> None:
-    """Note for `other_game` with which cluster.toml the world in this folder is run."""
+    """Record which cluster.toml runs the world in this folder, for `other_game`."""
     with suppress(OSError):  # the disk can be full; this is only for a message
         (folder / LAST_FILE).write_text(str(config.file.absolute()))
 
 
-def storage_problem(config: ClusterConfig) -> tuple[str, str]:
-    """A fault and a note about the configured PostgreSQL; each can be ""."""
+def storage_problem(config: ClusterConfig) -> Finding:
+    """Check that the configured PostgreSQL accepts enough connections."""
     if not config.storage.dsn:
-        return "", ""
+        return Finding()
     from connserver.config.groups import present_groups
     from connserver.storage.connection import Bounds, connect, storage_errors
 
@@ -176,12 +185,12 @@ def storage_problem(config: ClusterConfig) -> tuple[str, str]:
                 " - current_setting('reserved_connections')::int"
             ).fetchone()
     except StorageError as error:
-        return "", f"not checked: {error}"
+        return Finding(note=f"not checked: {error}")
     allowed = row[0] if row else 0
-    needed = present_groups(config) + len(config.nodes) + LOADING
+    needed = present_groups(config) + len(config.nodes) + SPARE_CONNECTIONS
     if allowed >= needed:
-        return "", ""
-    return (
+        return Finding()
+    return Finding(
         f"PostgreSQL accepts {allowed} connections, and this cluster needs {needed}: one for each partition "
         "group and node, and some more; raise its max_connections"
-    ), ""
+    )

@@ -1,6 +1,6 @@
-"""Computes the progress of a start from the table of processes. Pure functions.
+"""Computes the progress of a start from the supervisor's process table.
 
-A start always shows what it waits for, and ends if a process has failed that the others need.
+A start always shows what it is waiting for, and is abandoned if an essential process has failed.
 """
 
 from __future__ import annotations
@@ -21,15 +21,16 @@ ROLES: Final = {
     METRICS: "metrics",
     CONSOLE: "console",
 }
-"""Names of the roles for people, in the order of starting."""
-NEEDED: Final = frozenset({FORK_SERVER, STORAGE})
+"""The display name of each role, in start order."""
+ESSENTIAL_ROLES: Final = frozenset({FORK_SERVER, STORAGE})
 """Roles without which no other process can start."""
 
 
 @dataclass(frozen=True, slots=True)
 class Progress:
-    """The progress of a start. `steps` has a text for each role, `reached` one for each role that is ready,
-    and `waits` what processes wait for or why they crashed."""
+    """The progress of a start. `steps` describes every role, `reached` the roles that are ready, and `waits`
+    what processes are waiting for or why they crashed.
+    """
 
     steps: tuple[str, ...]
     reached: tuple[str, ...]
@@ -47,7 +48,7 @@ class Progress:
     @property
     def hopeless(self) -> bool:
         """Whether the start cannot succeed."""
-        return any(record.role in NEEDED for record in self.failed) or self.alone
+        return any(record.role in ESSENTIAL_ROLES for record in self.failed) or self.alone
 
     @property
     def reasons(self) -> str:
@@ -59,7 +60,7 @@ class Progress:
 
     @property
     def stuck(self) -> list[str]:
-        """What to say about the silent processes if the start is slow."""
+        """A line about the silent processes, to show if the start is slow."""
         if not self.silent:
             return []
         line = f"still starting: {', '.join(record.name for record in self.silent)}"
@@ -74,15 +75,15 @@ class Progress:
 
 
 def progress(records: Sequence[ProcessRecord]) -> Progress:
-    """The progress that these records show."""
+    """Summarize a process table."""
     steps, reached = [], []
     for role, title in ROLES.items():
-        mine = [record for record in records if record.role == role]
-        ready = sum(record.state == "ready" for record in mine)
-        if mine:
-            count = f" {ready}/{len(mine)}" if len(mine) > 1 else ""
-            steps.append(f"{title}{count}" + (" ready" if ready == len(mine) else " …"))
-        if mine and ready == len(mine):
+        processes = [record for record in records if record.role == role]
+        ready = sum(record.state == "ready" for record in processes)
+        if processes:
+            count = f" {ready}/{len(processes)}" if len(processes) > 1 else ""
+            steps.append(f"{title}{count}" + (" ready" if ready == len(processes) else " …"))
+        if processes and ready == len(processes):
             reached.append(f"{title} ready" + (f" ({ready})" if ready > 1 else ""))
     gossips = [record for record in records if record.role == "gossip"]
     # Without its gossip process, no other process of a node can start.
@@ -105,17 +106,17 @@ def progress(records: Sequence[ProcessRecord]) -> Progress:
 
 
 def _unserved(records: Sequence[ProcessRecord]) -> tuple[int, ...]:
-    """The groups whose workers have all failed, if a gateway waits."""
+    """Return the groups whose workers have all failed, if a gateway is waiting."""
     workers = [record for record in records if record.role == "worker"]
     gateways = [record for record in records if record.role == "gateway"]
     if not any(record.state == "starting" and record.reason for record in gateways):
         return ()
     groups = {group_of_worker(record.name) for record in workers}
-    left = {group_of_worker(record.name) for record in workers if record.state != "failed"}
-    return tuple(sorted(groups - left))
+    viable = {group_of_worker(record.name) for record in workers if record.state != "failed"}
+    return tuple(sorted(groups - viable))
 
 
 def shown_endpoint(record: ProcessRecord) -> str:
-    """An endpoint for a table; of a unix socket only the file name."""
+    """Return a process's endpoint for display. A Unix socket is shortened to its file name."""
     is_file = record.endpoint.startswith(("pipe://", "ipc://"))
     return record.endpoint.rsplit("/", 1)[-1] if is_file else record.endpoint

@@ -1,4 +1,4 @@
-"""Gives commands access to the cluster's database, whether or not the cluster runs on this host."""
+"""Opens the cluster's database, whether or not the cluster is running on this host."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 
 def is_running(config: ClusterConfig) -> bool:
-    """Whether the cluster runs on this host, or a command holds its state folder."""
+    """Whether the cluster is running on this host, or a command has locked its state folder."""
     from connserver.storage.lock import LOCK_FILE, is_locked
 
     return is_locked(config.local.state_dir / config.cluster.name / LOCK_FILE)
@@ -21,7 +21,7 @@ def is_running(config: ClusterConfig) -> bool:
 
 @contextmanager
 def database_of_stopped(config: ClusterConfig, locations: Locations) -> Iterator[str]:
-    """The DSN of a cluster that does not run on this host. Its embedded PostgreSQL runs meanwhile."""
+    """Lock a stopped cluster and yield its DSN. The embedded PostgreSQL runs until the block ends."""
     from connserver.storage.embedded import EmbeddedPostgres
     from connserver.storage.lock import StateLock
 
@@ -39,7 +39,7 @@ def database_of_stopped(config: ClusterConfig, locations: Locations) -> Iterator
 
 @contextmanager
 def existing_database(config: ClusterConfig) -> Iterator[str]:
-    """The DSN of a running or stopped cluster. ClusterError if its embedded database was never created."""
+    """Yield the DSN of a running or stopped cluster. Raises ClusterError if it has no database yet."""
     from connserver.config import Locations
     from connserver.storage.embedded import embedded_dsn
 

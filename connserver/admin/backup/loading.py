@@ -1,6 +1,6 @@
-"""Loads a backup into PostgreSQL, as it is or as the world of another cluster.
+"""Loads a backup into PostgreSQL, either unchanged or as the world of a new cluster.
 
-All of it is one transaction: a world that is loaded in part is never there.
+Loading is a single transaction, so a partly loaded world is never visible.
 """
 
 from __future__ import annotations
@@ -20,6 +20,16 @@ BOUNDS: Final = Bounds(
 )
 """Long, because a world can have many objects."""
 
+READ_MOMENT: Final = """
+SELECT is_newest OR complete_at >= %s,
+    to_char((CASE WHEN is_newest THEN now() ELSE complete_at END) AT TIME ZONE 'UTC',
+        'YYYY-MM-DD HH24:MI:SS')
+FROM cluster, (
+    SELECT round = 0 OR complete >= (SELECT max(changed) FROM partition_groups) AS is_newest
+    FROM cluster
+) AS state
+"""
+"""Selects whether the archive is consistent as of a time after the parameter, and that time in UTC."""
 READ_USE: Final = """
 SELECT to_jsonb(cluster) ->> 'id',
     EXISTS (SELECT FROM objects) OR EXISTS (SELECT FROM partition_groups WHERE archived_op > 0)
@@ -36,7 +46,7 @@ UPDATE cluster SET id = %s, name = %s, partition_groups = %s, round = %s, comple
 
 
 def load_as_it_is(dsn: str, backup: BackupFile) -> None:
-    """Load a backup into an empty database, as the world of the cluster that it is of."""
+    """Load a backup into an empty database, keeping the identity of its original cluster."""
     with connect(dsn, "restore", BOUNDS) as connection, storage_errors(dsn), connection.transaction():
         if _owner(connection) is not None:
             raise _has_world(dsn)
@@ -52,7 +62,7 @@ def load_as(
     cluster_id: str,
     on_progress: Callable[[int], None],
 ) -> None:
-    """Load a backup into an empty database, as the world of a new cluster. Does nothing if that was done."""
+    """Load a backup into an empty database, as the world of a new cluster. Idempotent."""
     with connect(dsn, "restore", BOUNDS) as connection, storage_errors(dsn), connection.transaction():
         owner = _owner(connection)
         if owner == cluster_id:
@@ -64,9 +74,9 @@ def load_as(
 
 
 def _owner(connection: BoundedConnection) -> str | None:
-    """The id of the cluster whose world the database has, "" if that has none; None if there is no world.
+    """Return the id of the cluster that owns the database's world ("" if unowned), or None if it is empty.
 
-    Then the tables are removed that the start of a cluster may have created.
+    An empty database may have tables from a cluster's first start. They are dropped.
     """
     from connserver.storage.ownership import drop_tables
     from connserver.storage.schema import lock_tables
@@ -90,24 +100,24 @@ def _has_world(dsn: str) -> ClusterError:
 
 
 def _become(connection: BoundedConnection, dsn: str, *, name: str, groups: int, cluster_id: str) -> None:
-    """Make the loaded world that of another cluster, all groups as of one moment."""
+    """Assign the loaded world to another cluster, with all groups consistent as of one point in time."""
     from connserver.protocol.ids import even_groups, op_before
     from connserver.storage.schema import enter_groups
     from connserver.storage.world import read_world
     from partition.archive.rounds import MOVE
     from partition.archived_groups import regroup
 
-    # operations are counted below those of groups that will come from divisions, whatever they were before
+    # Reduce op numbers to the range below those of groups that future splits will create.
     last = connection.execute(READ_LAST, (op_before(1),)).fetchone()
-    era, op, last_round, moment, begun = last or (1, 0, 0, None, 1)
+    era, op, last_round, moment, initial_groups = last or (1, 0, 0, None, 1)
     world = read_world(connection, dsn)
     if world.cut and world.complete_at:
         connection.execute("DELETE FROM newer")
         moment = f"{world.complete_at} UTC"
     else:
         connection.execute(MOVE, (last_round,))
-    present = last_round + 2 if groups > 1 else 0  # the one before is complete
-    regroup(connection, begun, even_groups(groups), present)
+    current_round = last_round + 2 if groups > 1 else 0  # the previous round is complete
+    regroup(connection, initial_groups, even_groups(groups), current_round)
     connection.execute("DELETE FROM partition_groups")
     enter_groups(connection, groups, era=era + 1, op=op + 1)
-    connection.execute(BECOME, (cluster_id, name, groups, present, max(0, present - 1), moment))
+    connection.execute(BECOME, (cluster_id, name, groups, current_round, max(0, current_round - 1), moment))

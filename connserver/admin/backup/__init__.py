@@ -1,0 +1,1 @@
+"""Writes, verifies and restores backups of the world."""

@@ -1,0 +1,114 @@
+"""Checks before a start that this host's ports are free, and identifies the clusters that use them if not."""
+
+from __future__ import annotations
+
+import shlex
+import socket
+from collections.abc import Iterable
+from errno import EADDRINUSE
+from pathlib import Path
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from connserver.errors import ClusterError
+from connserver.storage.lock import LOCK_FILE, holder, is_locked
+
+if TYPE_CHECKING:
+    import psutil
+
+    from connserver.config import ClusterConfig, Endpoint
+
+TAKEN: Final = "another program uses it"
+
+
+class _Listener(NamedTuple):
+    """A process of this host, its address, and the setting that determines the address."""
+
+    process: str
+    endpoint: Endpoint
+    setting: str
+
+
+class _OtherCluster(NamedTuple):
+    name: str
+    down_command: str
+
+
+def refuse_taken_endpoints(config: ClusterConfig, running: Iterable[ClusterConfig] = ()) -> None:
+    """Raise a ClusterError that lists every address on which a process of this host cannot listen.
+
+    `running` has the configurations of the running nodes. A process may keep the port that it already uses.
+    """
+    from connserver.config import Locations
+
+    in_use = {(old.process, old.endpoint.port) for each in running for old in _listeners(each)}
+    needed = [new for new in _listeners(config) if (new.process, new.endpoint.port) not in in_use]
+    blocked = [(listener, reason) for listener in needed if (reason := why_taken(listener.endpoint))]
+    if not blocked:
+        return
+    clusters = _clusters_by_port(Locations(config).cluster_dir.parent)
+    faults, remedies = [], []
+    for (process, endpoint, _), reason in blocked:
+        other = clusters.get(endpoint.port) if reason == TAKEN else None
+        cause = f"the cluster {other.name!r} uses it" if other else reason
+        faults.append(f"{process} cannot listen on {endpoint}: {cause}")
+        remedies.append(f"stop it with {other.down_command}" if other else "stop that program")
+    settings = dict.fromkeys(f"`{listener.setting}`" for listener, _ in blocked)
+    advice = f"{', '.join(dict.fromkeys(remedies))}, or change {' and '.join(settings)} in {config.file}"
+    raise ClusterError("\n".join([*faults, advice]))
+
+
+def why_taken(endpoint: Endpoint) -> str:
+    """Return the reason why this address cannot be bound now, or ""."""
+    from connserver.util.resolver import RESOLVER
+
+    try:
+        address = RESOLVER.own_address(endpoint.host)
+        with socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET) as probe:
+            probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            probe.bind((address, endpoint.port))
+    except OSError as error:
+        return TAKEN if error.errno == EADDRINUSE else error.strerror or str(error)
+    return ""
+
+
+def _listeners(config: ClusterConfig) -> list[_Listener]:
+    from connserver.config import Endpoint, is_one_machine, node_ports
+    from connserver.config.groups import present_groups
+
+    listeners: list[_Listener] = []
+    for node in config.host_nodes:
+        for endpoint in node.gateways:
+            listeners.append(_Listener(f"a gateway of node {node.name}", endpoint, "gateways"))
+        if not is_one_machine(config.nodes):
+            for port in node_ports(config, node.name, present_groups(config)):
+                listeners.append(_Listener(f"node {node.name}", Endpoint(node.host, port), "gossip_port"))
+    if config.metrics.listen:
+        endpoint = Endpoint.parse(config.metrics.listen)
+        listeners.append(_Listener("the process for metrics", endpoint, "[metrics] listen"))
+    return listeners
+
+
+def _clusters_by_port(state_dir: Path) -> dict[int, _OtherCluster]:
+    """Find the TCP ports of the running clusters in a state directory, except those of other accounts."""
+    import psutil
+
+    clusters = {}
+    for lock in state_dir.glob(f"*/{LOCK_FILE}"):
+        if not is_locked(lock):
+            continue
+        try:
+            supervisor = holder(lock)
+            down = f"`cs-cluster --cluster {shlex.quote(str(_config_file(supervisor)))} down`"
+            for process in supervisor.children(recursive=True):
+                for connection in process.net_connections("tcp"):
+                    if connection.status == psutil.CONN_LISTEN:
+                        clusters[connection.laddr.port] = _OtherCluster(lock.parent.name, down)
+        except (ClusterError, OSError, psutil.Error):
+            continue
+    return clusters
+
+
+def _config_file(supervisor: psutil.Process) -> Path:
+    """Return the cluster.toml with which a supervisor was started."""
+    files = (word.removeprefix("--cluster=") for word in supervisor.cmdline() if word.endswith(".toml"))
+    return Path(supervisor.cwd(), next(files, supervisor.environ().get("CS_CLUSTER") or "cluster.toml"))

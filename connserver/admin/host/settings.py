@@ -1,0 +1,245 @@
+"""Changes the settings of the running cluster, and follows the rolling restart that results.
+
+The nodes coordinate the restart themselves (`gossip.settings`), so it continues without the command.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import ExitStack, suppress
+from dataclasses import dataclass, replace
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from connserver.admin.client import Admin
+from connserver.admin.host.readiness import (
+    NO_ANSWER,
+    POLL_INTERVAL_S,
+    READY_TIMEOUT_S,
+    REPLY_TIMEOUT_S,
+    REPORT_DELAY_S,
+    has_restarted,
+    processes_of,
+    why_not_ready,
+)
+from connserver.cluster.admin_api.status import GetStatus, Status
+from connserver.cluster.admin_api.topology import (
+    ActiveSettings,
+    GetActiveSettings,
+    ProposeSettings,
+    ReportSettingsFile,
+)
+from connserver.config import is_one_machine
+from connserver.config.changes import Change
+from connserver.config.differences import Difference, differences, listed
+from connserver.config.in_force import stored_settings
+from connserver.config.serialization import without_secrets
+from connserver.config.shared import digest_of, nodes_in, read_at_start, shared_text, with_shared
+from connserver.errors import ClusterError
+from connserver.supervisor.node_settings import read_settings, write_settings
+
+if TYPE_CHECKING:
+    from connserver.config import ClusterConfig
+
+STALL_TIMEOUT_S: Final = 60.0
+"""How long to wait without progress while no node is restarting, for example because one is down."""
+CONTINUES: Final = "The change stays in force, and the nodes continue by themselves when that is repaired"
+
+
+class Snapshot(NamedTuple):
+    """The cluster's status, and the settings that its nodes use."""
+
+    status: Status
+    settings: ActiveSettings
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SettingsChange:
+    """New settings for a running cluster, and their consequences."""
+
+    config: ClusterConfig
+    """The new configuration of this host."""
+    text: str
+    """Its shared settings, which all machines will use."""
+    replaces: int
+    """The number of the settings that are replaced."""
+    differences: list[Difference]
+    nodes: list[str]
+    """The nodes that must restart."""
+    locally_changed: list[str]
+    """The nodes of this host whose host-specific settings change."""
+    outdated_files: list[str]
+    """The nodes whose cluster.toml differs from the new settings."""
+
+
+def read_snapshot(admin: Admin) -> Snapshot:
+    """Read the status and the settings. Reconnects first, because gossip processes may have restarted."""
+    admin.disconnect()
+    status = admin.call(GetStatus(), timeout_s=REPLY_TIMEOUT_S)
+    return Snapshot(status, admin.call(GetActiveSettings(), timeout_s=REPLY_TIMEOUT_S))
+
+
+def on_this_host(config: ClusterConfig, running: ClusterConfig) -> ClusterConfig:
+    """Return `config` with the node and state directory that the running supervisor was started with.
+
+    Raises ClusterError if `config` selects another node, or if `cs-cluster dev` runs the cluster.
+    """
+    new, old = config.local, running.local
+    if old.open_login:
+        raise ClusterError(
+            "`cs-cluster dev` runs this cluster, with settings of its own: stop it, and start it again"
+        )
+    if new.node not in (None, old.node):
+        raise ClusterError(
+            f"this host runs {f'node {old.node}' if old.node else 'all nodes'}, and not only {new.node}. To "
+            "change that, run `cs-cluster down`, then `cs-cluster up`"
+        )
+    return without_secrets(replace(config, local=replace(new, node=old.node, state_dir=old.state_dir)))
+
+
+def refuse_full_stop(changes: Sequence[Difference]) -> None:
+    """Raise ClusterError if a changed setting requires stopping the whole cluster."""
+    if fixed := [each.setting for each in changes if each.change is Change.STOPPED]:
+        raise ClusterError(
+            f"{listed(fixed)}: this needs a full stop. Nothing was changed, and the cluster runs on. To "
+            "change it, run `cs-cluster down` on all machines, copy cluster.toml to them, and run "
+            "`cs-cluster up` on all"
+        )
+
+
+def plan_change(
+    config: ClusterConfig, running: Mapping[str, ClusterConfig], active: ActiveSettings
+) -> SettingsChange:
+    """Work out what a change to `config` involves. `running` has the configuration of each local node.
+
+    Raises ClusterError for a change between one machine and several.
+    """
+    text, first = shared_text(config), next(iter(running.values()))
+    if is_one_machine(first.nodes) != is_one_machine(config.nodes):
+        raise ClusterError(
+            "nodes.host: a change between one machine and several needs a full stop. Nothing was changed"
+        )
+    active_text = active.text or shared_text(first)
+    per_node = [differences(with_shared(old, active_text), config) for old in running.values()]
+    locally_changed = [node for node, old in running.items() if differences(with_shared(old, text), config)]
+    digest, listed_nodes = digest_of(text), nodes_in(text)
+    needs_restart = read_at_start(config) != read_at_start(with_shared(config, active_text))
+    up_to_date = {digest} if needs_restart else {digest, active.digest}
+    return SettingsChange(
+        config=config,
+        text=text,
+        replaces=active.number,
+        differences=list({str(each): each for changes in per_node for each in changes}.values()),
+        nodes=[
+            node
+            for node, settings in active.nodes.items()
+            if node in locally_changed or (node in listed_nodes and settings.running not in up_to_date)
+        ],
+        locally_changed=locally_changed,
+        outdated_files=[node for node, settings in active.nodes.items() if settings.file != digest],
+    )
+
+
+def propose_change(admin: Admin, change: SettingsChange, before: Snapshot, file_text: str = "") -> int:
+    """Activate a change that was planned from `before`, and return the number of the new settings.
+
+    `file_text` is the shared settings now in cluster.toml. Local nodes record it, so that their next start
+    does not mistake the file for a later edit. If a concurrent change wins, this raises ClusterError and
+    reverts everything.
+    """
+    folder, number = admin.locations.cluster_dir, change.replaces
+    running = read_settings(folder)
+    # Local state is written first, because local nodes may restart as soon as the cluster has the change.
+    with ExitStack() as rollback:
+        for node in running if file_text else ():
+            rollback.callback(_report_file, admin, node, stored_settings(folder / node).file)
+            _report_file(admin, node, file_text)
+        if change.locally_changed:
+            rollback.callback(write_settings, folder, running)
+            write_settings(folder, dict.fromkeys(running, change.config))
+        if change.text != before.settings.text:
+            admin.disconnect()
+            number = admin.call(ProposeSettings(text=change.text, number=number)).number
+        rollback.pop_all()
+    return number
+
+
+def _report_file(admin: Admin, node: str, text: str) -> None:
+    with suppress(ClusterError), admin.on_node(node) as node_admin:
+        node_admin.call(ReportSettingsFile(text=text))
+
+
+def follow_change(
+    admin: Admin, change: SettingsChange, before: Snapshot, number: int, say: Callable[[str], None]
+) -> None:
+    """Wait until the nodes have restarted since `before` and are ready with the settings `number`.
+
+    Raises ClusterError if a node fails, another change supersedes this one, or progress stops.
+    """
+    proposed = number, digest_of(change.text)
+    remaining, restarted_at = list(change.nodes), dict[str, float]()
+    last_progress, since, is_reported = ("", 0, 0), time.monotonic(), False
+    while remaining:
+        snapshot, now = _try_snapshot(admin), time.monotonic()
+        waiting_for = NO_ANSWER
+        if snapshot is not None and not _is_behind(snapshot.settings, proposed):
+            waiting_for = ""
+            for node in [*remaining]:
+                if node not in restarted_at and has_restarted(before.status, snapshot.status, node):
+                    restarted_at[node] = now
+                    say(f"{node}: restarting")
+                if node not in restarted_at:
+                    reason = _why_waiting(snapshot.settings, node)
+                elif not (reason := _why_not_done(snapshot, node)):
+                    remaining.remove(node)
+                    say(f"{node}: runs with the new settings, after {now - restarted_at[node]:.1f} s")
+                waiting_for = waiting_for or reason
+        if (progress := (waiting_for, len(restarted_at), len(remaining))) != last_progress:
+            last_progress, since, is_reported = progress, now, False
+        elif now - since >= (READY_TIMEOUT_S if restarted_at.keys() & remaining else STALL_TIMEOUT_S):
+            raise ClusterError(f"{waiting_for or 'no node restarts'}. {CONTINUES}")
+        elif now - since >= REPORT_DELAY_S and waiting_for and not is_reported:
+            say(waiting_for)
+            is_reported = True
+        time.sleep(POLL_INTERVAL_S)
+
+
+def _try_snapshot(admin: Admin) -> Snapshot | None:
+    try:
+        return read_snapshot(admin)
+    except ClusterError:
+        return None
+
+
+def _is_behind(active: ActiveSettings, proposed: tuple[int, str]) -> bool:
+    """Whether the answering node has yet to learn of the proposal. Raises ClusterError if it has lost."""
+    rank = active.number, active.digest
+    if rank > proposed:
+        raise ClusterError(
+            "another change of the settings came into force at the same time, and counts instead of this "
+            "one. Look at the difference, and run `cs-cluster apply` again"
+        )
+    return rank < proposed
+
+
+def _why_waiting(active: ActiveSettings, node: str) -> str:
+    """Return the reason why a node has not restarted yet, or ""."""
+    settings = active.nodes.get(node)
+    return f"{node} waits: {settings.waits}" if settings and settings.waits else ""
+
+
+def _why_not_done(snapshot: Snapshot, node: str) -> str:
+    """Return what a restarted node still needs, or "". Raises ClusterError if waiting cannot help."""
+    status, active = snapshot
+    settings = active.nodes.get(node)
+    failures = [f"{each.name} {each.reason}" for each in processes_of(status, node) if each.state == "failed"]
+    if settings is not None and settings.turn == "failed":
+        failures = ["it could not start with them, and uses the former ones"]
+    if failures:
+        raise ClusterError(
+            f"{node} is not complete again: {failures[0]}. The nodes after it keep their settings. Correct "
+            "cluster.toml and run `cs-cluster apply`, or run `cs-cluster apply --undo`"
+        )
+    if settings is None or settings.running != active.digest:
+        return f"{node} has not restarted yet"
+    return why_not_ready(status, node) or (f"{node} gets its groups back" if settings.turn else "")
