@@ -109,7 +109,9 @@ class ChangingText:
         self._shown = ""
 
     def show(self, text: str) -> None:
-        """Replace the text."""
+        """Replace the text. An empty string removes it."""
+        if not text:
+            self.clear()
         if text == self._shown or not at_terminal():
             return
         from rich.live import Live
@@ -122,6 +124,7 @@ class ChangingText:
 
     def clear(self) -> None:
         """Remove the text from the terminal."""
+        self._shown = ""
         if self._live is not None:
             self._live.update("", refresh=True)
             self._live.stop()
