@@ -15,8 +15,8 @@ export const read = (fragment) => {
 
 /** The fragment of a page. An empty value in `query` is left out. */
 export const to = (path, query = {}) => {
-  const set = Object.entries(query).filter(([, value]) => value);
-  return `#/${path.map(encodeURIComponent).join("/")}${set.length ? `?${new URLSearchParams(set)}` : ""}`;
+  const entries = Object.entries(query).filter(([, value]) => value);
+  return `#/${path.map(encodeURIComponent).join("/")}${entries.length ? `?${new URLSearchParams(entries)}` : ""}`;
 };
 
 const PAGES = [
@@ -29,11 +29,11 @@ const PAGES = [
 ];
 
 /** The page that does what a command in a message does, or "". */
-export const pageOf = (command) => {
+export const pageForCommand = (command) => {
   const name = /^\S*cs(?:-cluster)? (.+)$/.exec(command)?.[1];
   for (const [pattern, page] of name ? PAGES : []) {
-    const found = pattern.exec(name);
-    if (found) return page(...found.slice(1));
+    const match = pattern.exec(name);
+    if (match) return page(...match.slice(1));
   }
   return "";
 };

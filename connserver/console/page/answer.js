@@ -2,38 +2,38 @@
 
 import { call } from "./api.js";
 import { stringify } from "./exact.js";
-import { Component, html, Problem } from "./html.js";
+import { Component, html, ErrorMessage } from "./html.js";
 
 /** Shows `children(result, again)`. `does`: the operation; `with`: its arguments; `every`: ms until it is asked again. */
 export class Answer extends Component {
   componentDidMount() {
-    this.ask();
-    if (this.props.every) this.timer = setInterval(() => document.hidden || this.ask(), this.props.every);
+    this.load();
+    if (this.props.every) this.timer = setInterval(() => document.hidden || this.load(), this.props.every);
   }
 
-  componentDidUpdate(before) {
-    if (stringify(before.with) !== stringify(this.props.with)) this.ask();
+  componentDidUpdate(previous) {
+    if (stringify(previous.with) !== stringify(this.props.with)) this.load();
   }
 
   componentWillUnmount() {
     clearInterval(this.timer);
-    this.asking?.abort();
+    this.request?.abort();
   }
 
-  ask = async () => {
-    this.asking?.abort();
-    const asking = (this.asking = new AbortController());
+  load = async () => {
+    this.request?.abort();
+    const request = (this.request = new AbortController());
     try {
-      const result = await call(this.props.does, this.props.with, asking.signal);
-      if (!asking.signal.aborted) this.setState({ result, problem: "" });
+      const result = await call(this.props.operation, this.props.with, request.signal);
+      if (!request.signal.aborted) this.setState({ result, problem: "" });
     } catch (failure) {
-      if (!asking.signal.aborted) this.setState({ problem: failure.message });
+      if (!request.signal.aborted) this.setState({ problem: failure.message });
     }
   };
 
   render({ children }, { result, problem }) {
     return html`
-      ${problem && html`<${Problem} text=${problem} again=${this.ask} />`}
-      ${result === undefined ? !problem && html`<p class="loading">Loading…</p>` : children(result, this.ask)}`;
+      ${problem && html`<${ErrorMessage} text=${problem} refresh=${this.load} />`}
+      ${result === undefined ? !problem && html`<p class="loading">Loading…</p>` : children(result, this.load)}`;
   }
 }

@@ -2,7 +2,7 @@
 
 import { parse, stringify } from "./exact.js";
 
-const GONE = "The console is not responding. Run `cs-cluster console` again and open the URL it prints.";
+const UNREACHABLE = "The console is not responding. Run `cs-cluster console` again and open the URL it prints.";
 
 /** Why a call was not carried out. `message` says what to do; `code`: see connserver/console. */
 export class Failure extends Error {
@@ -21,54 +21,54 @@ const storage = (use) => {
     return null;
   }
 };
-let pass = storage((kept) => kept.getItem("pass")) ?? "";
+let pass = storage((store) => store.getItem("pass")) ?? "";
 
-const keep = (made) => {
-  pass = made;
-  storage((kept) => kept.setItem("pass", made));
+const savePass = (newPass) => {
+  pass = newPass;
+  storage((store) => store.setItem("pass", newPass));
 };
 
-const read = (text) => {
+const parseResponse = (text) => {
   try {
     return parse(text);
   } catch {
-    throw new Failure(GONE, "gone");  // another program answers
+    throw new Failure(UNREACHABLE, "gone");  // another program answers
   }
 };
 
 /** Carries out an operation and returns its result. Throws a Failure, or AbortError after `signal`. */
-export const call = async (name, given = {}, signal = undefined) => {
+export const call = async (name, args = {}, signal = undefined) => {
   let response, text;
   try {
     const headers = { "Content-Type": "application/json", Authorization: `Bearer ${pass}` };
-    response = await fetch(`api/${name}`, { method: "POST", headers, body: stringify(given), signal });
+    response = await fetch(`api/${name}`, { method: "POST", headers, body: stringify(args), signal });
     text = await response.text();
   } catch (error) {
-    throw signal?.aborted ? error : new Failure(GONE, "gone");
+    throw signal?.aborted ? error : new Failure(UNREACHABLE, "gone");
   }
-  const answer = read(text);
-  if (response.ok) return answer.result;
-  if (response.status === 401) session.whenOver();
-  throw new Failure(answer.error ?? `The console returned HTTP status ${response.status}.`, answer.code ?? "failed");
+  const reply = parseResponse(text);
+  if (response.ok) return reply.result;
+  if (response.status === 401) session.onExpired();
+  throw new Failure(reply.error ?? `The console returned HTTP status ${response.status}.`, reply.code ?? "failed");
 };
 
 /** The operator at this page. `operations`: name → what it needs, only those that the role may use. */
-export const session = { operator: "", role: "", cluster: "", operations: new Map(), whenOver: () => {} };
+export const session = { operator: "", role: "", cluster: "", operations: new Map(), onExpired: () => {} };
 
 export const may = (name) => session.operations.has(name);
 
 /** Logs in with the token in the address, which then leaves the address; without one, the pass from before counts. */
-export const enter = async () => {
+export const logIn = async () => {
   const token = new URLSearchParams(location.hash.slice(1)).get("token");
-  let refused;
+  let loginFailure;
   if (token) {
     history.replaceState(null, "", location.pathname);
-    await call("login", { token }).then((answer) => keep(answer.pass), (failure) => { refused = failure; });
+    await call("login", { token }).then((reply) => savePass(reply.pass), (failure) => { loginFailure = failure; });
   }
   try {
-    const { operations, ...who } = await call("operations");
-    Object.assign(session, who, { operations: new Map(operations.map((one) => [one.name, one])) });
+    const { operations, ...identity } = await call("operations");
+    Object.assign(session, identity, { operations: new Map(operations.map((operation) => [operation.name, operation])) });
   } catch (failure) {
-    throw refused ?? failure;  // a link that was opened twice is no problem while the pass is valid
+    throw loginFailure ?? failure;  // a link that was opened twice is no problem while the pass is valid
   }
 };

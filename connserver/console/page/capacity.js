@@ -6,21 +6,21 @@ import { Table } from "./table.js";
 import { count, duration, number, size } from "./words.js";
 
 const POLL_MS = 5000;
-const NEAR = 0.75;
-const FULL = 0.9;
-const MOST = 50;
+const WARNING_SHARE = 0.75;
+const CRITICAL_SHARE = 0.9;
+const MAX_ROWS = 50;
 /* So many workers and methods are shown. */
 
 /** How a part of a limit is shown. */
-export const toneOf = (part) => (part >= FULL ? "bad" : part >= NEAR ? "warn" : "good");
+export const toneOf = (share) => (share >= CRITICAL_SHARE ? "bad" : share >= WARNING_SHARE ? "warn" : "good");
 
 const Meter = ({ name, used, limit }) => {
   if (!limit) return html`${size(used)}<small> no limit</small>`;
-  const part = Math.min(1, used / limit), text = `${size(used)} of ${size(limit)}`;
+  const share = Math.min(1, used / limit), text = `${size(used)} of ${size(limit)}`;
   return html`
-    <span class=${`meter ${toneOf(part)}`} role="meter" aria-label=${name} aria-valuemin="0" aria-valuemax="100"
-      aria-valuenow=${Math.round(100 * part)} aria-valuetext=${text}>
-      <span style=${{ width: `${100 * part}%` }}></span>
+    <span class=${`meter ${toneOf(share)}`} role="meter" aria-label=${name} aria-valuemin="0" aria-valuemax="100"
+      aria-valuenow=${Math.round(100 * share)} aria-valuetext=${text}>
+      <span style=${{ width: `${100 * share}%` }}></span>
     </span>
     <small>${text}</small>`;
 };
@@ -37,8 +37,8 @@ const nodeRow = (row) => ({
 
 /** The workers nearest to their limits first; without limits, those with the most memory. */
 const fullest = (workers) => {
-  const part = (row) => row.memory_bytes / (row.limit_bytes || Number.MAX_SAFE_INTEGER);
-  return [...workers].sort((one, other) => part(other) - part(one)).slice(0, MOST);
+  const share = (row) => row.memory_bytes / (row.limit_bytes || Number.MAX_SAFE_INTEGER);
+  return [...workers].sort((row, other) => share(other) - share(row)).slice(0, MAX_ROWS);
 };
 
 const workerRow = (row) => ({
@@ -52,21 +52,21 @@ const workerRow = (row) => ({
 
 /** Each method with its part of the time that all take. */
 const methodRows = (methods) => {
-  const all = methods.reduce((sum, one) => sum + one.total_ms, 0);
-  return methods.slice(0, MOST).map((one) => ({
-    key: one.method,
+  const totalMs = methods.reduce((sum, row) => sum + row.total_ms, 0);
+  return methods.slice(0, MAX_ROWS).map((row) => ({
+    key: row.method,
     cells: [
-      html`<code>${one.method}</code>`,
-      html`<span class="meter plain" aria-hidden="true"><span style=${{ width: `${(100 * one.total_ms) / (all || 1)}%` }}></span></span>
-        <small>${duration(one.total_ms)}</small>`,
-      number(one.calls), duration(one.mean_ms), one.p99_ms === null ? "more than 1 s" : duration(one.p99_ms),
+      html`<code>${row.method}</code>`,
+      html`<span class="meter plain" aria-hidden="true"><span style=${{ width: `${(100 * row.total_ms) / (totalMs || 1)}%` }}></span></span>
+        <small>${duration(row.total_ms)}</small>`,
+      number(row.calls), duration(row.mean_ms), row.p99_ms === null ? "more than 1 s" : duration(row.p99_ms),
     ],
   }));
 };
 
 export const Capacity = () => html`
   <h1 tabindex="-1">Capacity</h1>
-  <${Answer} does="resources" every=${POLL_MS}>${({ nodes, workers }) => html`
+  <${Answer} operation="resources" every=${POLL_MS}>${({ nodes, workers }) => html`
     <section aria-labelledby="nodes">
       <h2 id="nodes">Nodes</h2>
       <${Table} caption="Memory, disk and WAL usage per node" head=${["node", "memory", "disk", "WAL"]} rows=${nodes.map(nodeRow)} />
@@ -75,12 +75,12 @@ export const Capacity = () => html`
       <h2 id="workers">Workers</h2>
       <${Table} caption="Memory usage and contents per worker" rows=${fullest(workers).map(workerRow)}
         head=${["worker", "memory", ...["objects", "sessions", "rooms"].map((title) => [title, "number"])]} />
-      ${workers.length > MOST && html`<p class="hint">${count(workers.length - MOST, "more worker")} with lower usage not shown.</p>`}
+      ${workers.length > MAX_ROWS && html`<p class="hint">${count(workers.length - MAX_ROWS, "more worker")} with lower usage not shown.</p>`}
     </section>`}<//>
   <section aria-labelledby="methods">
     <h2 id="methods">Time per method</h2>
     <p>Time spent in plugin methods since each worker started. A group runs one method at a time, so a slow one delays the rest.</p>
-    <${Answer} does="method.list" every=${POLL_MS}>${({ methods }) => (methods.length
+    <${Answer} operation="method.list" every=${POLL_MS}>${({ methods }) => (methods.length
       ? html`<${Table} caption="Methods by total time" rows=${methodRows(methods)}
           head=${["method", "total time", ["calls", "number"], ["mean", "number"], ["p99", "number"]]} />`
       : html`<p class="empty">No method has run yet.</p>`)}<//>

@@ -4,13 +4,13 @@ import { Answer } from "./answer.js";
 import { may } from "./api.js";
 import { live } from "./cells.js";
 import { stringify } from "./exact.js";
-import { Follow, html, Message } from "./html.js";
+import { Subscribe, html, Message } from "./html.js";
 import { inProgress } from "./progress.js";
-import { Act } from "./question.js";
+import { ActionButton } from "./question.js";
 import { Table } from "./table.js";
-import { ago, moment } from "./words.js";
+import { ago, formatTime } from "./words.js";
 
-const MOST = 50;
+const MAX_ENTRIES = 50;
 const POLL_MS = 5000;
 const STATES = { running: "running", done: "done", failed: "failed" };
 
@@ -24,7 +24,7 @@ const Job = ({ job: { operation, operator, state, since, lines, progress, error 
     ${operation === "drill" && html`<p><a href="#/drill">View the charts</a></p>`}
   </article>`;
 
-const Now = ({ changes, jobs }) => html`
+const CurrentChanges = ({ changes, jobs }) => html`
   <section aria-labelledby="now">
     <h2 id="now">In progress</h2>
     ${changes.map(({ title, lines }) => html`
@@ -45,25 +45,25 @@ const Buttons = () => {
   };
   return html`
     <p class="buttons">
-      <${Act} does="backup" ask=${backup} done=${() => "Backup started."}>Back up…<//>
-      <${Act} does="balance" ask=${balance} done=${() => "Rebalancing started."}>Rebalance groups…<//>
+      <${ActionButton} operation="backup" ask=${backup} done=${() => "Backup started."}>Back up…<//>
+      <${ActionButton} operation="balance" ask=${balance} done=${() => "Rebalancing started."}>Rebalance groups…<//>
     </p>`;
 };
 
-const rowOf = ({ time, operator, operation, arguments: given, error }, at) => ({
-  key: `${time} ${at}`,
+const rowOf = ({ time, operator, operation, arguments: args, error }, index) => ({
+  key: `${time} ${index}`,
   tone: error ? "bad" : "",
-  cells: [operation, html`<code>${stringify(given)}</code>${error && html`<small> ${error}</small>`}`, operator, moment(time)],
+  cells: [operation, html`<code>${stringify(args)}</code>${error && html`<small> ${error}</small>`}`, operator, formatTime(time)],
 });
 
 export const Progress = () => html`
   <h1 tabindex="-1">Changes</h1>
   <${Buttons} />
-  <${Follow} cell=${live}>${({ status, jobs }) => status && html`<${Now} changes=${inProgress(status)} jobs=${jobs} />`}<//>
+  <${Subscribe} cell=${live}>${({ status, jobs }) => status && html`<${CurrentChanges} changes=${inProgress(status)} jobs=${jobs} />`}<//>
   ${may("operator.history") && html`
     <section aria-labelledby="operators">
       <h2 id="operators">Audit log</h2>
-      <${Answer} does="operator.history" with=${{ limit: MOST }} every=${POLL_MS}>${({ operations }) => (operations.length
+      <${Answer} operation="operator.history" with=${{ limit: MAX_ENTRIES }} every=${POLL_MS}>${({ operations }) => (operations.length
         ? html`<${Table} caption="Operations, newest first" head=${["operation", "arguments", "operator", "time"]} rows=${operations.map(rowOf)} />`
         : html`<p class="empty">No operator actions yet.</p>`)}<//>
     </section>`}`;

@@ -7,10 +7,10 @@ const HEIGHT = 20;
 
 /** The line through the values, the newest at the right edge; 0 is at the bottom. */
 export const lineOf = (values) => {
-  const most = Math.max(1, ...values);
-  return values.map((value, at) => {
-    const x = SAMPLES - values.length + at, y = HEIGHT - 1 - ((HEIGHT - 2) * value) / most;
-    return `${at ? "L" : "M"}${x} ${y.toFixed(1)}`;
+  const max = Math.max(1, ...values);
+  return values.map((value, index) => {
+    const x = SAMPLES - values.length + index, y = HEIGHT - 1 - ((HEIGHT - 2) * value) / max;
+    return `${index ? "L" : "M"}${x} ${y.toFixed(1)}`;
   }).join("");
 };
 

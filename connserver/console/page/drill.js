@@ -1,10 +1,10 @@
 /* A drill: kills a process under load, and draws how long its clients wait. */
 
 import { live } from "./cells.js";
-import { Component, Follow, html, Message } from "./html.js";
+import { Component, Subscribe, html, Message } from "./html.js";
 import { LiveMap } from "./map.js";
-import { barsOf, between, BOX, joined, pauseOf } from "./pause.js";
-import { Act } from "./question.js";
+import { barsOf, between, BOX, mergeBins, pauseOf } from "./pause.js";
+import { ActionButton } from "./question.js";
 import { count, duration, listed, number } from "./words.js";
 
 const VICTIMS = {
@@ -13,15 +13,15 @@ const VICTIMS = {
   gateway: ["a gateway", "holds client connections"],
   node: ["a node", "all of its processes, as if its machine had failed"],
 };
-const JOINED = 5;
-const BEFORE_MS = 300;
-const CLOSE_MS = 1500;
+const BINS_PER_BAR = 5;
+const ZOOM_LEAD_MS = 300;
+const ZOOM_SPAN_MS = 1500;
 
 /** Bars that appear at the speed at which they were measured: each answer of `live` brings those of about a second. */
 const Bars = ({ bins, places, marks, title }) => html`
   <div class="chart" role="img" aria-label=${title}>
-    ${marks.map(({ look, from, to, text }) => html`
-      <span key=${look} class=${look} style=${{ left: `${100 * from}%`, width: to ? `${100 * (to - from)}%` : "0" }}><small>${text}</small></span>`)}
+    ${marks.map(({ variant, from, to, text }) => html`
+      <span key=${variant} class=${variant} style=${{ left: `${100 * from}%`, width: to ? `${100 * (to - from)}%` : "0" }}><small>${text}</small></span>`)}
     <div class="drawn" style=${{ clipPath: `inset(0 ${100 - (100 * bins.length) / places}% 0 0)` }}>
       <svg viewBox=${BOX} preserveAspectRatio="none"><path d=${barsOf(bins, places)} /></svg>
     </div>
@@ -29,39 +29,39 @@ const Bars = ({ bins, places, marks, title }) => html`
 
 const Charts = ({ progress }) => {
   const { acked, bin_ms: bin, killed_ms: killed, seconds } = progress;
-  const whole = Math.max(1000 * seconds, acked.length * bin), pause = pauseOf(progress);
+  const totalMs = Math.max(1000 * seconds, acked.length * bin), pause = pauseOf(progress);
   const isKilled = killed !== null && killed !== undefined;
-  const from = isKilled ? Math.max(0, killed - BEFORE_MS) : 0, part = (ms) => (ms - from) / CLOSE_MS;
+  const from = isKilled ? Math.max(0, killed - ZOOM_LEAD_MS) : 0, zoomPosition = (ms) => (ms - from) / ZOOM_SPAN_MS;
   return html`
     <figure>
       <figcaption>Acknowledged messages over the whole drill</figcaption>
-      <${Bars} bins=${joined(acked, JOINED)} places=${Math.ceil(whole / bin / JOINED)} title="Acknowledged messages over time"
-        marks=${isKilled ? [{ look: "kill", from: killed / whole, text: "killed" }] : []} />
+      <${Bars} bins=${mergeBins(acked, BINS_PER_BAR)} places=${Math.ceil(totalMs / bin / BINS_PER_BAR)} title="Acknowledged messages over time"
+        marks=${isKilled ? [{ variant: "kill", from: killed / totalMs, text: "killed" }] : []} />
     </figure>
     ${isKilled && html`
       <figure>
         <figcaption>The second after the kill</figcaption>
-        <${Bars} bins=${between(progress, from, from + CLOSE_MS)} places=${Math.ceil(CLOSE_MS / bin)}
+        <${Bars} bins=${between(progress, from, from + ZOOM_SPAN_MS)} places=${Math.ceil(ZOOM_SPAN_MS / bin)}
           title=${pause ? `No acknowledgements for about ${duration(pause.to_ms - pause.from_ms)}` : "No pause in acknowledgements"}
           marks=${[
-            ...(pause && part(pause.from_ms) < 1 ? [{ look: "pause", from: part(pause.from_ms), to: Math.min(1, part(pause.to_ms)), text: "pause" }] : []),
-            { look: "kill", from: part(killed), text: "killed" },
+            ...(pause && zoomPosition(pause.from_ms) < 1 ? [{ variant: "pause", from: zoomPosition(pause.from_ms), to: Math.min(1, zoomPosition(pause.to_ms)), text: "pause" }] : []),
+            { variant: "kill", from: zoomPosition(killed), text: "killed" },
           ]} />
       </figure>`}`;
 };
 
 const Result = ({ result: { acked, lost, duplicated, pause_ms: pause, examples = [], complete = true } }) => {
   const isGood = acked > 0 && !lost && !duplicated;
-  const kept = isGood ? "None were lost or duplicated."
+  const summary = isGood ? "None were lost or duplicated."
     : `${count(lost, "message was", "messages were")} lost and ${number(duplicated)} duplicated. Please report this as a bug.`;
   return html`
     <p class=${`outcome ${isGood ? "good" : "bad"}`}><strong>The longest pause was ${duration(pause.max)}.</strong>
-      ${count(acked, "message was", "messages were")} acknowledged. ${kept}
+      ${count(acked, "message was", "messages were")} acknowledged. ${summary}
       ${complete ? "" : " Some were still unacknowledged when the drill ended."}</p>
     ${examples.length > 0 && html`<ul>${examples.map((text) => html`<li key=${text}>${text}</li>`)}</ul>`}`;
 };
 
-const Course = ({ job: { state, progress, result, error, lines } }) => html`
+const DrillRun = ({ job: { state, progress, result, error, lines } }) => html`
   <section aria-labelledby="course">
     <h2 id="course">${progress?.killed?.length ? `Killed ${listed(progress.killed)}` : state === "running" ? "Starting the load" : "Drill result"}</h2>
     <div role="status">
@@ -72,7 +72,7 @@ const Course = ({ job: { state, progress, result, error, lines } }) => html`
     ${progress?.acked && html`<${Charts} progress=${progress} />`}
   </section>`;
 
-const Choice = ({ kill, group, groups, change }) => html`
+const VictimPicker = ({ kill, group, groups, change }) => html`
   <fieldset class="choice">
     <legend>What to kill</legend>
     ${Object.entries(VICTIMS).map(([value, [title, text]]) => html`
@@ -94,7 +94,7 @@ export class Drill extends Component {
       <h1 tabindex="-1">Drill</h1>
       <p>Test failover on the live cluster. The drill sends messages from its own clients, kills a process, and checks that
         no message is lost or duplicated. The supervisor then restarts the process.</p>
-      <${Follow} cell=${live}>${(state) => {
+      <${Subscribe} cell=${live}>${(state) => {
         const groups = state.status?.groups ?? [], node = groups.find(({ id }) => id === group)?.primary ?? "";
         const job = state.jobs.filter(({ operation }) => operation === "drill").at(-1);
         const ask = {
@@ -105,10 +105,10 @@ export class Drill extends Component {
         return html`
           ${job?.state !== "running" && html`
             <div class="start">
-              <${Choice} kill=${kill} group=${group} groups=${groups} change=${(changed) => this.setState(changed)} />
-              <p class="buttons"><${Act} does="drill" with=${{ kill, group }} look="main" ask=${ask} done=${() => ""}>Start drill…<//></p>
+              <${VictimPicker} kill=${kill} group=${group} groups=${groups} change=${(changed) => this.setState(changed)} />
+              <p class="buttons"><${ActionButton} operation="drill" with=${{ kill, group }} variant="main" ask=${ask} done=${() => ""}>Start drill…<//></p>
             </div>`}
-          ${job && html`<${Course} key=${job.id} job=${job} />`}
+          ${job && html`<${DrillRun} key=${job.id} job=${job} />`}
           ${state.status && html`<${LiveMap} live=${state} />`}`;
       }}<//>`;
   }

@@ -2,18 +2,18 @@
 
 import { stringify, parse } from "./exact.js";
 import { html } from "./html.js";
-import { Act } from "./question.js";
+import { ActionButton } from "./question.js";
 import { excerpt } from "./words.js";
 
-const SHORT = 80;
-const LONG = 200;
+const MAX_LINE_CHARS = 80;
+const MAX_INLINE_CHARS = 200;
 
 /** How people call an object: "player ann", or its kind and id if it has no name. */
 export const titleOf = ({ kind, name, oid }) => `${kind} ${name || oid}`;
 
 /** The value that was typed for a field: a text stays one, everything else is JSON. */
-export const readValue = (typed, former) => {
-  if (typeof former === "string") return typed;
+export const readValue = (typed, current) => {
+  if (typeof current === "string") return typed;
   try {
     return parse(typed);
   } catch {
@@ -23,47 +23,47 @@ export const readValue = (typed, former) => {
 
 /** The JSON object that was typed. */
 export const readFields = (typed) => {
-  const found = readValue(typed || "{}", null);
-  if (found === null || typeof found !== "object" || Array.isArray(found)) {
+  const fields = readValue(typed || "{}", null);
+  if (fields === null || typeof fields !== "object" || Array.isArray(fields)) {
     throw new Error('Enter a JSON object, such as {"gold": 5}.');
   }
-  return found;
+  return fields;
 };
 
 /** A value as JSON: on one line if it is short. */
-const written = (value) => {
+const formatJson = (value) => {
   const line = stringify(value);
-  return line.length > SHORT ? stringify(value, 2) : line;
+  return line.length > MAX_LINE_CHARS ? stringify(value, 2) : line;
 };
 
 const Value = ({ value }) => {
-  const text = typeof value === "string" ? value : written(value);
-  return text.length > LONG
+  const text = typeof value === "string" ? value : formatJson(value);
+  return text.length > MAX_INLINE_CHARS
     ? html`<details><summary><code>${excerpt(value)}</code></summary><pre>${text}</pre></details>`
     : html`<code>${text}</code>`;
 };
 
-const Change = ({ object, name, value, again }) => {
+const EditButton = ({ object, name, value, refresh }) => {
   const isText = typeof value === "string";
   const ask = {
     title: `Edit ${name} of ${titleOf(object)}`,
     text: "The new value takes effect immediately.",
     button: `Save ${name}`,
     fields: [{
-      name: "value", title: name, kind: isText && value.length < LONG ? "text" : "long",
-      value: isText ? value : written(value), hint: isText ? "" : "JSON, of the same type as the current value.",
+      name: "value", title: name, kind: isText && value.length < MAX_INLINE_CHARS ? "text" : "long",
+      value: isText ? value : formatJson(value), hint: isText ? "" : "JSON, of the same type as the current value.",
     }],
     read: (typed) => ({ fields: { [name]: readValue(typed.value, value) } }),
   };
   return html`
-    <${Act} does="object.put" with=${{ oid: object.oid, kind: object.kind }} look="quiet" label=${`Edit ${name}`} ask=${ask}
-      done=${() => `Updated ${name} of ${titleOf(object)}.`} then=${again}>Edit<//>`;
+    <${ActionButton} operation="object.put" with=${{ oid: object.oid, kind: object.kind }} variant="quiet" label=${`Edit ${name}`} ask=${ask}
+      done=${() => `Updated ${name} of ${titleOf(object)}.`} then=${refresh}>Edit<//>`;
 };
 
 /** The fields of an object. `again`: what loads it after a change; without it, nothing can be changed.
  *
  * Sensitive fields arrive masked, so there is no value to edit. */
-export const Fields = ({ object, again }) => {
+export const Fields = ({ object, refresh }) => {
   const fields = Object.entries(object.fields ?? {});
   if (!fields.length) return html`<p class="empty">This object has no fields.</p>`;
   return html`
@@ -72,7 +72,7 @@ export const Fields = ({ object, again }) => {
         <div key=${name}>
           <dt>${name}</dt>
           <dd><${Value} value=${value} /></dd>
-          ${again && !object.sensitive?.includes(name) && html`<${Change} object=${object} name=${name} value=${value} again=${again} />`}
+          ${refresh && !object.sensitive?.includes(name) && html`<${EditButton} object=${object} name=${name} value=${value} refresh=${refresh} />`}
         </div>`)}
     </dl>`;
 };

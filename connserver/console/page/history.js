@@ -7,12 +7,12 @@ import { stringify } from "./exact.js";
 import { Fields, titleOf } from "./fields.js";
 import { Component, html } from "./html.js";
 import { Table } from "./table.js";
-import { count, moment } from "./words.js";
+import { count, formatTime } from "./words.js";
 
-const FIRST = 20;
-const MOST = 1000;
+const INITIAL_LIMIT = 20;
+const MAX_LIMIT = 1000;
 
-const What = ({ change }) => change.erased ? "erased" : html`
+const ChangeDetails = ({ change }) => change.erased ? "erased" : html`
   <details>
     <summary>${change.what || "no change"}</summary>
     <pre>${`before: ${stringify(change.before, 2)}\nafter: ${stringify(change.after, 2)}`}</pre>
@@ -24,11 +24,11 @@ const undoLink = (change) =>
 const rowOf = (change, control) => ({
   key: `${change.action} ${change.oid} ${change.at}`,
   cells: [
-    html`<time datetime=${change.at} title=${change.at}>${moment(change.at)}</time>`,
+    html`<time datetime=${change.at} title=${change.at}>${formatTime(change.at)}</time>`,
     change.by ? html`<a href=${to(["players", change.by])}>${change.by}</a>` : "server",
     change.called,
     html`<a href=${to(["objects", change.oid])}>${titleOf(change)}</a>`,
-    html`<${What} change=${change} />`,
+    html`<${ChangeDetails} change=${change} />`,
     ...(control ? [control(change)] : []),
   ],
 });
@@ -42,28 +42,28 @@ export const Changes = ({ changes, caption, control = null }) => html`
  *
  * `does`, `with`: the operation and what it is about. */
 export class History extends Component {
-  state = { limit: FIRST, at: "" };
+  state = { limit: INITIAL_LIMIT, at: "" };
 
-  render({ does, with: given }, { limit, at }) {
-    if (!may(does)) return null;
-    const look = (event) => {
+  render({ operation, with: args }, { limit, at }) {
+    if (!may(operation)) return null;
+    const onTimeChange = (event) => {
       const typed = event.target.value;
       this.setState({ at: typed && new Date(typed).toISOString() });
     };
     return html`
       <section aria-labelledby="history">
         <h2 id="history">History</h2>
-        <${Answer} does=${does} with=${{ ...given, limit }}>${({ changes, more }) => html`
+        <${Answer} operation=${operation} with=${{ ...args, limit }}>${({ changes, more }) => html`
           ${changes.length
             ? html`<${Changes} caption="Changes, newest first" changes=${[...changes].reverse()} control=${may("undo.run") && undoLink} />`
             : html`<p class="empty">No changes within the history's retention period.</p>`}
-          ${more && limit < MOST && html`
-            <button type="button" onClick=${() => this.setState({ limit: Math.min(MOST, limit * 5) })}>Show earlier changes</button>`}
-          ${more && limit >= MOST && html`<p class="hint">Showing the latest ${count(MOST, "change")}.</p>`}
-          <label class="at">View as of <input type="datetime-local" step="1" onChange=${look} /></label>
+          ${more && limit < MAX_LIMIT && html`
+            <button type="button" onClick=${() => this.setState({ limit: Math.min(MAX_LIMIT, limit * 5) })}>Show earlier changes</button>`}
+          ${more && limit >= MAX_LIMIT && html`<p class="hint">Showing the latest ${count(MAX_LIMIT, "change")}.</p>`}
+          <label class="at">View as of <input type="datetime-local" step="1" onChange=${onTimeChange} /></label>
           ${at && html`
-            <${Answer} key=${at} does=${does} with=${{ ...given, at }}>${(object) => html`
-              <div class="past"><h3>${titleOf(object)} at ${moment(at)}</h3><${Fields} object=${object} /></div>`}<//>`}`}<//>
+            <${Answer} key=${at} operation=${operation} with=${{ ...args, at }}>${(object) => html`
+              <div class="past"><h3>${titleOf(object)} at ${formatTime(at)}</h3><${Fields} object=${object} /></div>`}<//>`}`}<//>
       </section>`;
   }
 }

@@ -7,66 +7,66 @@
 import { count, listed } from "./words.js";
 
 export const SAMPLES = 60;
-const EVENTS = 30;
-const MANY = 3;
+const MAX_EVENTS = 30;
+const MIN_MOVES_TO_SUMMARIZE = 3;
 /* So many groups that move the same way are one event. */
-const NODE_WORDS = {
+const NODE_STATE_TEXT = {
   alive: "is back up", suspect: "is not responding", dead: "is down", stopped: "was stopped",
   refused: "was rejected by the other nodes", unreachable: "is unreachable",
 };
 
-export const START = { status: null, jobs: [], problem: "", traffic: {}, events: [], leaders: {} };
+export const INITIAL_STATE = { status: null, jobs: [], problem: "", traffic: {}, events: [], primaries: {} };
 
 const byName = (rows, name) => Object.fromEntries(rows.map((row) => [row[name], row]));
 
-const samples = (former, values) => Object.fromEntries(
-  Object.entries(values).map(([name, value]) => [name, [...(former[name] ?? []), value].slice(-SAMPLES)]));
+const samples = (previous, values) => Object.fromEntries(
+  Object.entries(values).map(([name, value]) => [name, [...(previous[name] ?? []), value].slice(-SAMPLES)]));
 
-const leadersOf = (former, groups) =>
-  Object.fromEntries(groups.map(({ id, primary, state }) => [id, (state === "ready" && primary) || former[id] || ""]));
+const primariesOf = (previous, groups) =>
+  Object.fromEntries(groups.map(({ id, primary, state }) => [id, (state === "ready" && primary) || previous[id] || ""]));
 
 const moves = (before, after) => {
-  const ways = new Map();
+  const groupsByRoute = new Map();
   for (const [id, node] of Object.entries(after)) {
     const from = before[id];
-    if (from && node && from !== node) ways.set(`${from} to ${node}`, [...(ways.get(`${from} to ${node}`) ?? []), id]);
+    if (from && node && from !== node) groupsByRoute.set(`${from} to ${node}`, [...(groupsByRoute.get(`${from} to ${node}`) ?? []), id]);
   }
-  return [...ways].flatMap(([way, ids]) =>
-    ids.length < MANY ? ids.map((id) => `Group ${id} moved from ${way}`) : [`${ids.length} groups moved from ${way}`]);
+  return [...groupsByRoute].flatMap(([route, ids]) =>
+    ids.length < MIN_MOVES_TO_SUMMARIZE ? ids.map((id) => `Group ${id} moved from ${route}`) : [`${ids.length} groups moved from ${route}`]);
 };
 
 /** What has happened between two statuses, as sentences. */
-export const happened = (before, after) => {
+export const describeChanges = (before, after) => {
   const nodes = byName(before.nodes, "name"), processes = byName(before.processes, "name");
-  const gateways = byName(before.gateways, "endpoint"), present = byName(after.gateways, "endpoint");
+  const gateways = byName(before.gateways, "endpoint"), currentGateways = byName(after.gateways, "endpoint");
   const changed = after.nodes.filter(({ name, state }) => nodes[name] && nodes[name].state !== state);
   const restarted = after.processes.filter(({ name, restarts }) => restarts > (processes[name]?.restarts ?? restarts));
-  const gone = Object.keys(gateways).filter((endpoint) => !present[endpoint]);
-  const come = Object.keys(present).filter((endpoint) => !gateways[endpoint]);
+  const stopped = Object.keys(gateways).filter((endpoint) => !currentGateways[endpoint]);
+  const started = Object.keys(currentGateways).filter((endpoint) => !gateways[endpoint]);
   return [
-    ...changed.map(({ name, state }) => `Node ${name} ${NODE_WORDS[state] ?? `is ${state}`}`),
+    ...changed.map(({ name, state }) => `Node ${name} ${NODE_STATE_TEXT[state] ?? `is ${state}`}`),
     ...(restarted.length ? [`${listed(restarted.map(({ name }) => name))} restarted after a crash`] : []),
-    ...(gone.length ? [`${count(gone.length, "gateway")} stopped: ${listed(gone)}`] : []),
-    ...(come.length ? [`${count(come.length, "gateway")} started: ${listed(come)}`] : []),
+    ...(stopped.length ? [`${count(stopped.length, "gateway")} stopped: ${listed(stopped)}`] : []),
+    ...(started.length ? [`${count(started.length, "gateway")} started: ${listed(started)}`] : []),
   ];
 };
 
 /** The state after an answer of `live`. */
-export const answered = (state, { status, jobs }, now) => {
-  const leaders = leadersOf(state.leaders, status.groups);
-  const said = state.status ? [...happened(state.status, status), ...moves(state.leaders, leaders)] : [];
+export const applyUpdate = (state, { status, jobs }, now) => {
+  const primaries = primariesOf(state.primaries, status.groups);
+  const newEvents = state.status ? [...describeChanges(state.status, status), ...moves(state.primaries, primaries)] : [];
   return {
     status,
     jobs,
     problem: "",
-    leaders,
+    primaries,
     traffic: samples(state.traffic, {
       ...Object.fromEntries(status.gateways.map((row) => [row.endpoint, row.messages_per_s ?? 0])),
       ...Object.fromEntries(status.groups.map((row) => [`group ${row.id}`, row.changes_per_s ?? 0])),
     }),
-    events: [...said.map((text) => ({ at: new Date(now).toISOString(), text })).reverse(), ...state.events].slice(0, EVENTS),
+    events: [...newEvents.map((text) => ({ at: new Date(now).toISOString(), text })).reverse(), ...state.events].slice(0, MAX_EVENTS),
   };
 };
 
 /** The state after `live` has failed: the last status stays, with the problem. */
-export const failed = (state, problem) => ({ ...state, problem });
+export const applyFailure = (state, problem) => ({ ...state, problem });

@@ -1,25 +1,25 @@
 /* Starts the console: logs in, asks for the state of the cluster once a second, and shows the page of the address. */
 
-import { call, enter, may, session } from "./api.js";
-import { address, followAddress, live, question } from "./cells.js";
+import { call, logIn, may, session } from "./api.js";
+import { address, watchAddress, live, question } from "./cells.js";
 import { Capacity } from "./capacity.js";
 import { Progress } from "./changes.js";
 import { Drill } from "./drill.js";
 import { Failures, Incident } from "./failures.js";
-import { Component, Follow, html, Problem, render } from "./html.js";
-import { answered, failed } from "./live.js";
+import { Component, Subscribe, html, ErrorMessage, render } from "./html.js";
+import { applyUpdate, applyFailure } from "./live.js";
 import { Logs } from "./logs.js";
-import { Objects, One } from "./objects.js";
+import { Objects, ObjectView } from "./objects.js";
 import { Reports } from "./moderation.js";
 import { Overview } from "./overview.js";
 import { Player, Players } from "./players.js";
 import { Plugins } from "./plugins.js";
-import { Notice, Question } from "./question.js";
+import { Notice, ConfirmDialog } from "./question.js";
 import { Room, Rooms } from "./rooms.js";
 import { Undo } from "./undo.js";
 
 const POLL_MS = 1000;
-const SILENCE_MS = 8000;
+const REQUEST_TIMEOUT_MS = 8000;
 
 /* address → title, what it shows, what it shows for one thing, and the operation that it needs */
 const PAGES = {
@@ -27,7 +27,7 @@ const PAGES = {
   players: ["Players", Players, Player, "user.list"],
   reports: ["Reports", Reports, null, "user.reports"],
   rooms: ["Rooms", Rooms, Room, "room.list"],
-  objects: ["Objects", Objects, One, "object.list"],
+  objects: ["Objects", Objects, ObjectView, "object.list"],
   plugins: ["Plugins", Plugins, null, "plugin.list"],
   failures: ["Failures", Failures, Incident, "incident.list"],
   capacity: ["Capacity", Capacity, null, "resources"],
@@ -36,17 +36,17 @@ const PAGES = {
 };
 const HIDDEN = { undo: ["Undo", Undo, null, "undo.plan"], logs: ["Logs", Logs, null, "logs"] };
 
-const isOpen = ([, , , needed]) => needed === "live" || may(needed);
+const isAllowed = ([, , , needed]) => needed === "live" || may(needed);
 
 const watch = async () => {
   for (;;) {
     if (!document.hidden) {
       try {
-        live.set(answered(live.value, await call("live", {}, AbortSignal.timeout(SILENCE_MS)), Date.now()));
+        live.set(applyUpdate(live.value, await call("live", {}, AbortSignal.timeout(REQUEST_TIMEOUT_MS)), Date.now()));
       } catch (failure) {
         if (failure.code === "login") return;
-        const isSilent = failure.name === "TimeoutError";
-        live.set(failed(live.value, isSilent ? `No response for ${SILENCE_MS / 1000} seconds.` : failure.message));
+        const timedOut = failure.name === "TimeoutError";
+        live.set(applyFailure(live.value, timedOut ? `No response for ${REQUEST_TIMEOUT_MS / 1000} seconds.` : failure.message));
       }
     }
     await new Promise((resolve) => { setTimeout(resolve, POLL_MS); });
@@ -55,11 +55,11 @@ const watch = async () => {
 
 const Menu = ({ present }) => html`
   <nav aria-label="Pages"><ul>
-    ${Object.entries(PAGES).filter(([, page]) => isOpen(page)).map(([name, [title]]) => html`
+    ${Object.entries(PAGES).filter(([, page]) => isAllowed(page)).map(([name, [title]]) => html`
       <li key=${name}><a href=${`#/${name}`} aria-current=${name === present ? "page" : undefined}>${title}</a></li>`)}
   </ul></nav>`;
 
-const Missing = () => html`<h1 tabindex="-1">Page not found</h1><p><a href="#/">Go to the overview</a></p>`;
+const NotFound = () => html`<h1 tabindex="-1">Page not found</h1><p><a href="#/">Go to the overview</a></p>`;
 
 class Page extends Component {
   state = { isMenuOpen: false };
@@ -75,14 +75,14 @@ class Page extends Component {
   }
 
   name() {
-    const { path: [name = "", one] } = this.props;
-    const title = one ?? (PAGES[name] ?? HIDDEN[name])?.[0] ?? "";
+    const { path: [name = "", itemName] } = this.props;
+    const title = itemName ?? (PAGES[name] ?? HIDDEN[name])?.[0] ?? "";
     document.title = `${title} – ${session.cluster}`;
   }
 
-  render({ path: [name = "", one], query }, { isMenuOpen }) {
+  render({ path: [name = "", itemName], query }, { isMenuOpen }) {
     const page = Object.hasOwn(PAGES, name) ? PAGES[name] : Object.hasOwn(HIDDEN, name) ? HIDDEN[name] : null;
-    const View = page && isOpen(page) ? (one === undefined ? page[1] : page[2]) : null;
+    const View = page && isAllowed(page) ? (itemName === undefined ? page[1] : page[2]) : null;
     const skip = (event) => {
       event.preventDefault();
       document.querySelector("main").focus();
@@ -99,13 +99,13 @@ class Page extends Component {
         </div>
       </header>
       <main id="main" tabindex="-1">
-        ${View ? html`<${View} key=${`${name}/${one}`} name=${one} query=${query} />` : html`<${Missing} />`}
+        ${View ? html`<${View} key=${`${name}/${itemName}`} name=${itemName} query=${query} />` : html`<${NotFound} />`}
       </main>`;
   }
 }
 
 /** The key "/" goes to the search of a page. */
-const findSearch = (event) => {
+const focusSearch = (event) => {
   const search = document.querySelector("[data-search]");
   if (event.key !== "/" || !search || event.target.matches("input, textarea, select")) return;
   event.preventDefault();
@@ -113,29 +113,29 @@ const findSearch = (event) => {
 };
 
 const App = () => html`
-  <${Follow} cell=${address}>${({ path, query }) => html`<${Page} path=${path} query=${query} />`}<//>
-  <${Follow} cell=${question}>${(open) => open && html`<${Question} ...${open} />`}<//>
+  <${Subscribe} cell=${address}>${({ path, query }) => html`<${Page} path=${path} query=${query} />`}<//>
+  <${Subscribe} cell=${question}>${(open) => open && html`<${ConfirmDialog} ...${open} />`}<//>
   <${Notice} />`;
 
-const place = document.getElementById("console");
+const root = document.getElementById("console");
 let isShown = false;
 
 const show = (view) => {
-  if (!isShown) place.replaceChildren();  // "Loading…"
+  if (!isShown) root.replaceChildren();  // "Loading…"
   isShown = true;
-  render(view, place);
+  render(view, root);
 };
 
-const refuse = (text) => show(html`
-  <main class="alone"><h1>You are not logged in</h1><${Problem} text=${text} /></main>`);
+const showLoginError = (text) => show(html`
+  <main class="alone"><h1>You are not logged in</h1><${ErrorMessage} text=${text} /></main>`);
 
 try {
-  await enter();
-  session.whenOver = () => refuse("Run `cs-cluster console` again and open the URL it prints.");
-  followAddress();
-  addEventListener("keydown", findSearch);
+  await logIn();
+  session.onExpired = () => showLoginError("Run `cs-cluster console` again and open the URL it prints.");
+  watchAddress();
+  addEventListener("keydown", focusSearch);
   show(html`<${App} />`);
   void watch();
 } catch (failure) {
-  refuse(failure.message);
+  showLoginError(failure.message);
 }

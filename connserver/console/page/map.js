@@ -3,33 +3,33 @@
 import { may } from "./api.js";
 import { Curve } from "./curve.js";
 import { Component, html } from "./html.js";
-import { Act } from "./question.js";
+import { ActionButton } from "./question.js";
 import { Squares } from "./squares.js";
 import { count, number } from "./words.js";
 
-const ROWS = 12;
+const MAX_GROUP_ROWS = 12;
 /* More groups than these are drawn as squares. */
-const GATEWAYS = 3;
+const MAX_GATEWAYS = 3;
 const MOVE_MS = 900;
 const BUSY_PER_S = 100;
 
-const stillness = matchMedia("(prefers-reduced-motion: reduce)");
+const reducedMotion = matchMedia("(prefers-reduced-motion: reduce)");
 
 /** How fast the points between the copies of a group run. */
 const pace = (changes) => (changes < 0.5 ? "still" : changes < BUSY_PER_S ? "slow" : "quick");
 
 /** Where the line of a group runs in a column: from the primary to its farthest copies on both sides. */
-const wire = (at, leader, copies) => {
-  if (leader < 0 || at === leader) return "";
-  if (at > leader) return copies.some((one) => one >= at) ? "right" : "";
-  return copies.some((one) => one <= at) ? "left" : "";
+const wire = (column, primaryColumn, replicaColumns) => {
+  if (primaryColumn < 0 || column === primaryColumn) return "";
+  if (column > primaryColumn) return replicaColumns.some((other) => other >= column) ? "right" : "";
+  return replicaColumns.some((other) => other <= column) ? "left" : "";
 };
 
-const copyOf = (member) => {
-  if (!member) return { look: "none", text: "no replica" };
-  if (member.status === "unknown") return { look: "lost", text: "unreachable" };
-  if (!member.ready) return { look: "late", text: member.problem || "not ready" };
-  return { look: "copy", text: member.lag ? `backup, ${count(member.lag, "entry", "entries")} behind` : "backup" };
+const describeReplica = (member) => {
+  if (!member) return { variant: "none", text: "no replica" };
+  if (member.status === "unknown") return { variant: "lost", text: "unreachable" };
+  if (!member.ready) return { variant: "late", text: member.problem || "not ready" };
+  return { variant: "copy", text: member.lag ? `backup, ${count(member.lag, "entry", "entries")} behind` : "backup" };
 };
 
 const MoveGroup = ({ group }) => {
@@ -43,7 +43,7 @@ const MoveGroup = ({ group }) => {
   };
   if (!others.length || !may("failover")) return name;
   return html`
-    <${Act} does="failover" with=${{ group: group.id }} look="link" label=${`Move group ${group.id}`} ask=${ask}
+    <${ActionButton} operation="failover" with=${{ group: group.id }} variant="link" label=${`Move group ${group.id}`} ask=${ask}
       done=${({ from, to, took_ms }) => `Group ${group.id} moved from ${from} to ${to} in ${took_ms} ms.`}>${name}<//>`;
 };
 
@@ -55,9 +55,9 @@ class GroupRow extends Component {
   follow() {
     if (!this.mark) return;  // between two primaries
     const { left } = this.mark.getBoundingClientRect(), { primary } = this.props.group;
-    if (this.leader && this.leader !== primary && !stillness.matches) {
-      const way = [{ transform: `translateX(${this.left - left}px)` }, { transform: "none" }];
-      this.mark.animate(way, { duration: MOVE_MS, easing: "cubic-bezier(.6,0,.2,1)" });
+    if (this.leader && this.leader !== primary && !reducedMotion.matches) {
+      const keyframes = [{ transform: `translateX(${this.left - left}px)` }, { transform: "none" }];
+      this.mark.animate(keyframes, { duration: MOVE_MS, easing: "cubic-bezier(.6,0,.2,1)" });
     }
     this.left = left;
     this.leader = primary;
@@ -66,19 +66,19 @@ class GroupRow extends Component {
   render({ group, nodes }) {
     const changes = group.changes_per_s ?? 0;
     const members = nodes.map(({ name }) => group.members.find(({ node }) => node === name));
-    const copies = members.flatMap((member, at) => (member && member.status !== "unknown" ? [at] : []));
-    const leader = group.state === "ready" ? nodes.findIndex(({ name }) => name === group.primary) : -1;
+    const replicaColumns = members.flatMap((member, column) => (member && member.status !== "unknown" ? [column] : []));
+    const primaryColumn = group.state === "ready" ? nodes.findIndex(({ name }) => name === group.primary) : -1;
     return html`
       <tr class=${`group ${pace(changes)}`}>
-        <th scope="row"><${MoveGroup} group=${group} /><small>${leader < 0 ? "no primary" : `${number(changes)} changes/s`}</small></th>
-        ${members.map((member, at) => {
-          const { look, text } = copyOf(member);
+        <th scope="row"><${MoveGroup} group=${group} /><small>${primaryColumn < 0 ? "no primary" : `${number(changes)} changes/s`}</small></th>
+        ${members.map((member, column) => {
+          const { variant, text } = describeReplica(member);
           return html`
-            <td class=${nodes[at].state}>
-              <span class=${`wire ${wire(at, leader, copies)}`} aria-hidden="true"></span>
-              ${at === leader
+            <td class=${nodes[column].state}>
+              <span class=${`wire ${wire(column, primaryColumn, replicaColumns)}`} aria-hidden="true"></span>
+              ${column === primaryColumn
                 ? html`<span class="mark primary" ref=${(mark) => { this.mark = mark; }}><span class="unseen">primary</span></span>`
-                : html`<span class=${`mark ${look}`} title=${text}><span class="unseen">${text}</span></span>`}
+                : html`<span class=${`mark ${variant}`} title=${text}><span class="unseen">${text}</span></span>`}
             </td>`;
         })}
       </tr>`;
@@ -86,14 +86,14 @@ class GroupRow extends Component {
 }
 
 const Gateways = ({ rows, traffic }) => html`
-  ${rows.slice(0, GATEWAYS).map(({ endpoint, clients, messages_per_s: messages = 0 }) => html`
+  ${rows.slice(0, MAX_GATEWAYS).map(({ endpoint, clients, messages_per_s: messages = 0 }) => html`
     <div class="gateway" key=${endpoint}>
       <strong>${count(clients, "client")}</strong>
       <span>${number(messages)} messages/s</span>
       <${Curve} values=${traffic[endpoint] ?? []} />
       <small>${endpoint}</small>
     </div>`)}
-  ${rows.length > GATEWAYS && html`<small>and ${count(rows.length - GATEWAYS, "more gateway", "more gateways")}</small>`}
+  ${rows.length > MAX_GATEWAYS && html`<small>and ${count(rows.length - MAX_GATEWAYS, "more gateway", "more gateways")}</small>`}
   ${!rows.length && html`<small>no gateway</small>`}`;
 
 /** `live`: see live.js. */
@@ -113,7 +113,7 @@ export const LiveMap = ({ live: { status, traffic } }) => {
             ${nodes.map(({ name, state }) => html`
               <td class=${state}><${Gateways} rows=${gateways.filter(({ node }) => node === name)} traffic=${traffic} /></td>`)}
           </tr>
-          ${groups.length <= ROWS
+          ${groups.length <= MAX_GROUP_ROWS
             ? groups.map((group) => html`<${GroupRow} key=${group.id} group=${group} nodes=${nodes} />`)
             : html`
               <tr class="squares">

@@ -7,7 +7,7 @@ import { Fields, readFields, titleOf } from "./fields.js";
 import { History } from "./history.js";
 import { html } from "./html.js";
 import { Listing } from "./listing.js";
-import { Act } from "./question.js";
+import { ActionButton } from "./question.js";
 import { count, excerpt } from "./words.js";
 
 const ID = /^(?:[0-9a-f]{16}|[\w-]+:.+)$/i;
@@ -18,11 +18,11 @@ const rowOf = ({ oid, kind, name, fields }) => ({
 });
 
 const Kinds = ({ kind }) => html`
-  <${Answer} does="kind.list">${({ kinds }) => html`
+  <${Answer} operation="kind.list">${({ kinds }) => html`
     <label>Kind
       <select value=${kind} onChange=${({ target }) => setQuery({ kind: target.value })}>
         <option value="">all kinds</option>
-        ${kinds.map((one) => html`<option key=${one.kind} value=${one.kind}>${one.kind} (${count(one.objects, "object")})</option>`)}
+        ${kinds.map((row) => html`<option key=${row.kind} value=${row.kind}>${row.kind} (${count(row.objects, "object")})</option>`)}
       </select>
     </label>`}<//>`;
 
@@ -37,12 +37,12 @@ const Create = () => {
     read: ({ kind, fields }) => ({ kind: kind.trim(), fields: readFields(fields) }),
   };
   const then = ({ oid }) => { location.hash = to(["objects", oid]); };
-  return html`<${Act} does="object.put" with=${{ oid: "new" }} ask=${ask} done=${() => "Object created."} then=${then}>Create object…<//>`;
+  return html`<${ActionButton} operation="object.put" with=${{ oid: "new" }} ask=${ask} done=${() => "Object created."} then=${then}>Create object…<//>`;
 };
 
 export const Objects = ({ query: { search = "", kind = "" } }) => html`
   <h1 tabindex="-1">Objects</h1>
-  <${Listing} does="object.list" part="objects" what="object" search=${search} with=${kind ? { kind } : {}}
+  <${Listing} operation="object.list" part="objects" what="object" search=${search} with=${kind ? { kind } : {}}
     filters=${html`<${Kinds} kind=${kind} />`} head=${["name or id", "kind", "fields"]} row=${rowOf}
     empty="No objects yet." />
   ${ID.test(search) && html`<p><a href=${to(["objects", search])}>Open object ${search}</a></p>`}
@@ -56,10 +56,10 @@ const Delete = ({ object }) => {
     button: `Delete ${title}`,
   };
   const then = () => { location.hash = to(["objects"], { kind: object.kind }); };
-  return html`<${Act} does="object.delete" with=${{ oid: object.oid }} ask=${ask} done=${() => `Deleted ${title}.`} then=${then}>Delete…<//>`;
+  return html`<${ActionButton} operation="object.delete" with=${{ oid: object.oid }} ask=${ask} done=${() => `Deleted ${title}.`} then=${then}>Delete…<//>`;
 };
 
-const Call = ({ object, again }) => {
+const Call = ({ object, refresh }) => {
   const ask = {
     title: `Call a method on ${titleOf(object)}`,
     text: "Only internal methods can be called. The method may modify this object and others.",
@@ -71,18 +71,18 @@ const Call = ({ object, again }) => {
     read: ({ method, fields }) => ({ method: method.trim(), fields: readFields(fields) }),
   };
   const done = (result) => `The method returned ${excerpt(result)}`;
-  return html`<${Act} does="object.call" with=${{ object: object.oid }} ask=${ask} done=${done} then=${again}>Call method…<//>`;
+  return html`<${ActionButton} operation="object.call" with=${{ object: object.oid }} ask=${ask} done=${done} then=${refresh}>Call method…<//>`;
 };
 
-const ObjectPage = ({ object, again }) => html`
+const ObjectPage = ({ object, refresh }) => html`
   <h1 tabindex="-1">${object.name || object.oid}</h1>
   <p class="facts"><span>${object.kind}</span><code>${object.oid}</code></p>
-  <p class="buttons"><${Call} object=${object} again=${again} /><${Delete} object=${object} /></p>
+  <p class="buttons"><${Call} object=${object} refresh=${refresh} /><${Delete} object=${object} /></p>
   ${object.damaged
     ? html`<p class="problem">This object is damaged and cannot be read. Delete it, or restore a backup that contains it.</p>`
-    : html`<section aria-labelledby="fields"><h2 id="fields">Fields</h2><${Fields} object=${object} again=${again} /></section>`}
-  <${History} does="object.history" with=${{ oid: object.oid }} />`;
+    : html`<section aria-labelledby="fields"><h2 id="fields">Fields</h2><${Fields} object=${object} refresh=${refresh} /></section>`}
+  <${History} operation="object.history" with=${{ oid: object.oid }} />`;
 
-export const One = ({ name }) => html`
+export const ObjectView = ({ name }) => html`
   <p class="back"><a href="#/objects">Objects</a></p>
-  <${Answer} does="object.get" with=${{ oid: name }}>${(object, again) => html`<${ObjectPage} object=${object} again=${again} />`}<//>`;
+  <${Answer} operation="object.get" with=${{ oid: name }}>${(object, refresh) => html`<${ObjectPage} object=${object} refresh=${refresh} />`}<//>`;

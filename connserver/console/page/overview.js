@@ -1,11 +1,11 @@
 /* The first page: is all well, and what happens at this moment. */
 
 import { live } from "./cells.js";
-import { Follow, html, Message } from "./html.js";
+import { Subscribe, html, Message } from "./html.js";
 import { LiveMap } from "./map.js";
 import { inProgress } from "./progress.js";
 import { split, verdict } from "./verdict.js";
-import { ago, count, moment } from "./words.js";
+import { ago, count, formatTime } from "./words.js";
 
 const SHOWN_EVENTS = 6;
 
@@ -18,7 +18,7 @@ const Verdict = ({ tone, label, title, text }) => html`
     <p><${Message} text=${text} /></p>
   </header>`;
 
-const Others = ({ alerts }) => alerts.length > 0 && html`
+const OtherAlerts = ({ alerts }) => alerts.length > 0 && html`
   <section aria-labelledby="others">
     <h2 id="others">${count(alerts.length, "more alert")}</h2>
     <ul class="alerts">
@@ -48,16 +48,16 @@ const Events = ({ events }) => html`
     ${events.length ? "" : html`<p class="empty">No events since you opened this page.</p>`}
     <ol class="events" aria-live="polite">
       ${events.slice(0, SHOWN_EVENTS).map(({ at, text }) => html`
-        <li key=${at + text}><time datetime=${at}>${moment(at)}</time> ${text}</li>`)}
+        <li key=${at + text}><time datetime=${at}>${formatTime(at)}</time> ${text}</li>`)}
     </ol>
   </section>`;
 
 export const Overview = () => html`
-  <${Follow} cell=${live}>${(state) => {
-    const found = verdict(state), { status, jobs, events, problem } = state;
+  <${Subscribe} cell=${live}>${(state) => {
+    const summary = verdict(state), { status, jobs, events, problem } = state;
     return html`
-      <${Verdict} ...${found} />
-      <${Others} alerts=${found.others} />
+      <${Verdict} ...${summary} />
+      <${OtherAlerts} alerts=${summary.others} />
       ${status && html`
         <div class=${problem ? "old" : ""}>
           <${Progress} changes=${inProgress(status)} jobs=${jobs.filter((job) => job.state === "running")} />

@@ -11,30 +11,30 @@ export const between = ({ acked, bin_ms: bin }, from_ms, to_ms) =>
   acked.slice(Math.max(0, Math.floor(from_ms / bin)), Math.ceil(to_ms / bin));
 
 /** Bins joined into longer ones, for the whole run. */
-export const joined = (bins, times) =>
-  Array.from({ length: Math.floor(bins.length / times) }, (_, at) =>
-    bins.slice(at * times, (at + 1) * times).reduce((sum, one) => sum + one, 0));
+export const mergeBins = (bins, times) =>
+  Array.from({ length: Math.floor(bins.length / times) }, (_, index) =>
+    bins.slice(index * times, (index + 1) * times).reduce((sum, value) => sum + value, 0));
 
 /** The longest time without any operation after the kill, as {from_ms, to_ms}; null if there was none. */
 export const pauseOf = ({ acked, bin_ms: bin, killed_ms: killed }) => {
   if (killed === null || killed === undefined) return null;
-  let best = null, from = null;
+  let longest = null, from = null;
   const first = Math.floor(killed / bin);
-  for (let at = first; at <= acked.length; at += 1) {
-    if (acked[at] === 0) from ??= at;
+  for (let index = first; index <= acked.length; index += 1) {
+    if (acked[index] === 0) from ??= index;
     else if (from !== null) {
-      if (at < acked.length && (!best || at - from > best[1] - best[0])) best = [from, at];
+      if (index < acked.length && (!longest || index - from > longest[1] - longest[0])) longest = [from, index];
       from = null;
     }
   }
-  return best && { from_ms: best[0] * bin, to_ms: best[1] * bin };
+  return longest && { from_ms: longest[0] * bin, to_ms: longest[1] * bin };
 };
 
 /** Bars for the bins, `places` of which fill the width. */
 export const barsOf = (bins, places) => {
-  const most = Math.max(1, ...bins), step = WIDTH / places;
-  return bins.map((value, at) => {
-    const height = (HEIGHT * value) / most;
-    return value ? `M${(at * step).toFixed(1)} ${HEIGHT}v${-height.toFixed(1)}h${(step * 0.8).toFixed(1)}V${HEIGHT}z` : "";
+  const max = Math.max(1, ...bins), step = WIDTH / places;
+  return bins.map((value, index) => {
+    const height = (HEIGHT * value) / max;
+    return value ? `M${(index * step).toFixed(1)} ${HEIGHT}v${-height.toFixed(1)}h${(step * 0.8).toFixed(1)}V${HEIGHT}z` : "";
   }).join("");
 };

@@ -8,12 +8,12 @@ import { History } from "./history.js";
 import { html } from "./html.js";
 import { Listing } from "./listing.js";
 import { Penalties } from "./moderation.js";
-import { Act } from "./question.js";
+import { ActionButton } from "./question.js";
 import { listed } from "./words.js";
 
 const Presence = ({ connected }) => html`<span class=${connected ? "on" : "off"}>${connected ? "online" : "offline"}</span>`;
 
-const Rooms = ({ rooms }) => rooms.map((room, at) => html`${at > 0 && ", "}<a href=${to(["rooms", room])}>${room}</a>`);
+const Rooms = ({ rooms }) => rooms.map((room, index) => html`${index > 0 && ", "}<a href=${to(["rooms", room])}>${room}</a>`);
 
 const rowOf = ({ user, oid, connected, rooms, roles }) => ({
   key: oid,
@@ -27,20 +27,20 @@ const rowOf = ({ user, oid, connected, rooms, roles }) => ({
 
 export const Players = ({ query }) => html`
   <h1 tabindex="-1">Players</h1>
-  <${Listing} does="user.list" part="users" what="player" search=${query.search ?? ""}
+  <${Listing} operation="user.list" part="users" what="player" search=${query.search ?? ""}
     head=${["name", "", "rooms", "roles"]} row=${rowOf} empty="No players yet." />`;
 
-const Kick = ({ user, again }) => {
+const Kick = ({ user, refresh }) => {
   const ask = {
     title: `Kick ${user}?`,
     text: "This ends all of the player's sessions. They can log in again.",
     button: `Kick ${user}`,
   };
   const done = ({ sessions }) => (sessions ? `${user} was logged out.` : `${user} was not logged in.`);
-  return html`<${Act} does="session.kick" with=${{ user }} ask=${ask} done=${done} then=${again}>Kick…<//>`;
+  return html`<${ActionButton} operation="session.kick" with=${{ user }} ask=${ask} done=${done} then=${refresh}>Kick…<//>`;
 };
 
-const Roles = ({ user, roles, again }) => {
+const Roles = ({ user, roles, refresh }) => {
   const ask = {
     title: `Grant ${user} a role`,
     text: "The role takes effect immediately and persists across logins.",
@@ -54,12 +54,12 @@ const Roles = ({ user, roles, again }) => {
       <ul class="tags">
         ${roles.map((role) => html`
           <li key=${role}>${role}
-            <${Act} does="user.role" with=${{ user, add: [], remove: [role] }} look="quiet" label=${`Revoke the role ${role} from ${user}`}
-              done=${() => `${user} no longer has the role ${role}.`} then=${again}>×<//>
+            <${ActionButton} operation="user.role" with=${{ user, add: [], remove: [role] }} variant="quiet" label=${`Revoke the role ${role} from ${user}`}
+              done=${() => `${user} no longer has the role ${role}.`} then=${refresh}>×<//>
           </li>`)}
         ${!roles.length && html`<li class="empty">none besides those from the login</li>`}
       </ul>
-      <${Act} does="user.role" with=${{ user }} ask=${ask} done=${() => `Role granted to ${user}.`} then=${again}>Grant role…<//>
+      <${ActionButton} operation="user.role" with=${{ user }} ask=${ask} done=${() => `Role granted to ${user}.`} then=${refresh}>Grant role…<//>
     </section>`;
 };
 
@@ -69,7 +69,7 @@ const Export = ({ user }) => {
     Object.assign(document.createElement("a"), { href, download: `${user}.json` }).click();
     setTimeout(() => URL.revokeObjectURL(href));
   };
-  return html`<${Act} does="user.export" with=${{ user }} done=${() => `The data of ${user} was exported.`} then=${save}>Export<//>`;
+  return html`<${ActionButton} operation="user.export" with=${{ user }} done=${() => `The data of ${user} was exported.`} then=${save}>Export<//>`;
 };
 
 const Delete = ({ user }) => {
@@ -80,10 +80,10 @@ const Delete = ({ user }) => {
   };
   const done = ({ done }) => (done ? `${user} was erased.` : `The erasure of ${user} continues in the background.`);
   const leave = () => { location.hash = to(["players"]); };
-  return html`<${Act} does="user.delete" with=${{ user }} ask=${ask} done=${done} then=${leave}>Delete…<//>`;
+  return html`<${ActionButton} operation="user.delete" with=${{ user }} ask=${ask} done=${done} then=${leave}>Delete…<//>`;
 };
 
-const PlayerPage = ({ player, again }) => {
+const PlayerPage = ({ player, refresh }) => {
   const { user, oid, connected, rooms, roles } = player;
   return html`
     <p class="facts">
@@ -92,21 +92,21 @@ const PlayerPage = ({ player, again }) => {
       <a href=${to(["objects", oid])}>object ${oid}</a>
     </p>
     <p class="buttons">
-      <${Kick} user=${user} again=${again} />
-      <${Penalties} user=${user} again=${again} />
+      <${Kick} user=${user} refresh=${refresh} />
+      <${Penalties} user=${user} refresh=${refresh} />
       ${may("undo.run") && html`<a class="button" href=${to(["undo"], { user })}>Undo…</a>`}
       <${Export} user=${user} />
       <${Delete} user=${user} />
     </p>
     <section aria-labelledby="fields">
       <h2 id="fields">Stored data</h2>
-      <${Answer} does="object.get" with=${{ oid }}>${(object, load) => html`<${Fields} object=${object} again=${load} />`}<//>
+      <${Answer} operation="object.get" with=${{ oid }}>${(object, load) => html`<${Fields} object=${object} refresh=${load} />`}<//>
     </section>
-    <${Roles} user=${user} roles=${roles} again=${again} />
-    <${History} does="user.history" with=${{ user }} />`;
+    <${Roles} user=${user} roles=${roles} refresh=${refresh} />
+    <${History} operation="user.history" with=${{ user }} />`;
 };
 
 export const Player = ({ name }) => html`
   <p class="back"><a href="#/players">Players</a></p>
   <h1 tabindex="-1">${name}</h1>
-  <${Answer} does="user.get" with=${{ user: name }}>${(player, again) => html`<${PlayerPage} player=${player} again=${again} />`}<//>`;
+  <${Answer} operation="user.get" with=${{ user: name }}>${(player, refresh) => html`<${PlayerPage} player=${player} refresh=${refresh} />`}<//>`;

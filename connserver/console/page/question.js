@@ -1,8 +1,8 @@
 /* Buttons that change something, the question before it, and the notice after it. */
 
 import { call, may, session } from "./api.js";
-import { notice, question, tell } from "./cells.js";
-import { Component, html, Message, Problem } from "./html.js";
+import { notice, question, notify } from "./cells.js";
+import { Component, html, Message, ErrorMessage } from "./html.js";
 
 const NOTICE_MS = 10_000;
 
@@ -14,48 +14,48 @@ const NOTICE_MS = 10_000;
  *   `read(typed)`: the arguments from the fields, if they are not the same; an Error says what is wrong;
  *   `prepare()`: finds out what would happen, and returns it as text.
  * `done(result)`: what is said afterwards, a text or [text, [link text, address]]. `then(result)`: called afterwards. */
-export const Act = ({ does, with: given = {}, ask, done, then, look = "", label, children }) => {
-  if (!may(does)) return null;
-  const act = { does, given, done, then };
-  const isAsked = ask || session.operations.get(does).harms;
-  const click = () => (isAsked ? question.set({ title: `${label ?? children}?`, button: children, ...ask, ...act }) : carryOut(act, {})
-    .catch((failure) => tell(failure.message, { tone: "bad" })));
-  return html`<button type="button" class=${look} aria-label=${label} onClick=${click}>${children}</button>`;
+export const ActionButton = ({ operation, with: args = {}, ask, done, then, variant = "", label, children }) => {
+  if (!may(operation)) return null;
+  const act = { operation, args, done, then };
+  const needsConfirmation = ask || session.operations.get(operation).harms;
+  const click = () => (needsConfirmation ? question.set({ title: `${label ?? children}?`, button: children, ...ask, ...act }) : runAction(act, {})
+    .catch((failure) => notify(failure.message, { tone: "bad" })));
+  return html`<button type="button" class=${variant} aria-label=${label} onClick=${click}>${children}</button>`;
 };
 
-const carryOut = async ({ does, given, done, then }, typed) => {
-  const result = await call(does, { ...given, ...typed });
-  const said = done?.(result) ?? "Done.";
-  const [text, link] = Array.isArray(said) ? said : [said, null];
-  if (text) tell(text, { link });
+const runAction = async ({ operation, args, done, then }, typed) => {
+  const result = await call(operation, { ...args, ...typed });
+  const message = done?.(result) ?? "Done.";
+  const [text, link] = Array.isArray(message) ? message : [message, null];
+  if (text) notify(text, { link });
   then?.(result);
 };
 
 const Field = ({ name, title, kind = "text", value, hint, change }) => {
-  const given = { id: `field-${name}`, name, onInput: change, "aria-describedby": hint ? `hint-${name}` : undefined };
+  const args = { id: `field-${name}`, name, onInput: change, "aria-describedby": hint ? `hint-${name}` : undefined };
   const input = Array.isArray(kind)
-    ? html`<select ...${given} value=${value}>${kind.map(([one, text]) => html`<option value=${one}>${text}</option>`)}</select>`
+    ? html`<select ...${args} value=${value}>${kind.map(([option, text]) => html`<option value=${option}>${text}</option>`)}</select>`
     : kind === "long"
-      ? html`<textarea ...${given} rows="6" spellcheck="false" value=${value}></textarea>`
-      : html`<input ...${given} type=${kind} autocomplete="off" spellcheck="false" value=${value} />`;
+      ? html`<textarea ...${args} rows="6" spellcheck="false" value=${value}></textarea>`
+      : html`<input ...${args} type=${kind} autocomplete="off" spellcheck="false" value=${value} />`;
   return html`
-    <label for=${given.id}>${title}</label>
+    <label for=${args.id}>${title}</label>
     ${input}
-    ${hint && html`<p class="hint" id=${given["aria-describedby"]}>${hint}</p>`}`;
+    ${hint && html`<p class="hint" id=${args["aria-describedby"]}>${hint}</p>`}`;
 };
 
 /** The open question, in a dialog. */
-export class Question extends Component {
+export class ConfirmDialog extends Component {
   state = {
     typed: Object.fromEntries((this.props.fields ?? []).map(({ name, value }) => [name, value ?? ""])),
-    isReady: !this.props.prepare, isBusy: false, found: "", problem: "",
+    isReady: !this.props.prepare, isBusy: false, preview: "", problem: "",
   };
 
   componentDidMount() {
     this.dialog.showModal();
     (this.dialog.querySelector("input, textarea, select") ?? this.dialog.querySelector("[data-cancel]")).focus();
     this.props.prepare?.().then(
-      (found) => this.setState({ found, isReady: true }),
+      (preview) => this.setState({ preview, isReady: true }),
       (failure) => this.setState({ problem: failure.message }),
     );
   }
@@ -67,14 +67,14 @@ export class Question extends Component {
     const { read = (typed) => typed } = this.props;
     this.setState({ isBusy: true, problem: "" });
     try {
-      await carryOut(this.props, read(this.state.typed));
+      await runAction(this.props, read(this.state.typed));
       this.close();
     } catch (failure) {
       this.setState({ isBusy: false, problem: failure.message });
     }
   };
 
-  render({ title, text, button, fields = [], prepare }, { typed, isReady, isBusy, found, problem }) {
+  render({ title, text, button, fields = [], prepare }, { typed, isReady, isBusy, preview, problem }) {
     const change = (event) => this.setState({ typed: { ...typed, [event.target.name]: event.target.value } });
     return html`
       <dialog ref=${(dialog) => { this.dialog = dialog ?? this.dialog; }} aria-labelledby="question"
@@ -83,9 +83,9 @@ export class Question extends Component {
           <h2 id="question">${title}</h2>
           ${text && html`<p><${Message} text=${text} /></p>`}
           ${prepare && !isReady && !problem && html`<p role="status">Checking what would change…</p>`}
-          ${found && html`<p class="found"><${Message} text=${found} /></p>`}
+          ${preview && html`<p class="found"><${Message} text=${preview} /></p>`}
           ${fields.map((field) => html`<${Field} key=${field.name} ...${field} value=${typed[field.name]} change=${change} />`)}
-          ${problem && html`<${Problem} text=${problem} />`}
+          ${problem && html`<${ErrorMessage} text=${problem} />`}
           <div class="buttons">
             <button type="submit" class="main" disabled=${!isReady || isBusy}>${isBusy ? "Working…" : button}</button>
             <button type="button" data-cancel disabled=${isBusy} onClick=${this.close}>Cancel</button>
@@ -98,7 +98,7 @@ export class Question extends Component {
 /** The last notice. It goes by itself, unless it is a problem or offers something. */
 export class Notice extends Component {
   componentDidMount() {
-    this.end = notice.follow(() => {
+    this.unsubscribe = notice.subscribe(() => {
       clearTimeout(this.timer);
       const { tone, link } = notice.value ?? {};
       if (tone === "good" && !link) this.timer = setTimeout(() => notice.set(null), NOTICE_MS);
@@ -106,7 +106,7 @@ export class Notice extends Component {
     });
   }
 
-  componentWillUnmount() { this.end(); }
+  componentWillUnmount() { this.unsubscribe(); }
 
   render() {
     const { text, tone, link } = notice.value ?? {};

@@ -6,7 +6,7 @@ import { Fields } from "./fields.js";
 import { History } from "./history.js";
 import { html } from "./html.js";
 import { Listing } from "./listing.js";
-import { Act } from "./question.js";
+import { ActionButton } from "./question.js";
 import { count, number } from "./words.js";
 
 const rowOf = ({ room, members, spectators = 0, kept, object }) => ({
@@ -22,7 +22,7 @@ const rowOf = ({ room, members, spectators = 0, kept, object }) => ({
 
 export const Rooms = ({ query }) => html`
   <h1 tabindex="-1">Rooms</h1>
-  <${Listing} does="room.list" part="rooms" what="room" search=${query.search ?? ""} row=${rowOf} empty="No open rooms."
+  <${Listing} operation="room.list" part="rooms" what="room" search=${query.search ?? ""} row=${rowOf} empty="No open rooms."
     head=${["name", ["members", "number"], ["spectators", "number"], ["retained events", "number"], "object"]} />`;
 
 const Close = ({ room, members }) => {
@@ -32,15 +32,15 @@ const Close = ({ room, members }) => {
     button: `Close ${room}`,
   };
   const then = () => { location.hash = "#/rooms"; };
-  return html`<${Act} does="room.close" with=${{ room }} ask=${ask} done=${() => `Closed ${room}.`} then=${then}>Close room…<//>`;
+  return html`<${ActionButton} operation="room.close" with=${{ room }} ask=${ask} done=${() => `Closed ${room}.`} then=${then}>Close room…<//>`;
 };
 
 const memberOf = (name) => ({ key: name, cells: [html`<a href=${to(["players", name])}>${name}</a>`] });
 
-const People = ({ room, title, spectators = false }) => html`
+const Members = ({ room, title, spectators = false }) => html`
   <section aria-labelledby=${title}>
     <h2 id=${title}>${title}</h2>
-    <${Listing} does="room.who" with=${{ room, spectators }} part="members" what="member" head=${["name"]} row=${memberOf}
+    <${Listing} operation="room.who" with=${{ room, spectators }} part="members" what="member" head=${["name"]} row=${memberOf}
       empty="No members." />
   </section>`;
 
@@ -54,13 +54,13 @@ const RoomPage = ({ room: { room, members, spectators = 0, seq, object } }) => h
   ${object && html`
     <section aria-labelledby="fields">
       <h2 id="fields">Stored state</h2>
-      <${Answer} does="object.get" with=${{ oid: object }}>${(found, load) => html`<${Fields} object=${found} again=${load} />`}<//>
+      <${Answer} operation="object.get" with=${{ oid: object }}>${(stored, load) => html`<${Fields} object=${stored} refresh=${load} />`}<//>
     </section>`}
-  <${People} room=${room} title="Members" />
-  ${spectators > 0 && html`<${People} room=${room} title="Spectators" spectators=${true} />`}
-  ${object && html`<${History} does="object.history" with=${{ oid: object }} />`}`;
+  <${Members} room=${room} title="Members" />
+  ${spectators > 0 && html`<${Members} room=${room} title="Spectators" spectators=${true} />`}
+  ${object && html`<${History} operation="object.history" with=${{ oid: object }} />`}`;
 
 export const Room = ({ name }) => html`
   <p class="back"><a href="#/rooms">Rooms</a></p>
   <h1 tabindex="-1">${name}</h1>
-  <${Answer} does="room.get" with=${{ room: name }}>${(room) => html`<${RoomPage} room=${room} />`}<//>`;
+  <${Answer} operation="room.get" with=${{ room: name }}>${(room) => html`<${RoomPage} room=${room} />`}<//>`;

@@ -8,25 +8,25 @@ const SIDE = 7;
 
 /** Which of the groups a node leads, has a copy of, or has a copy of that is not ready: as their places. */
 export const sortGroups = (groups, node) => {
-  const found = { primary: [], copy: [], late: [] };
-  groups.forEach(({ state, primary, members }, at) => {
-    const member = members.find((one) => one.node === node);
-    if (state === "ready" && primary === node) found.primary.push(at);
-    else if (member) found[member.ready ? "copy" : "late"].push(at);
+  const positions = { primary: [], copy: [], late: [] };
+  groups.forEach(({ state, primary, members }, index) => {
+    const member = members.find((replica) => replica.node === node);
+    if (state === "ready" && primary === node) positions.primary.push(index);
+    else if (member) positions[member.ready ? "copy" : "late"].push(index);
   });
-  return found;
+  return positions;
 };
 
 const shape = (places, columns) =>
-  places.map((at) => `M${(at % columns) * STEP} ${Math.floor(at / columns) * STEP}h${SIDE}v${SIDE}h-${SIDE}z`).join("");
+  places.map((index) => `M${(index % columns) * STEP} ${Math.floor(index / columns) * STEP}h${SIDE}v${SIDE}h-${SIDE}z`).join("");
 
 export const Squares = ({ groups, node }) => {
   const columns = groups.length > 256 ? 32 : groups.length > 64 ? 16 : 8;
-  const found = sortGroups(groups, node);
-  const text = `${count(found.primary.length, "primary", "primaries")}, ${count(found.copy.length, "backup")}`;
+  const positions = sortGroups(groups, node);
+  const text = `${count(positions.primary.length, "primary", "primaries")}, ${count(positions.copy.length, "backup")}`;
   return html`
     <svg class="squares" viewBox=${`0 0 ${columns * STEP} ${Math.ceil(groups.length / columns) * STEP}`} role="img" aria-label=${text}>
-      ${Object.entries(found).map(([look, places]) => html`<path class=${look} d=${shape(places, columns)} />`)}
+      ${Object.entries(positions).map(([variant, places]) => html`<path class=${variant} d=${shape(places, columns)} />`)}
     </svg>
     <small aria-hidden="true">${text}</small>`;
 };

@@ -6,21 +6,21 @@ import { html } from "./html.js";
  *
  * The roles are written out because browsers forget them when a style changes how a table is laid out. */
 export const Table = ({ caption, head, rows }) => {
-  const columns = head.map((one) => (Array.isArray(one) ? one : [one, ""]));
+  const columns = head.map((column) => (Array.isArray(column) ? column : [column, ""]));
   return html`
     <table role="table" class="rows">
       <caption class="unseen">${caption}</caption>
       <thead role="rowgroup"><tr role="row">
-        ${columns.map(([title, look]) => html`<th role="columnheader" scope="col" class=${look}>${title}</th>`)}
+        ${columns.map(([title, variant]) => html`<th role="columnheader" scope="col" class=${variant}>${title}</th>`)}
       </tr></thead>
       <tbody role="rowgroup">
         ${rows.map(({ key, cells, tone }) => html`
           <tr role="row" key=${key} class=${tone}>
-            ${cells.map((cell, at) => {
-              const [title, look] = columns[at];
-              return at
-                ? html`<td role="cell" class=${look} data-title=${title}>${cell}</td>`
-                : html`<th role="rowheader" scope="row" class=${look}>${cell}</th>`;
+            ${cells.map((cell, index) => {
+              const [title, variant] = columns[index];
+              return index
+                ? html`<td role="cell" class=${variant} data-title=${title}>${cell}</td>`
+                : html`<th role="rowheader" scope="row" class=${variant}>${cell}</th>`;
             })}
           </tr>`)}
       </tbody>

@@ -6,7 +6,7 @@ import { setQuery } from "./cells.js";
 import { titleOf } from "./fields.js";
 import { Changes } from "./history.js";
 import { Component, html, Message } from "./html.js";
-import { Act } from "./question.js";
+import { ActionButton } from "./question.js";
 import { Table } from "./table.js";
 import { count } from "./words.js";
 
@@ -15,7 +15,7 @@ const TIMES = [["10m", "the last 10 minutes"], ["1h", "the last hour"], ["1d", "
 /** The number of actions in a list of changes. */
 export const actionsOf = (changes) => new Set(changes.map((change) => change.action)).size;
 
-const Part = ({ id, title, text, children }) => html`
+const Section = ({ id, title, text, children }) => html`
   <section aria-labelledby=${id}><h2 id=${id}>${title}</h2>${text && html`<p>${text}</p>`}${children}</section>`;
 
 /** The items of a list in the address, where they are separated by commas. */
@@ -40,7 +40,7 @@ const requestOf = ({ user, since, action, except, include, counters }) => ({
 const keptOf = ({ stays, skipped }) =>
   [stays.length && count(stays.length, "action"), skipped.length && count(skipped.length, "change")].filter(Boolean).join(" and ");
 
-const Carry = ({ plan, whose, then }) => {
+const RunUndo = ({ plan, whose, then }) => {
   const actions = count(actionsOf(plan.undone), "action");
   const kept = keptOf(plan);
   const ask = {
@@ -49,7 +49,7 @@ const Carry = ({ plan, whose, then }) => {
     button: `Undo ${actions}`,
   };
   const done = ({ undo }) => [`${actions} undone${kept && `, ${kept} kept`}.`, ["Revert this undo…", to(["undo"], { action: undo })]];
-  return html`<${Act} does="undo.run" with=${{ plan: plan.plan }} look="main" ask=${ask} done=${done} then=${then}>Undo ${actions}…<//>`;
+  return html`<${ActionButton} operation="undo.run" with=${{ plan: plan.plan }} variant="main" ask=${ask} done=${done} then=${then}>Undo ${actions}…<//>`;
 };
 
 const Option = ({ query, name, item, children }) => html`
@@ -76,13 +76,13 @@ const Exclusion = ({ query, action, children }) => html`
 /** What a plan keeps. Without `query`, the operator can no longer change that. */
 const Kept = ({ plan, query }) => html`
   ${plan.stays.length > 0 && html`
-    <${Part} id="stays" title="Actions that stay" text="These actions are kept in full, for all participants.">
+    <${Section} id="stays" title="Actions that stay" text="These actions are kept in full, for all participants.">
       <${Table} caption="Actions that are kept" head=${["method", "reason", ""]}
         rows=${plan.stays.map(({ action, called, reason, cause }) => ({ key: action, cells: [called, reason,
           query && cause === "excluded" && html`<${Exclusion} query=${query} action=${action}>Include again<//>`] }))} />
     <//>`}
   ${plan.skipped.length > 0 && html`
-    <${Part} id="skipped" title="Changes that stay" text="Undo never changes objects of these kinds. It reverses the rest of each action.">
+    <${Section} id="skipped" title="Changes that stay" text="Undo never changes objects of these kinds. It reverses the rest of each action.">
       <${Changes} caption="Changes that are kept" changes=${plan.skipped} />
     <//>`}`;
 
@@ -91,24 +91,24 @@ const Plan = ({ plan, query, whose, then }) => html`
   ${plan.notes.map((note) => html`<p class="hint" key=${note}><${Message} text=${note} /></p>`)}
   ${plan.objects.length
     ? html`
-      <${Part} id="changes" title="Objects that will change">
-        <${Table} caption="Objects after the undo" head=${["object", "change"]} rows=${plan.objects.map((one) => ({
-          key: one.oid, cells: [html`<a href=${to(["objects", one.oid])}>${titleOf(one)}</a>`, one.what] }))} />
+      <${Section} id="changes" title="Objects that will change">
+        <${Table} caption="Objects after the undo" head=${["object", "change"]} rows=${plan.objects.map((object) => ({
+          key: object.oid, cells: [html`<a href=${to(["objects", object.oid])}>${titleOf(object)}</a>`, object.what] }))} />
       <//>`
     : html`<p class="empty">${keptOf(plan) ? "Nothing can be undone." : "There is nothing to undo."}</p>`}
   ${plan.others.length > 0 && html`
-    <${Part} id="others" title="Later changes by other users" text="These changes are kept.">
+    <${Section} id="others" title="Later changes by other users" text="These changes are kept.">
       <${Changes} caption="Changes by other users that are kept" changes=${[...plan.others].reverse()} />
     <//>`}
   <${Kept} plan=${plan} query=${query} />
-  ${plan.objects.length > 0 && html`<p class="buttons"><${Carry} plan=${plan} whose=${whose} then=${then} /></p>`}
+  ${plan.objects.length > 0 && html`<p class="buttons"><${RunUndo} plan=${plan} whose=${whose} then=${then} /></p>`}
   ${plan.undone.length > 0 && html`
-    <${Part} id="undone" title="Actions to undo">
+    <${Section} id="undone" title="Actions to undo">
       <${Changes} caption="Actions to undo, newest first" changes=${plan.undone}
         control=${({ action }) => html`<${Exclusion} query=${query} action=${action}>Leave out<//>`} />
     <//>`}`;
 
-const When = ({ since }) => html`
+const SincePicker = ({ since }) => html`
   <fieldset class="choice">
     <legend>Undo actions from</legend>
     ${TIMES.map(([value, title]) => html`
@@ -128,19 +128,19 @@ export class Undo extends Component {
   render({ query }, { finished }) {
     const { user, since, action } = query;
     const request = requestOf(query);
-    const asked = JSON.stringify(request);
+    const requestKey = JSON.stringify(request);
     return html`
       <h1 tabindex="-1">${user ? `Undo actions by ${user}` : "Undo one action"}</h1>
       <p>Each action is undone for all participants or not at all, so nothing is lost or duplicated.</p>
-      ${user && html`<${When} since=${since} />`}
-      ${finished?.asked === asked
+      ${user && html`<${SincePicker} since=${since} />`}
+      ${finished?.requestKey === requestKey
         ? html`
           <p class="empty">${keptOf(finished.plan) ? `Partly reversed: ${keptOf(finished.plan)} kept.` : "Undo complete."}
             ${user && html` <a href=${to(["players", user])}>Back to ${user}</a>`}</p>
           <${Kept} plan=${finished.plan} />`
         : (action || since) && html`
-          <${Answer} key=${asked} does="undo.plan" with=${request}>${(plan) => html`
+          <${Answer} key=${requestKey} operation="undo.plan" with=${request}>${(plan) => html`
             <${Plan} plan=${plan} query=${query} whose=${user ? ` by ${user}` : ""}
-              then=${() => this.setState({ finished: { asked, plan } })} />`}<//>`}`;
+              then=${() => this.setState({ finished: { requestKey, plan } })} />`}<//>`}`;
   }
 }

@@ -12,13 +12,13 @@ const precise = new Intl.NumberFormat("en", { maximumSignificantDigits: 2 });
 
 /** A text without characters that reverse or hide what follows: they become `\u202e`, as on the command line. */
 export const visible = (text) =>
-  text.replace(CONTROLS, (one) => `\\u${one.charCodeAt(0).toString(16).padStart(4, "0")}`);
+  text.replace(CONTROLS, (noun) => `\\u${noun.charCodeAt(0).toString(16).padStart(4, "0")}`);
 
 /** 10000 → "10,000"; small numbers keep two digits. */
 export const number = (value) => (Math.abs(value) < 10 ? precise : grouped).format(value);
 
 /** (1, "player") → "1 player"; `many`: the plural, if it is not the word with an s. */
-export const count = (value, one, many = `${one}s`) => `${number(value)} ${value === 1 ? one : many}`;
+export const count = (value, noun, plural = `${noun}s`) => `${number(value)} ${value === 1 ? noun : plural}`;
 
 /** 1610612736 → "1.5 GiB" */
 export const size = (bytes) => {
@@ -40,13 +40,13 @@ export const ago = (iso, now = Date.now()) => {
 };
 
 /** A time of today as "14:05:09", an earlier one as "22 Dec, 14:05:09", in the time zone of the browser. */
-export const moment = (iso, now = new Date()) => {
-  const at = new Date(iso);
-  if (Number.isNaN(at.getTime())) return String(iso);
-  const time = at.toLocaleTimeString("en-GB");
-  return at.toDateString() === now.toDateString()
+export const formatTime = (iso, now = new Date()) => {
+  const date = new Date(iso);
+  if (Number.isNaN(date.getTime())) return String(iso);
+  const time = date.toLocaleTimeString("en-GB");
+  return date.toDateString() === now.toDateString()
     ? time
-    : `${at.toLocaleDateString("en-GB", { day: "numeric", month: "short" })}, ${time}`;
+    : `${date.toLocaleDateString("en-GB", { day: "numeric", month: "short" })}, ${time}`;
 };
 
 /** A value on one line, cut if it is long. */
@@ -57,4 +57,4 @@ export const excerpt = (value, chars = EXCERPT_CHARS) => {
 
 /** A message as [text, isCode] parts: what is between backquotes is code. */
 export const parts = (text) =>
-  text.split("`").map((part, at) => [part, at % 2 === 1]).filter(([part]) => part);
+  text.split("`").map((part, date) => [part, date % 2 === 1]).filter(([part]) => part);

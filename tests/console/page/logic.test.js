@@ -3,11 +3,11 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 
-import { pageOf, read, to } from "./address.js";
+import { pageForCommand, read, to } from "./address.js";
 import { parse, stringify } from "./exact.js";
-import { answered, failed, START } from "./live.js";
-import { barsOf, joined, pauseOf } from "./pause.js";
-import { grouped, said } from "./plugins.js";
+import { applyUpdate, applyFailure, INITIAL_STATE } from "./live.js";
+import { barsOf, mergeBins, pauseOf } from "./pause.js";
+import { groupByPlugin, describeChange } from "./plugins.js";
 import { inProgress } from "./progress.js";
 import { sortGroups } from "./squares.js";
 import { split, verdict } from "./verdict.js";
@@ -23,15 +23,15 @@ const status = (leaders, more = {}) => ({
   groups: leaders.map((leader, id) => group(id, leader, leader ? "ready" : "unavailable")),
   storage: { state: "ok" }, alerts: [], ...more,
 });
-const after = (...statuses) => statuses.reduce((state, one) => answered(state, { status: one, jobs: [] }, 0), START);
+const after = (...statuses) => statuses.reduce((state, one) => applyUpdate(state, { status: one, jobs: [] }, 0), INITIAL_STATE);
 const texts = (state) => state.events.map(({ text }) => text);
 
 test("numbers of 64 bits stay exact, and nothing else changes", () => {
   const text = '{"id":9223372036854775807,"in a text":"9223372036854775807 \\" 1","part":0.1234567890123456,"small":[-5,1.5]}';
-  const found = parse(text);
-  assert.equal(found.id, 9223372036854775807n);
-  assert.equal(found["in a text"], '9223372036854775807 " 1');
-  assert.equal(stringify(found), text);
+  const result = parse(text);
+  assert.equal(result.id, 9223372036854775807n);
+  assert.equal(result["in a text"], '9223372036854775807 " 1');
+  assert.equal(stringify(result), text);
   assert.throws(() => parse("{"), SyntaxError);
 });
 
@@ -49,23 +49,23 @@ test("every name has an address", () => {
     assert.deepEqual(read(to(["players", name], { search: name, empty: "" })), { path: ["players", name], query: { search: name } });
   }
   assert.deepEqual(read("#/players/%E0%A4%A"), { path: [], query: {} });
-  assert.equal(pageOf("./cs logs --incident n1-4f"), "#/failures/n1-4f");
-  assert.equal(pageOf("cs-cluster recover 3"), "");
+  assert.equal(pageForCommand("./cs logs --incident n1-4f"), "#/failures/n1-4f");
+  assert.equal(pageForCommand("cs-cluster recover 3"), "");
 });
 
 test("the first page says whether all is well", () => {
-  assert.equal(verdict(START).tone, "wait");
+  assert.equal(verdict(INITIAL_STATE).tone, "wait");
   assert.equal(verdict(after(status(["n1"]))).title, "Cluster is healthy");
   assert.equal(verdict(after(status([""]))).title, "Group 0 is moving");
   const alerts = [
     { severity: "critical", text: "Node n3 is down. Its process `g-n3` exited: look at its log.", about: "node:n3" },
     { severity: "warning", text: "PostgreSQL is slow.", about: "storage" },
   ];
-  const found = verdict(after(status(["n1"], { alerts })));
-  assert.deepEqual([found.tone, found.title, found.others.length], ["bad", "Node n3 is down", 1]);
-  assert.equal(found.text, "Its process `g-n3` exited: look at its log.");
+  const result = verdict(after(status(["n1"], { alerts })));
+  assert.deepEqual([result.tone, result.title, result.others.length], ["bad", "Node n3 is down", 1]);
+  assert.equal(result.text, "Its process `g-n3` exited: look at its log.");
   assert.deepEqual(split("Calls wait in group 1 at 10.0.0.1:9000."), ["Calls wait in group 1 at 10.0.0.1:9000", ""]);
-  assert.equal(verdict(failed(after(status(["n1"])), "no answer")).title, "The cluster is not responding");
+  assert.equal(verdict(applyFailure(after(status(["n1"])), "no answer")).title, "The cluster is not responding");
 });
 
 test("a primary has moved, also if the group had none in between", () => {
@@ -84,24 +84,24 @@ test("what happens to nodes, processes and gateways", () => {
 
 test("changes in progress", () => {
   assert.deepEqual(inProgress(status(["n1"])), []);
-  const found = inProgress(status(["n1"], { nodes: [node("n1", { version: "1.1" }), node("n2", { turn: "asks", waits: "n1 is not complete" })] }));
-  assert.deepEqual(found.map(({ title }) => title), ["An upgrade is in progress", "Applying new settings to 1 node"]);
-  assert.deepEqual(found[1].lines, ["n2 is waiting to restart: n1 is not complete"]);
+  const result = inProgress(status(["n1"], { nodes: [node("n1", { version: "1.1" }), node("n2", { turn: "asks", waits: "n1 is not complete" })] }));
+  assert.deepEqual(result.map(({ title }) => title), ["An upgrade is in progress", "Applying new settings to 1 node"]);
+  assert.deepEqual(result[1].lines, ["n2 is waiting to restart: n1 is not complete"]);
 });
 
 test("plugins with several versions", () => {
   const row = (version, group) => ({ name: "chat", version, digest: `d${version}`, node: "n1", group, previous: "0.9" });
-  const [chat] = grouped([row("1.0", 0), row("1.0", 1), row("1.1", 2)]);
+  const [chat] = groupByPlugin([row("1.0", 0), row("1.0", 1), row("1.1", 2)]);
   assert.deepEqual(chat.versions.map(({ version, workers }) => [version, workers.length]), [["1.0", 2], ["1.1", 1]]);
   const done = { plugin: "chat", was: ["1.0"], now: "1.1", groups: [0, 1], same: [2], way_back: "", invisible: [] };
-  assert.equal(said(done), "chat: 1.0 → 1.1 in 2 groups. 1 group already runs this version.");
+  assert.equal(describeChange(done), "chat: 1.0 → 1.1 in 2 groups. 1 group already runs this version.");
 });
 
 test("the pause of a drill is the longest silence after the kill that has ended", () => {
   const course = (acked, killed_ms) => ({ bin_ms: 20, acked, killed_ms });
   assert.equal(pauseOf(course([3, 0, 0, 0, 0, 3], null)), null);
   assert.deepEqual(pauseOf(course([0, 0, 0, 0, 3, 0, 3, 0, 0, 3, 0, 0, 0], 80)), { from_ms: 140, to_ms: 180 });
-  assert.deepEqual(joined([1, 2, 3, 4, 5], 2), [3, 7]);
+  assert.deepEqual(mergeBins([1, 2, 3, 4, 5], 2), [3, 7]);
   assert.equal(barsOf([0, 2], 2), "M500.0 100v-100h400.0V100z");
 });
 
