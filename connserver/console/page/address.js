@@ -1,6 +1,6 @@
-/* The addresses of the console's pages. They are in the fragment: `#/players/alice?since=1h`. Pure. */
+/* URL routing. Routes live in the fragment, such as `#/players/alice?since=1h`. No side effects. */
 
-/** The parts of a fragment: {path: ["players", "alice"], query: {since: "1h"}}. */
+/** Parses a fragment into {path: ["players", "alice"], query: {since: "1h"}}. */
 export const read = (fragment) => {
   const [path, query = ""] = fragment.replace(/^#?\/?/, "").split("?");
   try {
@@ -9,11 +9,11 @@ export const read = (fragment) => {
       query: Object.fromEntries(new URLSearchParams(query)),
     };
   } catch {
-    return { path: [], query: {} };  // somebody has typed a broken address
+    return { path: [], query: {} };  // invalid percent-encoding
   }
 };
 
-/** The fragment of a page. An empty value in `query` is left out. */
+/** Builds a fragment, omitting empty values from `query`. */
 export const to = (path, query = {}) => {
   const entries = Object.entries(query).filter(([, value]) => value);
   return `#/${path.map(encodeURIComponent).join("/")}${entries.length ? `?${new URLSearchParams(entries)}` : ""}`;
@@ -28,7 +28,7 @@ const PAGES = [
   [/balance$/, () => to(["changes"])],
 ];
 
-/** The page that does what a command in a message does, or "". */
+/** Returns the page that is equivalent to a command mentioned in a message, or "". */
 export const pageForCommand = (command) => {
   const name = /^\S*cs(?:-cluster)? (.+)$/.exec(command)?.[1];
   for (const [pattern, page] of name ? PAGES : []) {

@@ -1,10 +1,10 @@
-/* Shows the result of an operation that changes nothing. */
+/* Loads and displays the result of a read-only operation. */
 
 import { call } from "./api.js";
 import { stringify } from "./exact.js";
 import { Component, html, ErrorMessage } from "./html.js";
 
-/** Shows `children(result, again)`. `does`: the operation; `with`: its arguments; `every`: ms until it is asked again. */
+/** Calls `operation` with the arguments `with`, and renders `children(result, refresh)`. Polls `every` ms, if set. */
 export class Answer extends Component {
   componentDidMount() {
     this.load();

@@ -1,10 +1,10 @@
-/* Calls of the console's server, and who the operator is. */
+/* The client of the console's HTTP API, and the operator's session. */
 
 import { parse, stringify } from "./exact.js";
 
 const UNREACHABLE = "The console is not responding. Run `cs-cluster console` again and open the URL it prints.";
 
-/** Why a call was not carried out. `message` says what to do; `code`: see connserver/console. */
+/** A failed call. `message` says what to do; the values of `code` are in connserver/console/server.py. */
 export class Failure extends Error {
   constructor(text, code) {
     super(text);
@@ -12,8 +12,8 @@ export class Failure extends Error {
   }
 }
 
-/* The pass of the operator, in the storage of this page: pages at other ports cannot read that. A browser that blocks it
-   forgets the pass when the page is loaded again. */
+/* The operator's pass is kept in localStorage, which pages on other ports cannot read. If the browser blocks
+ * localStorage, the pass is lost on reload. */
 const storage = (use) => {
   try {
     return use(localStorage);
@@ -32,11 +32,11 @@ const parseResponse = (text) => {
   try {
     return parse(text);
   } catch {
-    throw new Failure(UNREACHABLE, "gone");  // another program answers
+    throw new Failure(UNREACHABLE, "gone");  // another program is listening on the port
   }
 };
 
-/** Carries out an operation and returns its result. Throws a Failure, or AbortError after `signal`. */
+/** Runs an operation and returns its result. Throws a Failure, or the abort reason of `signal`. */
 export const call = async (name, args = {}, signal = undefined) => {
   let response, text;
   try {
@@ -52,12 +52,12 @@ export const call = async (name, args = {}, signal = undefined) => {
   throw new Failure(reply.error ?? `The console returned HTTP status ${response.status}.`, reply.code ?? "failed");
 };
 
-/** The operator at this page. `operations`: name → what it needs, only those that the role may use. */
+/** The logged-in operator. `operations` describes the operations that the role may use, by name. */
 export const session = { operator: "", role: "", cluster: "", operations: new Map(), onExpired: () => {} };
 
 export const may = (name) => session.operations.has(name);
 
-/** Logs in with the token in the address, which then leaves the address; without one, the pass from before counts. */
+/** Logs in with the token in the URL, and removes it from the URL. Without a token, uses the stored pass. */
 export const logIn = async () => {
   const token = new URLSearchParams(location.hash.slice(1)).get("token");
   let loginFailure;
@@ -69,6 +69,6 @@ export const logIn = async () => {
     const { operations, ...identity } = await call("operations");
     Object.assign(session, identity, { operations: new Map(operations.map((operation) => [operation.name, operation])) });
   } catch (failure) {
-    throw loginFailure ?? failure;  // a link that was opened twice is no problem while the pass is valid
+    throw loginFailure ?? failure;  // a reused login URL is only an error if the stored pass is invalid too
   }
 };

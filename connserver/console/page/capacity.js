@@ -1,4 +1,4 @@
-/* How much is left: memory, disk and log against their limits, and the methods that take the most time. */
+/* The capacity page: memory, disk and WAL usage against their limits, and the methods that take the most time. */
 
 import { Answer } from "./answer.js";
 import { html } from "./html.js";
@@ -9,9 +9,8 @@ const POLL_MS = 5000;
 const WARNING_SHARE = 0.75;
 const CRITICAL_SHARE = 0.9;
 const MAX_ROWS = 50;
-/* So many workers and methods are shown. */
 
-/** How a part of a limit is shown. */
+/** Returns the colour class for a used share of a limit. */
 export const toneOf = (share) => (share >= CRITICAL_SHARE ? "bad" : share >= WARNING_SHARE ? "warn" : "good");
 
 const Meter = ({ name, used, limit }) => {
@@ -50,7 +49,7 @@ const workerRow = (row) => ({
   ],
 });
 
-/** Each method with its part of the time that all take. */
+/** Returns a row for each method, with its share of the total time. */
 const methodRows = (methods) => {
   const totalMs = methods.reduce((sum, row) => sum + row.total_ms, 0);
   return methods.slice(0, MAX_ROWS).map((row) => ({

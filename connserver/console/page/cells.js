@@ -1,9 +1,9 @@
-/* What several parts of the page share: the state of the cluster, the address, the open question, the last notice. */
+/* Shared observable state: the cluster's status, the route, the open dialog and the latest notice. */
 
 import { read, to } from "./address.js";
 import { INITIAL_STATE } from "./live.js";
 
-/** A value that views can follow. */
+/** A value that views can subscribe to. */
 export class Cell {
   #subscribers = new Set();
 
@@ -14,7 +14,7 @@ export class Cell {
     for (const notify of [...this.#subscribers]) notify();
   }
 
-  /** Calls `tell` after each change, until the returned function is called. */
+  /** Calls `notify` after each change. Returns a function that unsubscribes. */
   subscribe(notify) {
     this.#subscribers.add(notify);
     return () => this.#subscribers.delete(notify);
@@ -26,17 +26,17 @@ export const address = new Cell({ path: [], query: {} });
 export const question = new Cell(null);
 export const notice = new Cell(null);
 
-/** Tells the operator something. `link`: [text, address] of what can be done next. */
+/** Shows a notice. `link` is an optional [text, URL] for a next step. */
 export const notify = (text, { tone = "good", link = null } = {}) => notice.set({ text, tone, link });
 
-/** Follows the address in the browser. */
+/** Keeps `address` in sync with the browser's URL. */
 export const watchAddress = () => {
   const update = () => address.set(read(location.hash));
   addEventListener("hashchange", update);
   update();
 };
 
-/** Changes the query of the present page, without a step in the browser's history. */
+/** Updates the current page's query without adding a history entry. */
 export const setQuery = (changed) => {
   const { path, query } = address.value;
   history.replaceState(null, "", to(path, { ...query, ...changed }));

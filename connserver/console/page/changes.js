@@ -1,4 +1,4 @@
-/* Changes in progress, long operations, and what operators have done. */
+/* The changes page: cluster changes in progress, background jobs and the audit log. */
 
 import { Answer } from "./answer.js";
 import { may } from "./api.js";

@@ -1,11 +1,11 @@
-/* A small chart of the last minute. */
+/* A sparkline of the last minute. */
 
 import { html } from "./html.js";
 import { SAMPLES } from "./live.js";
 
 const HEIGHT = 20;
 
-/** The line through the values, the newest at the right edge; 0 is at the bottom. */
+/** Returns an SVG path through the values, with the newest at the right edge and 0 at the bottom. */
 export const lineOf = (values) => {
   const max = Math.max(1, ...values);
   return values.map((value, index) => {

@@ -1,4 +1,4 @@
-/* A drill: kills a process under load, and draws how long its clients wait. */
+/* The drill page: kills a process under load, and charts how long clients wait. */
 
 import { live } from "./cells.js";
 import { Component, Subscribe, html, Message } from "./html.js";
@@ -17,7 +17,7 @@ const BINS_PER_BAR = 5;
 const ZOOM_LEAD_MS = 300;
 const ZOOM_SPAN_MS = 1500;
 
-/** Bars that appear at the speed at which they were measured: each answer of `live` brings those of about a second. */
+/** A bar chart that is revealed in real time. Each `live` update adds about one second of bins. */
 const Bars = ({ bins, places, marks, title }) => html`
   <div class="chart" role="img" aria-label=${title}>
     ${marks.map(({ variant, from, to, text }) => html`

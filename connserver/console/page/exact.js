@@ -1,5 +1,4 @@
-/* JSON whose whole numbers stay exact. Objects can have integers of 64 bits, which a Number cannot hold: these become
- * BigInt, and are written as they were read. */
+/* Lossless JSON. Objects can hold 64-bit integers, which a Number cannot represent, so those are parsed as BigInt. */
 
 const TOKENS = /"(?:[^"\\]|\\.)*"|-?\d+(?:\.\d+)?(?:[eE][+-]?\d+)?/g;
 const MARK = `integer ${Math.random()} `;
@@ -8,14 +7,14 @@ const MARKED = new RegExp(`"${MARK.replace(".", "\\.")}(-?\\d+)"`, "g");
 const isLong = (token) => /^-?\d{16,}$/.test(token) && !Number.isSafeInteger(Number(token));
 const isMarked = (value) => typeof value === "string" && value.startsWith(MARK);
 
-/** Reads JSON. SyntaxError if it is none. */
+/** Parses JSON. Throws SyntaxError. */
 export const parse = (text) => {
   if (!/\d{16}/.test(text)) return JSON.parse(text);
   const marked = text.replace(TOKENS, (token) => (isLong(token) ? `"${MARK}${token}"` : token));
   return JSON.parse(marked, (_, value) => (isMarked(value) ? BigInt(value.slice(MARK.length)) : value));
 };
 
-/** Writes JSON, with line breaks if `indent` is given. */
+/** Serializes a value, on several lines if `indent` is given. */
 export const stringify = (value, indent) => {
   const mark = (_, item) => (typeof item === "bigint" ? `${MARK}${item}` : item);
   return (JSON.stringify(value, mark, indent) ?? "").replace(MARKED, "$1");

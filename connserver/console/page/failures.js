@@ -1,4 +1,4 @@
-/* What has failed in plugins: incidents with their tracebacks, and parked calls. */
+/* The failures page: plugin incidents with their tracebacks, and parked calls. */
 
 import { to } from "./address.js";
 import { Answer } from "./answer.js";

@@ -1,4 +1,4 @@
-/* The fields of an object, and questions that change them. */
+/* Displays and edits the fields of an object. */
 
 import { stringify, parse } from "./exact.js";
 import { html } from "./html.js";
@@ -8,10 +8,10 @@ import { excerpt } from "./words.js";
 const MAX_LINE_CHARS = 80;
 const MAX_INLINE_CHARS = 200;
 
-/** How people call an object: "player ann", or its kind and id if it has no name. */
+/** Returns an object's display name: "player ann", or its kind and id if it has no name. */
 export const titleOf = ({ kind, name, oid }) => `${kind} ${name || oid}`;
 
-/** The value that was typed for a field: a text stays one, everything else is JSON. */
+/** Parses the input for a field: verbatim if the current value is a string, otherwise as JSON. */
 export const readValue = (typed, current) => {
   if (typeof current === "string") return typed;
   try {
@@ -21,7 +21,7 @@ export const readValue = (typed, current) => {
   }
 };
 
-/** The JSON object that was typed. */
+/** Parses input that must be a JSON object. */
 export const readFields = (typed) => {
   const fields = readValue(typed || "{}", null);
   if (fields === null || typeof fields !== "object" || Array.isArray(fields)) {
@@ -60,9 +60,8 @@ const EditButton = ({ object, name, value, refresh }) => {
       done=${() => `Updated ${name} of ${titleOf(object)}.`} then=${refresh}>Edit<//>`;
 };
 
-/** The fields of an object. `again`: what loads it after a change; without it, nothing can be changed.
- *
- * Sensitive fields arrive masked, so there is no value to edit. */
+/** The fields of an object. `refresh` reloads it after an edit; without `refresh` the fields are read-only. Sensitive
+ * fields arrive masked, so they cannot be edited. */
 export const Fields = ({ object, refresh }) => {
   const fields = Object.entries(object.fields ?? {});
   if (!fields.length) return html`<p class="empty">This object has no fields.</p>`;

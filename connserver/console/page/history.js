@@ -1,4 +1,4 @@
-/* Who has changed what, and a way back for each action. */
+/* The change history, with an undo link for each action. */
 
 import { to } from "./address.js";
 import { Answer } from "./answer.js";
@@ -33,14 +33,12 @@ const rowOf = (change, control) => ({
   ],
 });
 
-/** A table of changes, in their order. `control` makes the last cell of a row from its change. */
+/** A table of changes. `control(change)` renders an optional last column. */
 export const Changes = ({ changes, caption, control = null }) => html`
   <${Table} caption=${caption} rows=${changes.map((change) => rowOf(change, control))}
     head=${["time", "user", "method", "object", "change", ...(control ? [""] : [])]} />`;
 
-/** The newest changes of an object or of a player, and the state at an earlier time.
- *
- * `does`, `with`: the operation and what it is about. */
+/** The latest changes of an object or a player, and its state at an earlier time. `operation` and `with` select it. */
 export class History extends Component {
   state = { limit: INITIAL_LIMIT, at: "" };
 

@@ -1,4 +1,5 @@
-/* HTML for all views. Invariant: texts reach the page only as text, and without characters that reverse or hide others. */
+/* Rendering helpers. Invariant: strings are inserted only as text, with control and bidirectional characters
+ * escaped. */
 
 import htm from "./libraries/htm.mjs";
 import { Component, h, render } from "./libraries/preact.mjs";
@@ -12,21 +13,21 @@ const sanitize = (child) =>
 
 export const html = htm.bind((type, props, ...children) => h(type, props, ...children.map(sanitize)));
 
-/** Shows `children(value)` of a cell, and again after each change. */
+/** Renders `children(value)` for a cell, and re-renders whenever it changes. */
 export class Subscribe extends Component {
   componentDidMount() { this.unsubscribe = this.props.cell.subscribe(() => this.setState({})); }
   componentWillUnmount() { this.unsubscribe(); }
   render({ cell, children }) { return children(cell.value); }
 }
 
-/** A message of the cluster. Commands in it are code, and links if a page of the console does the same. */
+/** A message from the cluster. Commands in it are formatted as code, and link to an equivalent page if there is one. */
 export const Message = ({ text }) => parts(text).map(([part, isCode]) => {
   if (!isCode) return part;
   const page = pageForCommand(part);
   return page ? html`<a href=${page}><code>${part}</code></a>` : html`<code>${part}</code>`;
 });
 
-/** What went wrong, and what to do. `again`: tries it again. */
+/** An error message, with a retry button if `refresh` is given. */
 export const ErrorMessage = ({ text, refresh }) => html`
   <div class="problem" role="alert">
     <p><${Message} text=${text} /></p>

@@ -1,4 +1,4 @@
-/* A list of the cluster, one page at a time, with a search. It costs as much for a million rows as for ten. */
+/* A paginated, searchable list. Its cost does not depend on the total number of rows. */
 
 import { call } from "./api.js";
 import { setQuery } from "./cells.js";
@@ -10,9 +10,9 @@ import { count } from "./words.js";
 const PAGE_SIZE = 50;
 const DEBOUNCE_MS = 250;
 
-/** Props: `does`, `with` and `part`: the operation, its arguments, and where its result has the rows. `search`: what the
- * address says is searched for; without it there is no field. `what`: the rows in one word, and `many`, its plural.
- * `head` and `row(one, again)`: see table.js. `filters`: more fields beside the search. */
+/** Calls `operation` with the arguments `with`, and lists the rows under the key `part` of its result. `search` is the
+ * search term from the URL; without it there is no search field. `what` and `many` name a row in the singular and
+ * plural. For `head` and `row(item, refresh)`, see table.js. `filters` are extra inputs beside the search field. */
 export class Listing extends Component {
   state = { rows: null, next: "", previousCursors: [], after: "", isBusy: false, problem: "", typed: this.props.search ?? "" };
 
@@ -29,7 +29,7 @@ export class Listing extends Component {
     this.request?.abort();
   }
 
-  /** Loads the page after a row; `former`: where the pages before it begin. */
+  /** Loads the page after the cursor `after`. `previousCursors` has the start of each earlier page. */
   load = async (after = "", previousCursors = []) => {
     this.request?.abort();
     const { signal } = (this.request = new AbortController());
@@ -37,7 +37,7 @@ export class Listing extends Component {
     this.setState({ isBusy: true, problem: "" });
     let rows = [], next = after;
     try {
-      do {  // a search answers after some thousand objects, even if it has found nothing yet
+      do {  // a search returns after scanning a few thousand objects, even without a match
         const args = { ...this.props.with, ...(search ? { search } : {}), after: next, limit: PAGE_SIZE - rows.length };
         const page = await call(operation, args, signal);
         if (signal.aborted) return;

@@ -1,15 +1,13 @@
-/* What the console knows of the running cluster, from one answer of `live` to the next. Pure; main.js asks.
- *
- * `traffic`: the last values of each gateway and group, for small charts. `events`: what has happened, the newest
- * first. `leaders`: the last primary of each group, also while it has none.
- */
+/* The page's model of the running cluster, which main.js updates with each result of `live`. No side effects. `traffic`
+ * has the recent rates of each gateway and group, for sparklines. `events` is newest first. `primaries` has each
+ * group's last known primary, even while the group has none. */
 
 import { count, listed } from "./words.js";
 
 export const SAMPLES = 60;
 const MAX_EVENTS = 30;
 const MIN_MOVES_TO_SUMMARIZE = 3;
-/* So many groups that move the same way are one event. */
+/* When this many groups move between the same two nodes, they are reported as one event. */
 const NODE_STATE_TEXT = {
   alive: "is back up", suspect: "is not responding", dead: "is down", stopped: "was stopped",
   refused: "was rejected by the other nodes", unreachable: "is unreachable",
@@ -35,7 +33,7 @@ const moves = (before, after) => {
     ids.length < MIN_MOVES_TO_SUMMARIZE ? ids.map((id) => `Group ${id} moved from ${route}`) : [`${ids.length} groups moved from ${route}`]);
 };
 
-/** What has happened between two statuses, as sentences. */
+/** Describes the differences between two statuses, as sentences. */
 export const describeChanges = (before, after) => {
   const nodes = byName(before.nodes, "name"), processes = byName(before.processes, "name");
   const gateways = byName(before.gateways, "endpoint"), currentGateways = byName(after.gateways, "endpoint");
@@ -51,7 +49,7 @@ export const describeChanges = (before, after) => {
   ];
 };
 
-/** The state after an answer of `live`. */
+/** Returns the state after a successful `live` call. */
 export const applyUpdate = (state, { status, jobs }, now) => {
   const primaries = primariesOf(state.primaries, status.groups);
   const newEvents = state.status ? [...describeChanges(state.status, status), ...moves(state.primaries, primaries)] : [];
@@ -68,5 +66,5 @@ export const applyUpdate = (state, { status, jobs }, now) => {
   };
 };
 
-/** The state after `live` has failed: the last status stays, with the problem. */
+/** Returns the state after a failed `live` call, which keeps the last status. */
 export const applyFailure = (state, problem) => ({ ...state, problem });

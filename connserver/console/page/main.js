@@ -1,4 +1,4 @@
-/* Starts the console: logs in, asks for the state of the cluster once a second, and shows the page of the address. */
+/* The entry point: logs in, polls the cluster's state once a second, and renders the page for the current route. */
 
 import { call, logIn, may, session } from "./api.js";
 import { address, watchAddress, live, question } from "./cells.js";
@@ -21,7 +21,7 @@ import { Undo } from "./undo.js";
 const POLL_MS = 1000;
 const REQUEST_TIMEOUT_MS = 8000;
 
-/* address → title, what it shows, what it shows for one thing, and the operation that it needs */
+/* route → [title, list view, detail view, required operation] */
 const PAGES = {
   "": ["Overview", Overview, null, "live"],
   players: ["Players", Players, Player, "user.list"],
@@ -104,7 +104,7 @@ class Page extends Component {
   }
 }
 
-/** The key "/" goes to the search of a page. */
+/** Pressing "/" focuses the page's search field. */
 const focusSearch = (event) => {
   const search = document.querySelector("[data-search]");
   if (event.key !== "/" || !search || event.target.matches("input, textarea, select")) return;

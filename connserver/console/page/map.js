@@ -8,17 +8,17 @@ import { Squares } from "./squares.js";
 import { count, number } from "./words.js";
 
 const MAX_GROUP_ROWS = 12;
-/* More groups than these are drawn as squares. */
+/* With more groups than this, the map draws them as squares. */
 const MAX_GATEWAYS = 3;
 const MOVE_MS = 900;
 const BUSY_PER_S = 100;
 
 const reducedMotion = matchMedia("(prefers-reduced-motion: reduce)");
 
-/** How fast the points between the copies of a group run. */
+/** Returns the animation speed of the dots between a group's replicas. */
 const pace = (changes) => (changes < 0.5 ? "still" : changes < BUSY_PER_S ? "slow" : "quick");
 
-/** Where the line of a group runs in a column: from the primary to its farthest copies on both sides. */
+/** Returns the direction of a group's line in one column. The line runs from the primary to its outermost replicas. */
 const wire = (column, primaryColumn, replicaColumns) => {
   if (primaryColumn < 0 || column === primaryColumn) return "";
   if (column > primaryColumn) return replicaColumns.some((other) => other >= column) ? "right" : "";
@@ -47,13 +47,13 @@ const MoveGroup = ({ group }) => {
       done=${({ from, to, took_ms }) => `Group ${group.id} moved from ${from} to ${to} in ${took_ms} ms.`}>${name}<//>`;
 };
 
-/** A row of the map. The mark of the primary moves from its former place to the new one. */
+/** A row of the map. After a failover, the primary's marker slides to its new column. */
 class GroupRow extends Component {
   componentDidMount() { this.follow(); }
   componentDidUpdate() { this.follow(); }
 
   follow() {
-    if (!this.mark) return;  // between two primaries
+    if (!this.mark) return;  // the group has no primary at the moment
     const { left } = this.mark.getBoundingClientRect(), { primary } = this.props.group;
     if (this.leader && this.leader !== primary && !reducedMotion.matches) {
       const keyframes = [{ transform: `translateX(${this.left - left}px)` }, { transform: "none" }];

@@ -1,4 +1,4 @@
-/* Mutes and bans, and the players whom others have reported. */
+/* Mutes, bans, and the page of reported players. */
 
 import { to } from "./address.js";
 import { Answer } from "./answer.js";
@@ -34,7 +34,7 @@ const LiftPenalty = ({ penalty, user }) => {
   return html`<${ActionButton} operation=${`user.un${penalty}`} with=${{ user }} variant="quiet" done=${done}>Un${penalty}<//>`;
 };
 
-/** The buttons that mute and ban a player, and end that. */
+/** The buttons that mute or ban a player, and lift those penalties. */
 export const Penalties = ({ user, refresh }) => Object.keys(PENALTIES).map((penalty) => html`
   <${Penalty} penalty=${penalty} user=${user} refresh=${refresh} /><${LiftPenalty} penalty=${penalty} user=${user} />`);
 

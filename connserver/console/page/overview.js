@@ -1,4 +1,4 @@
-/* The first page: is all well, and what happens at this moment. */
+/* The overview page: the cluster's health and current activity. */
 
 import { live } from "./cells.js";
 import { Subscribe, html, Message } from "./html.js";

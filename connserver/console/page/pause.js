@@ -1,16 +1,15 @@
-/* What a drill has measured, as shapes for its charts. Pure.
- *
- * `progress` has the number of acknowledged operations in each bin of `bin_ms`, since the load began. */
+/* Computes the charts of a drill. No side effects. `progress.acked` counts the acknowledged operations in each bin of
+ * `bin_ms` since the load started. */
 
 const WIDTH = 1000;
 const HEIGHT = 100;
 export const BOX = `0 0 ${WIDTH} ${HEIGHT}`;
 
-/** The bins between two times. Those that have not come yet are missing. */
+/** Returns the bins between two times, as far as they have been measured. */
 export const between = ({ acked, bin_ms: bin }, from_ms, to_ms) =>
   acked.slice(Math.max(0, Math.floor(from_ms / bin)), Math.ceil(to_ms / bin));
 
-/** Bins joined into longer ones, for the whole run. */
+/** Merges every `times` consecutive bins into one. */
 export const mergeBins = (bins, times) =>
   Array.from({ length: Math.floor(bins.length / times) }, (_, index) =>
     bins.slice(index * times, (index + 1) * times).reduce((sum, value) => sum + value, 0));
@@ -30,7 +29,7 @@ export const pauseOf = ({ acked, bin_ms: bin, killed_ms: killed }) => {
   return longest && { from_ms: longest[0] * bin, to_ms: longest[1] * bin };
 };
 
-/** Bars for the bins, `places` of which fill the width. */
+/** Returns an SVG path with a bar for each bin. The full width has room for `places` bars. */
 export const barsOf = (bins, places) => {
   const max = Math.max(1, ...bins), step = WIDTH / places;
   return bins.map((value, index) => {

@@ -1,4 +1,4 @@
-/* Plugins: which versions run, what a reload would do, and the way back. */
+/* The plugins page: running versions, reloads with a preview, and rollbacks. */
 
 import { Answer } from "./answer.js";
 import { call, may } from "./api.js";
@@ -7,9 +7,8 @@ import { ActionButton } from "./question.js";
 import { count, duration, listed } from "./words.js";
 
 const MAX_NAMED_WORKERS = 24;
-/* So many workers are named. */
 
-/** The rows of `plugin.list` by plugin: its versions, each with the workers that run it, the newest rows of all. */
+/** Groups the rows of `plugin.list` by plugin, and then by version with the workers that run it. */
 export const groupByPlugin = (rows) => {
   const plugins = new Map();
   for (const row of rows.filter(({ name }) => name)) {

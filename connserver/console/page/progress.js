@@ -1,4 +1,4 @@
-/* Changes of the cluster that are in progress, from its status. Pure. */
+/* Derives the changes in progress from the cluster's status. No side effects. */
 
 import { count, listed } from "./words.js";
 

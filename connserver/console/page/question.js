@@ -1,4 +1,4 @@
-/* Buttons that change something, the question before it, and the notice after it. */
+/* Action buttons, their confirmation dialog, and the notice that reports the result. */
 
 import { call, may, session } from "./api.js";
 import { notice, question, notify } from "./cells.js";
@@ -6,14 +6,14 @@ import { Component, html, Message, ErrorMessage } from "./html.js";
 
 const NOTICE_MS = 10_000;
 
-/** A button for an operation; nothing if the operator may not use it.
+/** A button that runs `operation` with the arguments `with`. It is hidden if the operator may not use the operation.
  *
- * `does`, `with`: the operation and its arguments. `ask`: the question before it, with
- *   `title`, `text`, `button`: what happens, in words that name the thing;
+ * `ask` describes the confirmation dialog:
+ *   `title`, `text`, `button`: its wording, which should name the affected thing;
  *   `fields`: [{name, title, value, kind: "text" | "long" | "number" or a list of [value, title], hint}];
- *   `read(typed)`: the arguments from the fields, if they are not the same; an Error says what is wrong;
- *   `prepare()`: finds out what would happen, and returns it as text.
- * `done(result)`: what is said afterwards, a text or [text, [link text, address]]. `then(result)`: called afterwards. */
+ *   `read(typed)`: converts the fields to arguments, and throws an Error if they are invalid;
+ *   `prepare()`: returns a preview of the effect, as a string.
+ * `done(result)` returns the notice to show, as a string or [text, [link text, URL]]. `then(result)` is called last. */
 export const ActionButton = ({ operation, with: args = {}, ask, done, then, variant = "", label, children }) => {
   if (!may(operation)) return null;
   const act = { operation, args, done, then };
@@ -44,7 +44,7 @@ const Field = ({ name, title, kind = "text", value, hint, change }) => {
     ${hint && html`<p class="hint" id=${args["aria-describedby"]}>${hint}</p>`}`;
 };
 
-/** The open question, in a dialog. */
+/** The confirmation dialog of an ActionButton. */
 export class ConfirmDialog extends Component {
   state = {
     typed: Object.fromEntries((this.props.fields ?? []).map(({ name, value }) => [name, value ?? ""])),
@@ -95,7 +95,7 @@ export class ConfirmDialog extends Component {
   }
 }
 
-/** The last notice. It goes by itself, unless it is a problem or offers something. */
+/** The latest notice. It disappears after a while, unless it is an error or has a link. */
 export class Notice extends Component {
   componentDidMount() {
     this.unsubscribe = notice.subscribe(() => {

@@ -1,4 +1,4 @@
-/* Many groups of one node as small squares: three shapes, however many groups there are. */
+/* Draws a node's groups as small squares, using three SVG paths however many groups there are. */
 
 import { html } from "./html.js";
 import { count } from "./words.js";
@@ -6,7 +6,7 @@ import { count } from "./words.js";
 const STEP = 10;
 const SIDE = 7;
 
-/** Which of the groups a node leads, has a copy of, or has a copy of that is not ready: as their places. */
+/** Returns the indexes of the groups for which a node is the primary, a ready backup, or a backup that is not ready. */
 export const sortGroups = (groups, node) => {
   const positions = { primary: [], copy: [], late: [] };
   groups.forEach(({ state, primary, members }, index) => {

@@ -1,4 +1,4 @@
-/* Loads the page anew if one of its files has not arrived, as when this computer changes to another network. */
+/* Reloads the page if one of its files fails to load, for example because the computer switched networks. */
 
 const RETRY_MS = 1000;
 

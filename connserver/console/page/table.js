@@ -2,9 +2,9 @@
 
 import { html } from "./html.js";
 
-/** `head`: a title for each column, or [title, "number"]. `rows`: {key, cells, tone} of each row; the first cell names it.
- *
- * The roles are written out because browsers forget them when a style changes how a table is laid out. */
+/** `head` has a title, or [title, "number"], for each column. Each row is {key, cells, tone}, and its first cell is its
+ * header. The ARIA roles are explicit because browsers drop a table's implicit roles when CSS changes its display
+ * type. */
 export const Table = ({ caption, head, rows }) => {
   const columns = head.map((column) => (Array.isArray(column) ? column : [column, ""]));
   return html`

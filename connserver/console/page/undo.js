@@ -1,4 +1,4 @@
-/* Takes back what a player has done. The page shows first what changes, what others have done since, and what stays. */
+/* The undo page. It previews what will change, what others have changed since, and what will be kept. */
 
 import { to } from "./address.js";
 import { Answer } from "./answer.js";
@@ -36,7 +36,7 @@ const requestOf = ({ user, since, action, except, include, counters }) => ({
   ...(itemsOf(include).includes("protected") && { include_protected: true }),
 });
 
-/** What a plan leaves as it is, in words; "" if it reverses everything. */
+/** Summarizes what a plan does not revert, or returns "" if it reverts everything. */
 const keptOf = ({ stays, skipped }) =>
   [stays.length && count(stays.length, "action"), skipped.length && count(skipped.length, "change")].filter(Boolean).join(" and ");
 
@@ -73,7 +73,7 @@ const Options = ({ plan, query }) => {
 const Exclusion = ({ query, action, children }) => html`
   <button type="button" class="quiet" onClick=${() => toggle(query, "except", action)}>${children}</button>`;
 
-/** What a plan keeps. Without `query`, the operator can no longer change that. */
+/** Lists what a plan does not revert. Without `query`, the list is read-only. */
 const Kept = ({ plan, query }) => html`
   ${plan.stays.length > 0 && html`
     <${Section} id="stays" title="Actions that stay" text="These actions are kept in full, for all participants.">

@@ -1,11 +1,11 @@
-/* The sentence at the top of the first page: whether all is well. Pure. */
+/* The health headline of the overview page. No side effects. */
 
 import { count } from "./words.js";
 
 const LABELS = { critical: "Critical", warning: "Warning" };
 const TONES = { critical: "bad", warning: "warn" };
 
-/** An alert as a headline and the rest: what to do. */
+/** Splits an alert into its headline and its advice. */
 export const split = (text) => {
   const end = /[.:] (?=\S)/.exec(text);
   if (!end) return [text.replace(/\.$/, ""), ""];
@@ -13,14 +13,15 @@ export const split = (text) => {
   return [text.slice(0, end.index), rest[0].toUpperCase() + rest.slice(1)];
 };
 
-/** What serves whom, such as "3 nodes serve 12 clients through 3 gateways." */
+/** Summarizes a healthy cluster, such as "3 nodes are serving 12 clients through 3 gateways." */
 const inventory = ({ nodes, gateways, storage }) => {
   const clients = gateways.reduce((sum, row) => sum + row.clients, 0);
   const served = `${count(nodes.length, "node")} ${nodes.length === 1 ? "is serving" : "are serving"} ${count(clients, "client")}`;
   return `${served} through ${count(gateways.length, "gateway")}.${storage.state === "ok" ? " PostgreSQL is keeping up." : ""}`;
 };
 
-/** `live`: see live.js. `tone`: good, wait, warn or bad. `others`: the alerts after the first. */
+/** Takes the state from live.js. In the result, `tone` is good, wait, warn or bad, and `others` has the remaining
+ * alerts. */
 export const verdict = ({ status, problem }) => {
   if (problem) return { tone: "bad", label: "No connection", title: "The cluster is not responding", text: problem, others: [] };
   if (!status) return { tone: "wait", label: "", title: "Loading cluster status…", text: "", others: [] };

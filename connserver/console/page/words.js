@@ -1,4 +1,4 @@
-/* Numbers, times and texts as people read them. Pure. */
+/* Formats numbers, times and strings for display. No side effects. */
 
 import { stringify } from "./exact.js";
 
@@ -10,14 +10,14 @@ const EXCERPT_CHARS = 120;
 const grouped = new Intl.NumberFormat("en", { maximumFractionDigits: 0 });
 const precise = new Intl.NumberFormat("en", { maximumSignificantDigits: 2 });
 
-/** A text without characters that reverse or hide what follows: they become `\u202e`, as on the command line. */
+/** Escapes control and bidirectional characters, as the command line does. */
 export const visible = (text) =>
   text.replace(CONTROLS, (noun) => `\\u${noun.charCodeAt(0).toString(16).padStart(4, "0")}`);
 
 /** 10000 → "10,000"; small numbers keep two digits. */
 export const number = (value) => (Math.abs(value) < 10 ? precise : grouped).format(value);
 
-/** (1, "player") → "1 player"; `many`: the plural, if it is not the word with an s. */
+/** (1, "player") → "1 player". Pass `plural` if it is irregular. */
 export const count = (value, noun, plural = `${noun}s`) => `${number(value)} ${value === 1 ? noun : plural}`;
 
 /** 1610612736 → "1.5 GiB" */
@@ -49,12 +49,12 @@ export const formatTime = (iso, now = new Date()) => {
     : `${date.toLocaleDateString("en-GB", { day: "numeric", month: "short" })}, ${time}`;
 };
 
-/** A value on one line, cut if it is long. */
+/** Formats a value on one line, truncated to `chars`. */
 export const excerpt = (value, chars = EXCERPT_CHARS) => {
   const text = typeof value === "string" ? value : stringify(value);
   return text.length > chars ? `${text.slice(0, chars)}…` : text;
 };
 
-/** A message as [text, isCode] parts: what is between backquotes is code. */
+/** Splits a message at backticks into [text, isCode] parts. */
 export const parts = (text) =>
   text.split("`").map((part, date) => [part, date % 2 === 1]).filter(([part]) => part);
