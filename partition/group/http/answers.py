@@ -19,8 +19,8 @@ from connserver.protocol.records import replace
 from partition.callbacks.key_scopes import STORED_ANSWER
 from partition.group.faults.crash_guard import CrashGuard
 from partition.group.http.progress import Progress
-from partition.group.sessions.kept_replies import RequestSource
 from partition.group.sessions.pending_requests import PendingRequest
+from partition.group.sessions.reply_cache import RequestSource
 from partition.group.system_objects import StoredRecord, SystemObjects
 from partition.group.turn import TurnBuilder
 from partition.objects.erased_user import ErasedUser

@@ -29,8 +29,8 @@ from partition.group.http.answers import HttpAnswers, Place, place_of
 from partition.group.http.budgets import HttpBudgets
 from partition.group.http.steps import HttpSteps, Payment
 from partition.group.http.users import HttpUsers
-from partition.group.sessions.kept_replies import RequestSource
 from partition.group.sessions.pending_requests import REPEATED_S, PendingRequest, pack_reply
+from partition.group.sessions.reply_cache import RequestSource
 from partition.objects.kinds import USER
 
 if TYPE_CHECKING:

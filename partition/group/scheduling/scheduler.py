@@ -6,11 +6,11 @@ from partition.group.core import Core
 from partition.group.http.answers import HttpAnswers
 from partition.group.inputs.runs import InputRuns
 from partition.group.rooms.services import RoomServices
+from partition.group.scheduling.housekeeping import DelayedWrites, Expiry
 from partition.group.scheduling.periodic_tasks import PeriodicTasks
 from partition.group.scheduling.sweeps import Sweeps
 from partition.group.scheduling.ticks import Ticks
 from partition.group.scheduling.timers import TimerRuns
-from partition.group.scheduling.upkeep import DelayedWrites, Expiry
 from partition.group.sessions.held_calls import HeldCalls
 from partition.group.sessions.services import SessionServices
 from partition.group.sync.state_sync import StateSync

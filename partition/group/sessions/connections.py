@@ -12,13 +12,13 @@ from connserver.protocol.model import Message
 from partition.group.messaging.call_routing import CallRouter
 from partition.group.messaging.operations import Binding, Lacks
 from partition.group.rooms.members import REMOVED
-from partition.group.sessions.endings import close
 from partition.group.sessions.logins import address_in, send_binding
 from partition.group.sessions.memberships import Memberships
 from partition.group.sessions.pending_requests import pack_reply
 from partition.group.sessions.presence import Presence
 from partition.group.sessions.session import Session
 from partition.group.sessions.session_registry import SessionRegistry
+from partition.group.sessions.termination import close
 from partition.group.sync.shared_state import SharedState
 
 EVENTS_LOST = "events were lost on the way: resume the session"

@@ -6,9 +6,9 @@ from partition.callbacks.effects import Caller, Kick, Tell
 from partition.group.messaging.call_routing import CallRouter
 from partition.group.messaging.operations import KickUser, TellUser
 from partition.group.outcomes import Outcomes
-from partition.group.sessions.endings import Endings
 from partition.group.sessions.pending_requests import PendingRequest
 from partition.group.sessions.session_registry import SessionRegistry
+from partition.group.sessions.termination import Endings
 
 
 class DirectMessages:

@@ -32,9 +32,9 @@ from partition.group.messaging.call_routing import CallRouter
 from partition.group.messaging.operations import EraseEvents, EraseUser, EventsErased
 from partition.group.outcomes import Outcomes
 from partition.group.rooms.room_registry import RoomRegistry
-from partition.group.sessions.endings import Endings
 from partition.group.sessions.presence import NO_GUARD
 from partition.group.sessions.roles import UserRoles
+from partition.group.sessions.termination import Endings
 from partition.group.system_objects import StoredRecord, SystemObjects
 from partition.objects.erased_user import ErasedUser
 from partition.objects.kinds import USER

@@ -13,12 +13,12 @@ from connserver.protocol.model import Message, Value
 from connserver.runtime.rate_limits import AddressLimit
 from partition.callbacks.effects import SYSTEM_CALLER
 from partition.group.outcomes import Outcomes
-from partition.group.sessions.endings import Endings
 from partition.group.sessions.erasures import Erasures
 from partition.group.sessions.pending_requests import PendingRequest, pack_reply
 from partition.group.sessions.presence import Presence
 from partition.group.sessions.session import Session
 from partition.group.sessions.session_registry import SessionRegistry
+from partition.group.sessions.termination import Endings
 from partition.group.sessions.token_roles import TokenRoles
 from partition.group.sessions.user_states import UserStates
 from partition.group.turn import TurnBuilder

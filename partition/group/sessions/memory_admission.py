@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from partition.group.sessions.kept_replies import CACHE_BYTES
+from partition.group.sessions.reply_cache import CACHE_BYTES
 from partition.group.sessions.session import Session
 from partition.objects.memory import MemoryLimitReached
 

@@ -13,7 +13,7 @@ import msgspec
 from connserver.errors import ClientError
 from connserver.limits import LARGEST_INTEGER
 from connserver.protocol.model import Message, Value, pack
-from partition.group.sessions.kept_replies import RequestKey, RequestSource
+from partition.group.sessions.reply_cache import RequestKey, RequestSource
 
 REPEATED_S: Final = 600
 """How long answers are kept for HTTP requests without a key: only a gateway repeats them, after a

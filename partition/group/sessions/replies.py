@@ -11,8 +11,8 @@ from connserver.errors import NOT_NOW, ClientError
 from connserver.protocol.model import Message
 from partition.group.messaging.call_routing import CallRouter
 from partition.group.messaging.operations import Answered
-from partition.group.sessions.kept_replies import RequestKey, RequestSource
 from partition.group.sessions.pending_requests import PendingRequest
+from partition.group.sessions.reply_cache import RequestKey, RequestSource
 from partition.group.sessions.session import Session
 from partition.group.sessions.session_registry import SessionRegistry
 from partition.group.turn import TurnBuilder

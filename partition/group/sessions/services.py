@@ -8,7 +8,6 @@ from partition.group.http.answers import HttpAnswers
 from partition.group.sessions.bots import Bots
 from partition.group.sessions.connections import Connections
 from partition.group.sessions.direct_messages import DirectMessages
-from partition.group.sessions.endings import Endings
 from partition.group.sessions.erasures import Erasures
 from partition.group.sessions.logins import Logins, new_user_limit
 from partition.group.sessions.memberships import Memberships
@@ -16,6 +15,7 @@ from partition.group.sessions.missed_outputs import MissedOutputs
 from partition.group.sessions.presence import Presence
 from partition.group.sessions.profiles import Profiles
 from partition.group.sessions.roles import UserRoles
+from partition.group.sessions.termination import Endings
 from partition.group.sessions.token_roles import TokenRoles
 from partition.group.sync.state_sync import StateSync
 

@@ -14,7 +14,7 @@ from connserver.protocol.model import Message
 from partition.callbacks.effects import Caller
 from partition.group.event_log import EventLog
 from partition.group.messaging.operations import Binding, Join
-from partition.group.sessions.kept_replies import KeptReplies, RequestSource
+from partition.group.sessions.reply_cache import KeptReplies, RequestSource
 from partition.group.sync.grid import View
 from partition.group.system_objects import Fields, StoredRecord
 

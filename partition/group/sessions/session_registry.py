@@ -16,7 +16,7 @@ from connserver.protocol.ids import format_oid, partition_of
 from connserver.protocol.model import Message, pack
 from partition.group.event_log import EventLog
 from partition.group.messaging.operations import Binding, Join
-from partition.group.sessions.kept_replies import BLOCK, KeptReplies, RequestSource, direct_events
+from partition.group.sessions.reply_cache import BLOCK, KeptReplies, RequestSource, direct_events
 from partition.group.sessions.session import NO_ROLES, Searching, Session, StoredSession
 from partition.group.sync.grid import View
 from partition.group.system_objects import SystemObjects

@@ -16,7 +16,7 @@ from connserver.protocol.objects import Object
 from connserver.protocol.records import pack_record
 from connserver.protocol.shared_changes import difference
 from partition.group.rooms.room import NOT_CONNECTED, Room, Viewer
-from partition.group.sync.places import Places
+from partition.group.sync.spatial_field import Places
 from partition.group.sync.visibility import Audience, Connections, Part
 from partition.objects.kinds import Kind
 from partition.objects.store import Entries

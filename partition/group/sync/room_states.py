@@ -24,10 +24,10 @@ from partition.group.rooms.room import NOT_CONNECTED, Room, Viewer
 from partition.group.rooms.room_registry import RoomRegistry
 from partition.group.sync.fast_fields import Changes, FastFields, present
 from partition.group.sync.following import move_followers
+from partition.group.sync.full_state import Whole, Wholes
 from partition.group.sync.rewind import recorded
 from partition.group.sync.updates import Updates
 from partition.group.sync.visibility import Audience, Connections
-from partition.group.sync.whole import Whole, Wholes
 from partition.group.turn import TurnBuilder
 from partition.objects.kinds import Kind
 from partition.objects.shared_change import SharedChange, shared_state

@@ -16,10 +16,10 @@ from partition.callbacks.plugin_table import PluginTable
 from partition.group.outcomes import Outcomes
 from partition.group.rooms.room import NOT_CONNECTED, Room, Viewer
 from partition.group.sessions.initial_state_rates import InitialStateRates
-from partition.group.sessions.kept_replies import RequestSource
+from partition.group.sessions.reply_cache import RequestSource
 from partition.group.sessions.user_states import UserStates
+from partition.group.sync.full_state import Wholes
 from partition.group.sync.room_states import RoomStates
-from partition.group.sync.whole import Wholes
 from partition.group.turn import TurnBuilder
 from partition.objects.shared_change import SharedChange, combined
 

@@ -19,7 +19,7 @@ from connserver.limits import ROOM_OWN_VALUES, ROOM_STATE_BYTES, ROOM_VALUES_PER
 from connserver.protocol.model import Value, pack
 from connserver.protocol.packing import array_header
 from partition.group.sync.grid import Point, View
-from partition.group.sync.sight import Sight
+from partition.group.sync.interest import Sight
 
 ROOM_OWNER = 0
 """The owner of values that no member has set: they belong to the room and stay until they are removed."""

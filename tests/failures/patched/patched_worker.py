@@ -9,7 +9,7 @@ from typing import Any
 from connserver.runtime.process import ProcessOptions
 from partition import worker
 from partition.archive import rounds
-from partition.group.sessions.kept_replies import KeptReplies
+from partition.group.sessions.reply_cache import KeptReplies
 from partition.group.turn import Turn
 from partition.role_rules import Action
 from partition.serving.commit_queue import CommitQueue

@@ -17,9 +17,9 @@ from partition.group.messaging.calls import Calls, Continuation
 from partition.group.messaging.outbox import Outbox
 from partition.group.rooms.room_registry import HISTORY, RoomRegistry
 from partition.group.scheduling.timers import Timers
-from partition.group.sessions.kept_replies import EVENT, REPLY, KeptReplies
 from partition.group.sessions.missed_outputs import MissedOutputs
 from partition.group.sessions.replies import ReplySender
+from partition.group.sessions.reply_cache import EVENT, REPLY, KeptReplies
 from partition.group.sessions.session_registry import SessionRegistry
 from partition.serving.commit_queue import CommitQueue
 from partition.serving.inbound_streams import InboundStreams

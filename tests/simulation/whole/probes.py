@@ -17,8 +17,8 @@ from partition.group.event_log import EventLog
 from partition.group.messaging.outbox import Outbox
 from partition.group.rooms.resumes import Resumes
 from partition.group.scheduling.timers import Timers
-from partition.group.sessions.kept_replies import EVENT
 from partition.group.sessions.replies import ReplySender
+from partition.group.sessions.reply_cache import EVENT
 from partition.group.sessions.session_registry import SessionRegistry
 from partition.serving.outbox_streams import OutboxStream
 from partition.serving.retained_outputs import RetainedOutputs

@@ -9,8 +9,8 @@ from connserver.limits import KEPT_REPLIES
 from partition.group.http import budgets as http_budgets
 from partition.group.http.answers import StoredAnswer
 from partition.group.http.requests import HEADER_S
-from partition.group.sessions.kept_replies import CACHE_BYTES
 from partition.group.sessions.pending_requests import REPEATED_S
+from partition.group.sessions.reply_cache import CACHE_BYTES
 from partition.objects.memory import RESERVE_SHARE, MemoryLimit
 from partition.testing import Client, HttpAnswer, TestWorld
 

@@ -9,7 +9,7 @@ from connserver.cluster.messages import Image, OutputKind
 from connserver.limits import KEPT_REPLIES, ROOM_NAMES_BYTES, ROOMS_PER_SESSION
 from connserver.protocol.ids import named_id
 from connserver.protocol.model import unpack
-from partition.group.sessions.kept_replies import KEPT_EVENTS
+from partition.group.sessions.reply_cache import KEPT_EVENTS
 from partition.group.sessions.session import Session
 from partition.group.sessions.session_registry import TOKENS_KEPT, SessionRegistry
 from partition.objects.store import Store

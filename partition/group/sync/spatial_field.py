@@ -8,7 +8,7 @@ from typing import Any
 from connserver.protocol.model import Message, Value
 from partition.group.rooms.room import Viewer
 from partition.group.sync.grid import Point, View, is_inside
-from partition.group.sync.sight import Seen, Sight
+from partition.group.sync.interest import Seen, Sight
 from partition.group.sync.visibility import Part, Parts
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from partition.group.sync.sight import Sight
+from partition.group.sync.interest import Sight
 
 
 def looked_at(sight: Sight[int]) -> list[int]:

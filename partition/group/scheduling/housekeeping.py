@@ -15,8 +15,8 @@ from partition.group.faults.crash_guard import CrashGuard
 from partition.group.messaging.call_routing import CallRouter
 from partition.group.rooms.members import Members
 from partition.group.rooms.room_registry import RoomRegistry
-from partition.group.sessions.endings import Endings
 from partition.group.sessions.session_registry import SessionRegistry
+from partition.group.sessions.termination import Endings
 from partition.group.transients import Transients
 from partition.group.turn import TURN_BYTES, TurnBuilder
 
