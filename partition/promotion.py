@@ -165,7 +165,7 @@ def promote(
     delivery = _start_delivery(services, primary)
     purger = _start_purger(services, primary, intake)
     group.session_services.erasures.on_deleted = lambda name: log.info("user.erased", user=name)
-    primary.when_active(group.room_services.downtime.go_on)
+    primary.when_active(group.room_services.downtime.resume)
     own = primary.unconfirmed_outbox(services.group)
     if own:
         primary.receive_own_outbox(own)

@@ -19,7 +19,7 @@ class EventLog:
     `is_new`: nothing is stored yet, so nothing has to be read.
     """
 
-    __slots__ = ("_extra", "_kept", "_last", "_number", "_objects", "_size", "_unread", "first", "kind")
+    __slots__ = ("_events", "_extra", "_last", "_number", "_objects", "_size", "_unread", "first", "kind")
 
     def __init__(
         self,
@@ -39,19 +39,19 @@ class EventLog:
         self._number = number
         self._extra = extra or {}
         self._unread = not is_new
-        self._kept: OrderedDict[int, bytes] = OrderedDict()
+        self._events: OrderedDict[int, bytes] = OrderedDict()
         self._last = 0
 
     def _read(self) -> None:
         self._unread = False
         stored = self._objects.read_block(self.first, self._size, self.kind)
-        self._kept.update(sorted((one[self._number], one["body"]) for one in stored))
-        self._last = next(reversed(self._kept), 0)
+        self._events.update(sorted((fields[self._number], fields["body"]) for fields in stored))
+        self._last = next(reversed(self._events), 0)
 
     def __len__(self) -> int:
         if self._unread:
             self._read()
-        return len(self._kept)
+        return len(self._events)
 
     @property
     def last(self) -> int:
@@ -63,15 +63,15 @@ class EventLog:
     def add(self, body: bytes) -> None:
         """Store an event under the number `last + 1`."""
         number = self._last = self.last + 1
-        self._kept[number] = body
-        if len(self._kept) > self._size:
-            self._kept.popitem(last=False)
+        self._events[number] = body
+        if len(self._events) > self._size:
+            self._events.popitem(last=False)
         self._write(number, body)
 
     def overwrite(self, number: int, body: bytes) -> None:
         """Replace a stored event."""
         if not self._unread:
-            self._kept[number] = body
+            self._events[number] = body
         self._write(number, body)
 
     def _write(self, number: int, body: bytes) -> None:
@@ -81,7 +81,7 @@ class EventLog:
     def since(self, number: int) -> tuple[int, list[bytes]]:
         """The events after `number`: (how many are no longer available, the others in order)."""
         last = self.last
-        events = last_within([body for n, body in self._kept.items() if n > number], REPLAY_BYTES)
+        events = last_within([body for n, body in self._events.items() if n > number], REPLAY_BYTES)
         return max(0, last - number - len(events)), events
 
     def delete(self) -> None:
@@ -93,7 +93,7 @@ class EventLog:
 
     def check_invariants(self) -> None:
         """The numbers in memory have no gaps and end at the last."""
-        assert list(self._kept) == list(range(self._last - len(self._kept) + 1, self._last + 1))
+        assert list(self._events) == list(range(self._last - len(self._events) + 1, self._last + 1))
 
 
 def last_within(bodies: list[bytes], limit: int) -> list[bytes]:

@@ -173,7 +173,7 @@ class Group:
         self.inputs.send_receipts()
         self.sync.tick_updates.release()
         if self.turn.has_changes:
-            self.room_services.downtime.note()
+            self.room_services.downtime.record_time()
         self.router.new_turn()
         return self.turn.finish()
 
@@ -268,11 +268,11 @@ class Group:
     def gateway_missed_outputs(self, gateway: int, now: float) -> None:
         """A gateway is back for which outputs were dropped: let its clients resume."""
         self.set_time(now)
-        self.session_services.missed_outputs.gateway_is_back(gateway)
+        self.session_services.missed_outputs.mark_present(gateway)
         self.session_services.connections.gateway_missed_outputs(gateway)
         self.room_services.resumes.gateway_missed_outputs(gateway)
         self.router.deliver_local()
-        self.session_services.missed_outputs.clients_resume(gateway)
+        self.session_services.missed_outputs.clear_missed(gateway)
 
     def change_roles(self, name: str, add: Iterable[str], remove: Iterable[str]) -> None:
         """Change the roles that operators give to a user; ValueError if that is refused."""
@@ -285,7 +285,7 @@ class Group:
 
     def kick(self, user: int) -> int:
         """End all sessions of a user; returns how many there were."""
-        count = self.session_services.endings.kick(user)
+        count = self.session_services.terminator.kick(user)
         self.router.deliver_local()
         return count
 

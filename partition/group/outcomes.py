@@ -18,7 +18,7 @@ from partition.group.turn import TurnBuilder
 
 E = TypeVar("E", bound=CallEffect)
 
-Carry = Callable[[E, Caller, PendingRequest | None], None]
+EffectHandler = Callable[[E, Caller, PendingRequest | None], None]
 """Carries out an effect: (the effect, who has caused it, the request whose reply it can defer)."""
 
 
@@ -32,7 +32,7 @@ class Outcomes:
         self.replies = replies
         self._transients = transients
         self._turn = turn
-        self._handlers: dict[type[Any], Carry[Any]] = {}
+        self._handlers: dict[type[Any], EffectHandler[Any]] = {}
         self._deleted: list[Callable[[int], None]] = []
         self._shared: Callable[[], None] = lambda: None
         self._http: Callable[[Outcome, Caller, PendingRequest], None] = self.apply_effects
@@ -47,20 +47,20 @@ class Outcomes:
         """The time of everything that happens, in Unix seconds."""
         return self._turn.now
 
-    def handle(self, effect: type[E], carry: Carry[E]) -> None:
+    def handle(self, effect: type[E], handler: EffectHandler[E]) -> None:
         """Register what carries out a kind of effect."""
         assert effect not in self._handlers, effect
-        self._handlers[effect] = carry
+        self._handlers[effect] = handler
 
-    def when_deleted(self, listener: Callable[[int], None]) -> None:
+    def on_deleted(self, listener: Callable[[int], None]) -> None:
         """Call this with the id of each object that a plugin or an operator deletes."""
         self._deleted.append(listener)
 
-    def when_shared(self, listener: Callable[[], None]) -> None:
+    def on_shared_change(self, listener: Callable[[], None]) -> None:
         """Call this after changes of objects that clients see."""
         self._shared = listener
 
-    def when_http(self, handler: Callable[[Outcome, Caller, PendingRequest], None]) -> None:
+    def on_http_outcome(self, handler: Callable[[Outcome, Caller, PendingRequest], None]) -> None:
         """Register what replies to an HTTP request and then applies the effects of the outcome."""
         self._http = handler
 
@@ -68,7 +68,7 @@ class Outcomes:
         """Apply an outcome. `request`: the request that has caused it, if its reply is still to come."""
         self.apply_images(outcome)
         if outcome.payer:
-            self._tell_paid(outcome.payer)
+            self._notify_payment(outcome.payer)
         if request is None:
             self.apply_effects(outcome, caller)
             return
@@ -78,7 +78,7 @@ class Outcomes:
         else:
             if outcome.deferred:
                 # a request that waits for a thread runs again after a crash, as if it had not come before
-                waits = any(isinstance(one, Background) and one.deferred for one in outcome.effects)
+                waits = any(isinstance(effect, Background) and effect.deferred for effect in outcome.effects)
                 self.replies.mark_pending(request, durable=not waits)
             else:
                 fields = outcome.result if isinstance(outcome.result, dict) else {}
@@ -88,7 +88,7 @@ class Outcomes:
             # The reply is stored, so the request will not run again after a crash.
             self._transients.save(outcome.partition)
 
-    def _tell_paid(self, user: int) -> None:
+    def _notify_payment(self, user: int) -> None:
         for method in self.plugins.hooks.get("on_payment", ()):
             action = new_payment(self.now, self.dispatcher.random, is_reward=True)
             caller = replace(SYSTEM_CALLER, action=action)
@@ -114,9 +114,9 @@ class Outcomes:
         if self.dispatcher.store.shared_changes:
             self._shared()
         if self.dispatcher.store.deleted_users:
-            self._tell_deleted(outcome.caller, temporary=outcome.is_temporary_user)
+            self._notify_deleted_users(outcome.caller, temporary=outcome.is_temporary_user)
 
-    def _tell_deleted(self, cause: Caller | None, *, temporary: bool) -> None:
+    def _notify_deleted_users(self, cause: Caller | None, *, temporary: bool) -> None:
         """Let plugins delete what else belongs to the users that were deleted.
 
         Their changes continue the action of `cause`, so that an erasure finds them in the history.
@@ -128,7 +128,7 @@ class Outcomes:
                 outcome = self.dispatcher.about_user(method, name, self.now, caller, temporary=temporary)
                 self.apply(outcome, caller)
 
-    def keep_transients(self, oid: int) -> None:
+    def save_transients(self, oid: int) -> None:
         """Save the transient fields of an object's partition with this turn."""
         self._transients.save(partition_of(oid))
 

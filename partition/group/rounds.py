@@ -17,8 +17,8 @@ class Rounds:
 
     def load(self) -> None:
         """Load the round of the former primary."""
-        kept = self._objects.read(self._oid, ROUND)
-        self.present = 0 if kept is None else kept["round"]
+        stored = self._objects.read(self._oid, ROUND)
+        self.present = 0 if stored is None else stored["round"]
 
     def enter(self, number: int) -> None:
         """Another group or the archive is in this round: be in it, too, from this turn on.
@@ -31,5 +31,5 @@ class Rounds:
 
     def check_invariants(self) -> None:
         """The round is stored."""
-        kept = self._objects.read(self._oid, ROUND)
-        assert self.present == (0 if kept is None else kept["round"])
+        stored = self._objects.read(self._oid, ROUND)
+        assert self.present == (0 if stored is None else stored["round"])

@@ -48,8 +48,8 @@ def _read(image: Image, record: type[R]) -> R | None:
     """The record in an image; None if it is damaged."""
     try:
         assert image.data is not None
-        found: R = _reader(record)(image.data)
-        return found
+        decoded: R = _reader(record)(image.data)
+        return decoded
     except WireError:
         pass
     try:
@@ -138,9 +138,9 @@ class SystemObjects:
         for count, image in enumerate(self._store.images(record.KIND), 1):
             if count % PROGRESS_OBJECTS == 0:
                 self.on_progress()
-            found = _read(image, record)
-            if found is not None:
-                yield image.oid, found
+            decoded = _read(image, record)
+            if decoded is not None:
+                yield image.oid, decoded
 
     def _put(self, image: Image) -> None:
         self._store.put(image)

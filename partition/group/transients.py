@@ -28,7 +28,7 @@ from partition.objects.conversion import TransientValues
 from partition.objects.kinds import TRANSIENT, TRANSIENT_PART
 from partition.objects.store import describe_reset
 
-WHOLE_BYTES: Final = 4_096
+MAX_UNPAGED_BYTES: Final = 4_096
 """A larger snapshot is split into parts. It becomes one object again at half of this size."""
 
 
@@ -53,7 +53,7 @@ class Transients:
         self._dispatcher = dispatcher
         self._store = dispatcher.store
         self.unsaved = self._store.unsaved_transients
-        self._whole: dict[int, int] = {}
+        self._unpaged: dict[int, int] = {}
         """Object id → id of its snapshot, if that is one object."""
         self._paged: dict[int, PagedSnapshot] = {}
         self._too_large: set[int] = set()
@@ -63,9 +63,9 @@ class Transients:
         """Load the snapshots; an object gets its transient fields when it is next read."""
         # A worker that was primary before still has its unsaved values, which must not mix with saved ones.
         self._store.reset_transients()
-        for snapshot, whole in self._objects.all(StoredSnapshot):
-            self._whole[whole.of] = snapshot
-            self._store.restore_later(whole.of, TransientValues(whole.fields, whole.schema))
+        for snapshot, record in self._objects.all(StoredSnapshot):
+            self._unpaged[record.of] = snapshot
+            self._store.restore_later(record.of, TransientValues(record.fields, record.schema))
         parts: defaultdict[int, dict[PartKey, Any]] = defaultdict(dict)
         schemas: dict[int, int] = {}
         for part, stored in self._objects.all(StoredPart):
@@ -123,7 +123,7 @@ class Transients:
     def forget(self, oid: int) -> None:
         """Delete the snapshot of a deleted object: a later object with the same name must not get it."""
         self._too_large.discard(oid)
-        self._delete_whole(oid)
+        self._delete_unpaged(oid)
         self._delete_parts(oid)
 
     def save(self, partition: int, *, retry: bool = False) -> int:
@@ -147,20 +147,20 @@ class Transients:
         paged = self._paged.get(oid)
         if paged is not None:
             self._save_parts(oid, paged, live, values)
-            if paged.size >= WHOLE_BYTES // 2 or oid in self._too_large:
+            if paged.size >= MAX_UNPAGED_BYTES // 2 or oid in self._too_large:
                 return
             self._delete_parts(oid)
-        snapshot = self._whole.get(oid)
+        snapshot = self._unpaged.get(oid)
         if snapshot is None and self._store.has_default_transients(oid):
             self._too_large.discard(oid)
             return
         data = pack_record(StoredSnapshot(oid, values, self._store.schema_of(live)))
-        if WHOLE_BYTES < len(data) <= SNAPSHOT_BYTES and self._dispatcher.level >= Level.INPUTS:
-            self._delete_whole(oid)
+        if MAX_UNPAGED_BYTES < len(data) <= SNAPSHOT_BYTES and self._dispatcher.level >= Level.INPUTS:
+            self._delete_unpaged(oid)
             self._save_parts(oid, self._start_paging(oid), live, values)
         elif data != self._stored_data(snapshot) and self._check_size(oid, len(data), len(data)):
             if snapshot is None:
-                snapshot = self._whole[oid] = self._objects.allocate(partition_of(oid))
+                snapshot = self._unpaged[oid] = self._objects.allocate(partition_of(oid))
             self._objects.place(Image(snapshot, TRANSIENT, 1, data))
 
     def _start_paging(self, oid: int) -> PagedSnapshot:
@@ -213,9 +213,9 @@ class Transients:
         self._too_large.add(oid)
         return False
 
-    def _delete_whole(self, oid: int) -> None:
-        if oid in self._whole:
-            self._objects.delete(self._whole.pop(oid), TRANSIENT)
+    def _delete_unpaged(self, oid: int) -> None:
+        if oid in self._unpaged:
+            self._objects.delete(self._unpaged.pop(oid), TRANSIENT)
 
     def _delete_parts(self, oid: int) -> None:
         if oid in self._paged:
@@ -225,8 +225,8 @@ class Transients:
 
     def check_invariants(self) -> None:
         """Every listed snapshot is stored, in exactly one form."""
-        assert not self._whole.keys() & self._paged.keys()
-        for oid, snapshot in self._whole.items():
+        assert not self._unpaged.keys() & self._paged.keys()
+        for oid, snapshot in self._unpaged.items():
             stored = self._objects.read(snapshot, TRANSIENT)
             assert stored is not None and stored["of"] == oid
         for paged in self._paged.values():

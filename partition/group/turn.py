@@ -25,7 +25,7 @@ TARGET_BYTES = 5
 IMAGE_BYTES = 64
 """Size of an image in an entry, without its data (approximate)."""
 
-ENDED_BYTES = 256 << 10
+CLEANUP_BYTES_PER_TICK = 256 << 10
 """What one tick may add to an entry by ending expired sessions and idle rooms. The sessions of a crashed
 gateway expire together, and a tick that ended all of them would look like a worker that hangs."""
 

@@ -150,7 +150,7 @@ class Cluster:
         group.set_time(self.now)
         group.load()
         group.room_services.downtime.gateway_connected(self._gateway)
-        group.room_services.downtime.go_on()
+        group.room_services.downtime.resume()
         return group
 
     def _secret(self) -> str:

@@ -9,7 +9,7 @@ from tests.simulation.machines import Node
 from tests.simulation.operators import holding
 from tests.simulation.stage import GROUP as STAGE_GROUP
 from tests.simulation.stage import Stage
-from tests.simulation.workers import KeptReplies, Reply, Request
+from tests.simulation.workers import Reply, ReplyCache, Request
 from tests.simulation.world import World
 
 GROUP = GroupId(0)
@@ -17,7 +17,7 @@ GROUP = GroupId(0)
 
 def steady_world(leases: bool = False) -> World:
     """Three nodes with one group, without faults, and with a steady rate of heartbeats."""
-    worlds = (World(seed, 1, KeptReplies) for seed in range(100))
+    worlds = (World(seed, 1, ReplyCache) for seed in range(100))
     steady = (world for world in worlds if not (world.alone or world.moves or world.timing.quiesce_after_ms))
     world = next(world for world in steady if world.timing.read_leases == leases)
     for node in world.nodes.values():

@@ -93,7 +93,7 @@ def _() -> list[Patch]:
 
 @mutation("no_dedup", "nothing is stored about a request that ran")
 def _() -> list[Patch]:
-    return [(workers.KeptReplies, "known", lambda self, objects, request: None)]
+    return [(workers.ReplyCache, "known", lambda self, objects, request: None)]
 
 
 @mutation("reads_without_barrier", "a read leaves when its state is committed")

@@ -11,7 +11,7 @@ from tests.simulation.checkers import Violation
 from tests.simulation.clients import Client
 from tests.simulation.nemeses import FullDisks, LongCut, Nemesis
 from tests.simulation.operators import Operator
-from tests.simulation.workers import KeptReplies, SessionLogic
+from tests.simulation.workers import ReplyCache, SessionLogic
 from tests.simulation.world import World
 
 BATCH_SEEDS = 300
@@ -53,7 +53,7 @@ class Outcome:
     lines: list[str]
 
 
-def run(seed: int, logic: Callable[[], SessionLogic] = KeptReplies, trace: bool = False) -> Outcome:
+def run(seed: int, logic: Callable[[], SessionLogic] = ReplyCache, trace: bool = False) -> Outcome:
     """Run one seed; errors are part of the result."""
     return run_in(World(seed, 2, logic, trace))
 

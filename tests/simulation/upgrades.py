@@ -25,7 +25,7 @@ from tests.simulation.machines import Node
 from tests.simulation.older import older_core
 from tests.simulation.rollout import Rollout
 from tests.simulation.runner import Outcome
-from tests.simulation.workers import KeptReplies
+from tests.simulation.workers import ReplyCache
 from tests.simulation.world import World
 
 MINIMA = {
@@ -41,7 +41,7 @@ class UpgradeWorld(World):
 
     def __init__(self, seed: int, trace: bool = False) -> None:
         self.older = older_core()
-        super().__init__(seed, 2, KeptReplies, trace)
+        super().__init__(seed, 2, ReplyCache, trace)
         self.rollout = Rollout(self)
         self._encoders: dict[tuple[str, bool], Any] = {}
         self._decoders: dict[tuple[str, bool], Any] = {}

@@ -1,6 +1,6 @@
 """A model of the worker: it executes before the commit, keeps sessions, and archives.
 
-`SessionLogic` decides what to do with a request and what to store about it. `KeptReplies` is the normal one;
+`SessionLogic` decides what to do with a request and what to store about it. `ReplyCache` is the normal one;
 `AlwaysRun` is a negative control that stores nothing.
 """
 
@@ -74,7 +74,7 @@ class SessionLogic(Protocol):
         """Return the after-images that store the reply."""
 
 
-class KeptReplies:
+class ReplyCache:
     """Stores the last 128 replies in the session's object."""
 
     def known(self, objects: Objects, request: Request) -> Reply | None:
@@ -88,7 +88,7 @@ class KeptReplies:
         return {request.session: replies[-KEPT:]}
 
 
-class AlwaysRun(KeptReplies):
+class AlwaysRun(ReplyCache):
     """Negative control: nothing is stored."""
 
     def known(self, objects: Objects, request: Request) -> Reply | None:

@@ -22,7 +22,7 @@ from connserver.protocol.ids import Groups, local_of, object_id
 from connserver.storage.kept_calls import CURSOR, OUTBOX
 from partition.group.core import Core
 from partition.group.faults.suspects import SUSPECT, inherited
-from partition.group.messaging.receivers import distributed
+from partition.group.messaging.receivers import reroute
 from partition.group.rooms.downtime import Downtime
 from partition.group.scheduling.sweeps import Sweeps
 from partition.objects.groups import GROUPS, GROUPS_LOCAL, NEXT, NEXT_LOCAL
@@ -46,8 +46,8 @@ class Splitter:
 
     def load(self) -> None:
         """Continue after a failover."""
-        kept = self._objects.read(self._oid, GROUPS)
-        self.known = kept["firsts"] if kept is not None else []
+        stored = self._objects.read(self._oid, GROUPS)
+        self.known = stored["firsts"] if stored is not None else []
 
     def _use(self, groups: Groups) -> None:
         self._router.groups = groups
@@ -76,7 +76,7 @@ class Splitter:
             raise ValueError(f"calls from group {self._group} are on their way")
         self._rounds.enter(2)  # a cluster with one group was in none; see `partition.archive.sql`
         self._use(groups)
-        self._downtime.note()
+        self._downtime.record_time()
         fixed = self._objects.fixed(first)
         for image in fixed:
             if image.kind not in (OUTBOX, CURSOR, NEXT, SUSPECT):
@@ -85,15 +85,15 @@ class Splitter:
                 )
         for suspect in inherited((image for image in fixed if image.kind == SUSPECT), at):
             self._objects.place(suspect)
-        self._sweeps.give_away(at)
+        self._sweeps.hand_over(at)
 
     def reserve(self, groups: Groups) -> None:
         """Group 0 decides which group is made next, so that no two get the same number. ValueError if it is
         another one."""
         if self._group:
             raise ValueError("group 0 keeps the list of groups")
-        kept = self._objects.read(object_id(0, NEXT_LOCAL), NEXT)
-        known = tuple(kept["firsts"]) if kept is not None else groups.firsts[:-1]
+        stored = self._objects.read(object_id(0, NEXT_LOCAL), NEXT)
+        known = tuple(stored["firsts"]) if stored is not None else groups.firsts[:-1]
         if groups.firsts not in (known, (*known, groups.firsts[-1])):
             at = known[-1]
             raise ValueError(f"another division, at partition {at}, is not finished: repeat that one first")
@@ -123,14 +123,14 @@ class Splitter:
                 break  # a stream to that one must begin first
             self._use(following)
         if is_split:
-            for body in self._outbox.take_back(target, cursor):
-                for group, part in distributed(body, self._router.groups, target):
+            for body in self._outbox.recall(target, cursor):
+                for group, part in reroute(body, self._router.groups, target):
                     self._outbox.send(group, part)
         return is_split
 
     def check_invariants(self) -> None:
         """The groups are stored, and this one begins where it did."""
-        kept = self._objects.read(self._oid, GROUPS)
-        assert self.known == (kept["firsts"] if kept is not None else [])
+        stored = self._objects.read(self._oid, GROUPS)
+        assert self.known == (stored["firsts"] if stored is not None else [])
         assert not self.known or tuple(self.known) == self._router.groups.firsts
         assert self._router.groups.firsts[self._group] == self._first

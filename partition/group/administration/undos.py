@@ -79,21 +79,26 @@ class Undos:
                 return
             if record.until < self._outcomes.now:
                 self._objects.delete(oid, UndoRecord.KIND)
-        place = self._objects.allocate(partition_of(request.reversals[0].oid))
-        self._objects.put(place, UndoRecord(request.action, request.until, request.actions, "running"))
-        undo = Undo(request.action, place, request.reversals, operator=request.operator)
-        self._router.send(place, undo)
+        record_oid = self._objects.allocate(partition_of(request.reversals[0].oid))
+        self._objects.put(record_oid, UndoRecord(request.action, request.until, request.actions, "running"))
+        undo = Undo(request.action, record_oid, request.reversals, operator=request.operator)
+        self._router.send(record_oid, undo)
 
     def describe(self, after: int) -> tuple[list[dict[str, Any]], int]:
         """A page of the undos that began here, and the id after which the next one begins, 0 if none does."""
-        found = list(
-            islice(((oid, one) for oid, one in self._objects.all(UndoRecord) if oid > after), PAGE + 1)
+        page = list(
+            islice(((oid, record) for oid, record in self._objects.all(UndoRecord) if oid > after), PAGE + 1)
         )
         rows = [
-            {"action": one.action, "actions": one.actions, "state": one.state, "problem": one.problem}
-            for _, one in found[:PAGE]
+            {
+                "action": record.action,
+                "actions": record.actions,
+                "state": record.state,
+                "problem": record.problem,
+            }
+            for _, record in page[:PAGE]
         ]
-        return rows, found[PAGE - 1][0] if len(found) > PAGE else 0
+        return rows, page[PAGE - 1][0] if len(page) > PAGE else 0
 
     def _on_undo(self, undo: Undo) -> None:
         """Carry out the steps on objects of this group, and send the rest on."""

@@ -10,10 +10,10 @@ from typing import Protocol
 
 
 class CrashGuard(Protocol):
-    """`begins` notes which key runs now (0: none), `allows` says whether a key may run."""
+    """`enter` notes which key runs now (0: none), `allows` says whether a key may run."""
 
     def allows(self, key: int, method: str, plugin: str, version: str) -> bool: ...
-    def begins(self, key: int) -> None: ...
+    def enter(self, key: int) -> None: ...
 
 
 class NoCrashGuard:
@@ -23,5 +23,5 @@ class NoCrashGuard:
         """Always true."""
         return True
 
-    def begins(self, key: int) -> None:
+    def enter(self, key: int) -> None:
         """Does nothing."""

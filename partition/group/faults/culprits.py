@@ -13,7 +13,7 @@ from typing import Final
 
 from connserver.cluster.activity_page import Source
 from connserver.util.addresses import is_limited
-from partition.group.faults.suspects import CRASHES, Suspect, key_of
+from partition.group.faults.suspects import QUARANTINE_THRESHOLD, Suspect, key_of
 
 CULPRIT: Final = 1 << 62
 """Marks the first number of a culprit's source. The boots of gateways are smaller, so earlier releases store
@@ -22,7 +22,7 @@ such a source without ever matching it."""
 ADDRESS_TAGS: Final = 65_535
 """Suspects are written to disk, so they have only a short hash of the address, which does not identify it."""
 
-ADDRESS_HANGS: Final = 2 * CRASHES
+ADDRESS_HANGS: Final = 2 * QUARANTINE_THRESHOLD
 """Hangs after which a callback is refused for a whole address. New guests would otherwise start afresh."""
 
 ADDRESS_BLOCK_S: Final = 600.0
@@ -45,7 +45,7 @@ def evidence_against(source: Source, suspects: Iterable[Suspect], *, by_address:
     hangs = [suspect for suspect in suspects if suspect.source[2] == callback and is_culprit(suspect.source)]
     hangs.sort(key=lambda suspect: suspect.op)
     of_sender = [suspect for suspect in hangs if suspect.source[1] == sender]
-    if sum(suspect.deaths for suspect in of_sender) >= CRASHES:
+    if sum(suspect.deaths for suspect in of_sender) >= QUARANTINE_THRESHOLD:
         return of_sender
     if not by_address or address == CULPRIT:
         return []

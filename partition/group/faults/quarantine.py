@@ -32,12 +32,12 @@ from partition.group.sessions.pending_requests import pack_reply
 StoreIncident = Callable[[str], str]
 """Stores a text and returns its incident number."""
 
-SHOWN = 16
+MAX_REPORTED = 16
 """Most quarantined items in a worker's report."""
 
 CACHED_SOURCES = 16_384
 
-GOOD_RUNS, GOOD_S = 100, 600.0
+CLEAR_AFTER_RUNS, CLEAR_AFTER_S = 100, 600.0
 """A timed callback often runs during crashes that it has not caused. It is no longer suspected after so
 many runs over so many seconds without a crash."""
 
@@ -54,10 +54,12 @@ class Callback(Struct, frozen=True):
     @classmethod
     def of(cls, method: str, plugins: PluginTable) -> Callback:
         """The callback that is called by this name; for a login, all that take part in it."""
-        found: list[Method | None] = [plugins.methods.get(method) or plugins.internals.get(method)]
+        methods: list[Method | None] = [plugins.methods.get(method) or plugins.internals.get(method)]
         if method == "login":
-            found = [plugins.login, *plugins.hooks.get("on_join", ())]
-        owners = dict.fromkeys((one.plugin, one.version) for one in found if one is not None)
+            methods = [plugins.login, *plugins.hooks.get("on_join", ())]
+        owners = dict.fromkeys(
+            (callback.plugin, callback.version) for callback in methods if callback is not None
+        )
         names, versions = zip(*owners, strict=True) if owners else ((), ())
         return cls(method, " or ".join(names), " or ".join(versions))
 
@@ -180,7 +182,7 @@ class Quarantine(HangGuard):
         self._refused(suspect, Callback(method, plugin, version))
         return False
 
-    def begins(self, key: int) -> None:
+    def enter(self, key: int) -> None:
         """Note which timed callback runs now; 0: none of a plugin."""
         if key and self._suspects.any:
             self._clear(key)
@@ -193,7 +195,7 @@ class Quarantine(HangGuard):
             return
         runs, since = self._good_runs.get(key, (0, self._group.now))
         self._good_runs[key] = runs + 1, since
-        if runs >= GOOD_RUNS and self._group.now - since >= GOOD_S:
+        if runs >= CLEAR_AFTER_RUNS and self._group.now - since >= CLEAR_AFTER_S:
             del self._good_runs[key]
             self._suspects.delete(suspect, self._group.system_objects)
 
@@ -228,13 +230,13 @@ class Quarantine(HangGuard):
 
     def describe(self) -> list[dict[str, Any]]:
         """What was refused, for `status`."""
-        return [suspect.describe() for suspect in self._suspects.refused()[:SHOWN]]
+        return [suspect.describe() for suspect in self._suspects.refused()[:MAX_REPORTED]]
 
     def release(self, incident: str) -> list[dict[str, Any]]:
         """Let everything run again that is quarantined under this incident; returns it."""
-        found = self._suspects.release(incident, self._group.system_objects)
+        released = self._suspects.release(incident, self._group.system_objects)
         self._group.timers.release()
-        return [suspect.describe() for suspect in found]
+        return [suspect.describe() for suspect in released]
 
 
 def _error(suspect: Suspect) -> ClientError:

@@ -28,13 +28,13 @@ SUSPECT = "cs.suspect"
 SUSPECT_LOCAL = 0x3_0000
 """First local id of the suspects in the group's first partition."""
 
-SUSPECTS = 63
+MAX_SUSPECTS = 63
 """Most that are stored; a new one replaces the one whose last crash is the oldest."""
 
-CRASHES = 2
+QUARANTINE_THRESHOLD = 2
 """Crashes of a worker while a source was running after which it is quarantined."""
 
-WORKERS = 8
+MAX_WORKERS = 8
 """Crashed worker processes that are remembered with a suspect, the last ones."""
 
 NOT_A_CALL: Source = (0, 0, 0)
@@ -68,7 +68,7 @@ class Suspect(Struct, frozen=True):
     @property
     def quarantined(self) -> bool:
         """Whether it must not run again."""
-        return self.deaths >= CRASHES and self.source != NOT_A_CALL
+        return self.deaths >= QUARANTINE_THRESHOLD and self.source != NOT_A_CALL
 
     def fields(self) -> dict[str, Any]:
         """The stored form."""
@@ -112,7 +112,7 @@ def _counted(known: dict[int, Suspect], first_partition: int, source: Source, op
 
 
 def _free(known: dict[int, Suspect], first_partition: int) -> int:
-    for slot in range(SUSPECTS):
+    for slot in range(MAX_SUSPECTS):
         oid = object_id(first_partition, SUSPECT_LOCAL + slot)
         if oid not in known:
             return oid
@@ -124,25 +124,25 @@ def inherited(images: Iterable[Image], first_partition: int) -> list[Image]:
 
     Suspected calls of other groups are left out, because their numbers begin again.
     """
-    found: dict[Source, Suspect] = {}
-    for suspect in sorted(_read(images).values(), key=lambda one: (one.quarantined, one.op)):
+    by_source: dict[Source, Suspect] = {}
+    for suspect in sorted(_read(images).values(), key=lambda item: (item.quarantined, item.op)):
         boot, connection, _ = suspect.source
         if boot or not connection:
-            found[suspect.source] = suspect
-    kept = enumerate([*found.values()][-SUSPECTS:])
+            by_source[suspect.source] = suspect
+    slots = enumerate([*by_source.values()][-MAX_SUSPECTS:])
     return [
         Image(object_id(first_partition, SUSPECT_LOCAL + slot), SUSPECT, 1, msgpack.packb(suspect.fields()))
-        for slot, suspect in kept
+        for slot, suspect in slots
     ]
 
 
 def _read(images: Iterable[Image]) -> dict[int, Suspect]:
-    found = {}
-    for image, kept in readable(images):
-        boot, connection, sequence = kept.pop("source")
-        lives = tuple(kept.pop("lives", ()))
-        found[image.oid] = Suspect(image.oid, (boot, connection, sequence), lives=lives, **kept)
-    return found
+    suspects = {}
+    for image, fields in readable(images):
+        boot, connection, sequence = fields.pop("source")
+        lives = tuple(fields.pop("lives", ()))
+        suspects[image.oid] = Suspect(image.oid, (boot, connection, sequence), lives=lives, **fields)
+    return suspects
 
 
 class Suspects:
@@ -174,7 +174,7 @@ class Suspects:
             return False
         known = {suspect.oid: suspect for suspect in self._by_source.values()}
         counted = _counted(known, first_partition, death.source, op)
-        counted = replace(counted, lives=(*counted.lives, death.worker)[-WORKERS:])
+        counted = replace(counted, lives=(*counted.lives, death.worker)[-MAX_WORKERS:])
         known[counted.oid] = counted
         self._by_source = {suspect.source: suspect for suspect in known.values()}
         self.any = True
@@ -188,10 +188,12 @@ class Suspects:
 
     def release(self, incident: str, objects: SystemObjects) -> list[Suspect]:
         """Delete what was quarantined under this incident, so that it may run again."""
-        found = [suspect for suspect in self._by_source.values() if incident and suspect.incident == incident]
-        for suspect in found:
+        released = [
+            suspect for suspect in self._by_source.values() if incident and suspect.incident == incident
+        ]
+        for suspect in released:
             self.delete(suspect, objects)
-        return found
+        return released
 
     def delete(self, suspect: Suspect, objects: SystemObjects) -> None:
         """Delete a suspect in this turn."""

@@ -16,7 +16,7 @@ from connserver.runtime.rate_limits import Buckets
 from connserver.util.addresses import is_limited
 from partition.callbacks.dispatch import Dispatcher
 from partition.callbacks.effects import Caller
-from partition.group.http.answers import HttpAnswers, Place, place_of, place_of_request
+from partition.group.http.answers import AnswerSlot, HttpAnswers, slot_of, slot_of_request
 from partition.group.sessions.pending_requests import PendingRequest
 
 USER_BYTES: Final = 4 << 20
@@ -36,7 +36,7 @@ class Budget(NamedTuple):
 
     key: tuple[int | str, int]
     size: int
-    saved_at: Place | None = None
+    saved_at: AnswerSlot | None = None
 
 
 class HttpBudgets:
@@ -46,7 +46,7 @@ class HttpBudgets:
         self._answers = answers
         self._dispatcher = dispatcher
         self._buckets = Buckets[tuple[int | str, int]]()
-        self._admitted: dict[Place, list[Budget]] = {}
+        self._admitted: dict[AnswerSlot, list[Budget]] = {}
 
     def admit(self, request: PendingRequest, caller: Caller, address: str, now: float) -> None:
         """ClientError if the sender of a new request has used up a budget, or the worker lacks memory."""
@@ -60,16 +60,16 @@ class HttpBudgets:
         memory = self._dispatcher.memory
         if memory is not None and request.has_key:  # without a key, only a call that changes data is stored
             memory.require_room(self._dispatcher.store.size, "the response to this Idempotency-Key")
-        self._admitted[place_of_request(request)] = budgets
+        self._admitted[slot_of_request(request)] = budgets
 
     def cancel(self, request: PendingRequest) -> None:
         """A request was refused before it ran."""
-        self._admitted.pop(place_of_request(request), None)
+        self._admitted.pop(slot_of_request(request), None)
 
     def charge(self, request: PendingRequest, now: float) -> None:
         """A request has its answer: count what is stored for it."""
-        place = place_of_request(request)
-        budgets, size = self._admitted.pop(place, []), self._answers.size(place)
+        slot = slot_of_request(request)
+        budgets, size = self._admitted.pop(slot, []), self._answers.size(slot)
         for budget in budgets if size else ():
             cost_s = request.kept_s * (size + OVERHEAD_BYTES) / budget.size
             level = self._level(budget, request.kept_s, now) + cost_s
@@ -88,8 +88,8 @@ def _budgets(caller: Caller, address: str, kept_s: int) -> list[Budget]:
     """The budgets of a sender for answers that are kept this long."""
     budgets, has_role = list[Budget](), bool(caller.user and caller.roles)
     if caller.user:
-        place = place_of(partition_of(caller.user), f"budget/{caller.user}/{kept_s}")
-        budgets.append(Budget((caller.user, kept_s), ROLE_BYTES if has_role else USER_BYTES, place))
+        slot = slot_of(partition_of(caller.user), f"budget/{caller.user}/{kept_s}")
+        budgets.append(Budget((caller.user, kept_s), ROLE_BYTES if has_role else USER_BYTES, slot))
     if not has_role and is_limited(address):
         budgets.append(Budget((address, kept_s), ADDRESS_BYTES))
     return budgets

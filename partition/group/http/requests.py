@@ -25,11 +25,11 @@ from partition.callbacks.dispatch import missing_role
 from partition.callbacks.effects import SYSTEM_CALLER, Caller, Outcome
 from partition.callbacks.missing_objects import name_missing_object
 from partition.callbacks.plugin_table import HttpRoute
-from partition.group.http.answers import HttpAnswers, Place, place_of
+from partition.group.http.answers import AnswerSlot, HttpAnswers, slot_of
 from partition.group.http.budgets import HttpBudgets
 from partition.group.http.steps import HttpSteps, Payment
 from partition.group.http.users import HttpUsers
-from partition.group.sessions.pending_requests import REPEATED_S, PendingRequest, pack_reply
+from partition.group.sessions.pending_requests import UNKEYED_RETENTION_S, PendingRequest, pack_reply
 from partition.group.sessions.reply_cache import RequestSource
 from partition.objects.kinds import USER
 
@@ -40,9 +40,9 @@ HTTP: Final = "http"
 """The `msg` of replies to gateways."""
 
 DAY_S: Final = 86_400
-KEY_S: Final = 30 * DAY_S
+PLUGIN_KEY_RETENTION_S: Final = 30 * DAY_S
 """How long an answer is kept for the key that a plugin finds in a request: providers repeat for weeks."""
-HEADER_S: Final = DAY_S
+HEADER_KEY_RETENTION_S: Final = DAY_S
 """The same for a key in the header, which programs use for their own retries."""
 OTHER_CONTENT: Final = "this Idempotency-Key was sent with another request before; each one needs its own"
 WEBHOOK_CALLER: Final = replace(SYSTEM_CALLER, http=True)
@@ -82,43 +82,45 @@ class HttpRequests:
 
     def request(self, source: RequestSource, body: bytes) -> None:
         """Answer a request, or say which group does."""
-        asked, send = _read(body), self._group.reply_sender.send
+        http_call, send = _read(body), self._group.reply_sender.send
         try:
-            route = self._route(asked)
+            route = self._route(http_call)
             if isinstance(route, HttpResponse):
                 send(source, pack({"msg": HTTP, "status": 0, **route.to_message()}))
                 return
-            key, target = self._choose(asked, route, source)
+            key, target = self._choose(http_call, route, source)
         except ClientError as error:
             send(source, refusal(error))
             return
-        if (elsewhere := self._elsewhere(asked, target)) is not None:
+        if (elsewhere := self._elsewhere(http_call, target)) is not None:
             send(source, pack({"msg": HTTP, "status": 0, **elsewhere}), reads=False)
             return
-        place = _place(asked, route, key, target)
-        request = PendingRequest(*place, source, HTTP, None, key.kept_s, key.content)
+        slot = _slot(http_call, route, key, target)
+        request = PendingRequest(*slot, source, HTTP, None, key.kept_s, key.content)
         # A gateway's repetition was authenticated the first time, and may itself have revoked its token.
-        if not request.has_key and self._join_earlier(place, source):
+        if not request.has_key and self._join_earlier(slot, source):
             return
-        with self._group.people.request_from(asked.address):
+        with self._group.people.request_from(http_call.address):
             try:
-                caller = self._authenticate(asked, route, target)
-                if self._answers.is_other(place, key.content):
+                caller = self._authenticate(http_call, route, target)
+                if self._answers.conflicts(slot, key.content):
                     raise ClientError("conflict", OTHER_CONTENT)
-                if self._join_earlier(place, source):
+                if self._join_earlier(slot, source):
                     return
                 if route is not None and route.run.payment and not route.is_users:
-                    path = f"{asked.method} {path_of(asked.target)}"
+                    path = f"{http_call.method} {path_of(http_call.target)}"
                     self._steps.track(request, Payment(path, key.text.removeprefix("key "), target.name))
                 if self._steps.resume(request):
                     return
-                if caller.user or key.kept_s != KEY_S:  # a payment provider's webhook has no budget
-                    self._budgets.admit(request, caller, asked.address, self._group.now)
+                if (
+                    caller.user or key.kept_s != PLUGIN_KEY_RETENTION_S
+                ):  # a payment provider's webhook has no budget
+                    self._budgets.admit(request, caller, http_call.address, self._group.now)
                 request = self._open_user(request, caller)
             except ClientError as error:
                 send(source, refusal(error))
                 return
-            self._group.outcomes.apply(self._run(asked, route, target, caller), caller, request)
+            self._group.outcomes.apply(self._run(http_call, route, target, caller), caller, request)
 
     def _open_user(self, request: PendingRequest, caller: Caller) -> PendingRequest:
         try:
@@ -127,23 +129,23 @@ class HttpRequests:
             self._budgets.cancel(request)
             raise
 
-    def _join_earlier(self, place: Place, source: RequestSource) -> bool:
+    def _join_earlier(self, slot: AnswerSlot, source: RequestSource) -> bool:
         """Whether the same request has its answer or is in progress; then `source` gets that answer."""
-        known = self._answers.find(place)
+        known = self._answers.find(slot)
         if known is not None and known.body is not None and known.progress is None:
             self._group.reply_sender.send(source, known.body)
             return True
-        return self._answers.waits(place, source)
+        return self._answers.join_pending(slot, source)
 
     # --- which object ---
 
-    def _route(self, asked: HttpCall) -> HttpRoute | HttpResponse | None:
+    def _route(self, http_call: HttpCall) -> HttpRoute | HttpResponse | None:
         """The callback that answers, None for calls of methods, or an answer; ClientError if there is
         none."""
-        if asked.call:
+        if http_call.call:
             return None
-        https, path = self._group.plugins.https, path_of(asked.target)
-        route = https.get((asked.method, path))
+        https, path = self._group.plugins.https, path_of(http_call.target)
+        route = https.get((http_call.method, path))
         if route is None:
             others = ", ".join(sorted(method for method, other in https if other == path))
             if not others:
@@ -152,79 +154,87 @@ class HttpRequests:
             return HttpResponse(reason, HTTPStatus.METHOD_NOT_ALLOWED, {"Allow": others})
         return route
 
-    def _choose(self, asked: HttpCall, route: HttpRoute | None, source: RequestSource) -> tuple[Key, Target]:
+    def _choose(
+        self, http_call: HttpCall, route: HttpRoute | None, source: RequestSource
+    ) -> tuple[Key, Target]:
         """What identifies a request, and where it is answered; ClientError if the plugin refuses it."""
-        group, given = self._group, dict[str, Any]()
+        group, selection = self._group, dict[str, Any]()
         if route is not None:
-            outcome = group.dispatcher.choose(route, _shown(asked), group.first_partition, group.now)
+            outcome = group.dispatcher.choose(
+                route, _plugin_request(http_call), group.first_partition, group.now
+            )
             if outcome.error is not None:
                 raise outcome.error
-            given = outcome.result if isinstance(outcome.result, dict) else {}
-        elif KEY_HEADER in asked.headers:
-            given = {"header": asked.headers[KEY_HEADER]}
-        if "key" in given:
-            key = Key(f"key {given['key']}", KEY_S)
-        elif "header" in given:
-            key = Key(f"header {given['header']}", HEADER_S, _content_of(asked))
+            selection = outcome.result if isinstance(outcome.result, dict) else {}
+        elif KEY_HEADER in http_call.headers:
+            selection = {"header": http_call.headers[KEY_HEADER]}
+        if "key" in selection:
+            key = Key(f"key {selection['key']}", PLUGIN_KEY_RETENTION_S)
+        elif "header" in selection:
+            key = Key(f"header {selection['header']}", HEADER_KEY_RETENTION_S, _content_of(http_call))
         else:
-            origin = (source[0], asked.number) if asked.number else source
-            key = Key(f"from {origin}", REPEATED_S)
+            origin = (source[0], http_call.number) if http_call.number else source
+            key = Key(f"from {origin}", UNKEYED_RETENTION_S)
         if route is None or route.is_users:
-            if not asked.login:
-                reason = asked.refusal or "this needs a token, in the header `Authorization: Bearer …`"
+            if not http_call.login:
+                reason = http_call.refusal or "this needs a token, in the header `Authorization: Bearer …`"
                 raise ClientError("unauthorized", reason)
-            name = str(asked.login["user"])
+            name = str(http_call.login["user"])
             me = named_id(USER, name)
         elif (cls := route.run.signature.me) is None:
-            has_key = key.kept_s > REPEATED_S
+            has_key = key.kept_s > UNKEYED_RETENTION_S
             return key, Target(
                 partition_of(named_id(HTTP, key.text)) if has_key else group.first_partition, None, ""
             )
         else:
-            name = str(given["name"])
+            name = str(selection["name"])
             kind = group.plugins.kinds.by_class.get(cls) or group.plugins.kind_of_user()
             me = id_of_named(kind, group.plugins, name)
             if route.run.create and me == named_id(USER, name) and (problem := user_name_problem(name)):
                 raise ClientError("bad_argument", problem)
         return key, Target(partition_of(me), me, name)
 
-    def _elsewhere(self, asked: HttpCall, target: Target) -> Message | None:
+    def _elsewhere(self, http_call: HttpCall, target: Target) -> Message | None:
         """The group that answers, if it is another one; or that the user may have the next form of its
         name."""
         group = self._group
         answering = group.router.groups.of(object_id(target.partition, 0))
         if answering != group.group:
             return {"elsewhere": answering, "partition": target.partition}
-        others = asked.login.get("other_names")
-        is_users = others and target.me == named_id(USER, str(asked.login["user"]))
+        others = http_call.login.get("other_names")
+        is_users = others and target.me == named_id(USER, str(http_call.login["user"]))
         if is_users and group.dispatcher.user_name(target.me or 0) is None:
             return {"elsewhere": answering, "other_name": True}
         return None
 
     # --- answering ---
 
-    def _authenticate(self, asked: HttpCall, route: HttpRoute | None, target: Target) -> Caller:
+    def _authenticate(self, http_call: HttpCall, route: HttpRoute | None, target: Target) -> Caller:
         """The sender of a request. ClientError if it may not make the request, or see its stored answer."""
         if route is not None:
-            return self._users.authenticate(target.name, asked.login) if route.is_users else WEBHOOK_CALLER
-        caller = self._users.authenticate(target.name, asked.login)
-        method = self._group.plugins.methods.get(asked.call)
+            return (
+                self._users.authenticate(target.name, http_call.login) if route.is_users else WEBHOOK_CALLER
+            )
+        caller = self._users.authenticate(target.name, http_call.login)
+        method = self._group.plugins.methods.get(http_call.call)
         if method is None:
-            raise ClientError("unknown_method", f"there is no method {asked.call}")
+            raise ClientError("unknown_method", f"there is no method {http_call.call}")
         if method.room:
-            reason = f"{asked.call} is for members of a room, and an HTTP request has no session"
+            reason = f"{http_call.call} is for members of a room, and an HTTP request has no session"
             raise ClientError("forbidden", reason)
         if (error := missing_role(method, caller)) is not None:
             raise error
         return caller
 
-    def _run(self, asked: HttpCall, route: HttpRoute | None, target: Target, caller: Caller) -> Outcome:
+    def _run(self, http_call: HttpCall, route: HttpRoute | None, target: Target, caller: Caller) -> Outcome:
         dispatcher, now = self._group.dispatcher, self._group.now
         if route is None:
-            return dispatcher.call(asked.call, asked.arguments, me=caller.user, caller=caller, now=now)
+            return dispatcher.call(
+                http_call.call, http_call.arguments, me=caller.user, caller=caller, now=now
+            )
         outcome = dispatcher.http(
             route,
-            _shown(asked),
+            _plugin_request(http_call),
             partition=target.partition,
             me=target.me,
             named=target.name if route.run.create else "",
@@ -241,17 +251,17 @@ def refusal(error: ClientError) -> bytes:
     return pack_reply(HTTP, None, {**error.fields()})
 
 
-def _place(asked: HttpCall, route: HttpRoute | None, key: Key, target: Target) -> Place:
-    scope = asked.call if route is None else route.key_scope
-    return place_of(target.partition, f"{scope} {target.me} {key.text}")
+def _slot(http_call: HttpCall, route: HttpRoute | None, key: Key, target: Target) -> AnswerSlot:
+    scope = http_call.call if route is None else route.key_scope
+    return slot_of(target.partition, f"{scope} {target.me} {key.text}")
 
 
-def _content_of(asked: HttpCall) -> int:
+def _content_of(http_call: HttpCall) -> int:
     """A hash of what a request sent; the order of arguments does not matter."""
-    sent = json.dumps(asked.arguments, sort_keys=True).encode() if asked.call else asked.body
-    sent += asked.target.encode()
+    sent = json.dumps(http_call.arguments, sort_keys=True).encode() if http_call.call else http_call.body
+    sent += http_call.target.encode()
     return int.from_bytes(blake2b(sent, digest_size=7).digest(), "big")
 
 
-def _shown(asked: HttpCall) -> HttpRequest:
-    return HttpRequest(asked.method, asked.target, asked.headers, asked.body)
+def _plugin_request(http_call: HttpCall) -> HttpRequest:
+    return HttpRequest(http_call.method, http_call.target, http_call.headers, http_call.body)

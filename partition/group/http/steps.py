@@ -19,7 +19,7 @@ from connserver.protocol.ids import format_oid
 from connserver.protocol.records import replace
 from partition.callbacks.effects import Caller, Outcome
 from partition.callbacks.http_results import is_error_response, reply_fields
-from partition.group.http.answers import HttpAnswers, Place, StoredAnswer, place_of_request
+from partition.group.http.answers import AnswerSlot, HttpAnswers, StoredAnswer, slot_of_request
 from partition.group.http.budgets import HttpBudgets
 from partition.group.http.progress import IRREVERSIBLE, Awaited, Progress, footprint_of
 from partition.group.http.users import HttpUsers
@@ -48,14 +48,14 @@ class HttpSteps:
         self._group = group
         self._answers = answers
         self._users = users
-        self._payments: dict[Place, Payment] = {}
+        self._payments: dict[AnswerSlot, Payment] = {}
         self._budgets = budgets
-        group.outcomes.when_http(self._apply)
+        group.outcomes.on_http_outcome(self._apply)
         group.calls.on_http_result = self._record_result
 
     def track(self, request: PendingRequest, payment: Payment) -> None:
         """Log this webhook if it fails because an object does not exist, since a refund may be due."""
-        self._payments[place_of_request(request)] = payment
+        self._payments[slot_of_request(request)] = payment
 
     def resume(self, request: PendingRequest) -> bool:
         """Continue an earlier attempt that has failed; False if the request must run from the start."""
@@ -77,7 +77,7 @@ class HttpSteps:
         return True
 
     def _stored(self, request: PendingRequest) -> StoredAnswer | None:
-        return self._answers.find(place_of_request(request))
+        return self._answers.find(slot_of_request(request))
 
     def _record_result(self, request: PendingRequest, result: Return, is_parked: bool) -> None:
         stored = self._stored(request)
@@ -97,7 +97,7 @@ class HttpSteps:
             return
         body = request.pack(reply_fields(outcome.result), outcome.error)
         is_failure = outcome.error is not None or is_error_response(outcome.result)
-        payment = self._payments.pop(place_of_request(request), None)
+        payment = self._payments.pop(slot_of_request(request), None)
         if payment is not None and outcome.error is not None and outcome.error.error == "not_found":
             # Not an incident: unless `on` or `key` verifies a signature, anybody can cause this.
             log.warning("payment.undelivered", **payment._asdict(), reason=outcome.error.reason)

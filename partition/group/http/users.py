@@ -41,12 +41,12 @@ class HttpUsers:
     def authenticate(self, name: str, login: Message) -> Caller:
         """The caller for a token; ClientError if the login would be refused. Creates no user."""
         group, user = self._group, named_id(USER, name)
-        given, error = group.session_services.logins.authenticate(user, name, login)
+        grant, error = group.session_services.logins.authenticate(user, name, login)
         if error is not None and error.error == "bad_argument":  # such as a password in place of a token
             raise ClientError("unauthorized", error.reason)
         if error is not None:
             raise error
-        roles = given.roles | group.session_services.roles.of(user)
+        roles = grant.roles | group.session_services.roles.of(user)
         if GUEST_ROLE in roles:
             raise ClientError("forbidden", "guests need a session: connect as a client")
         return Caller(user=user, session=0, name=name, roles=roles, http=True)

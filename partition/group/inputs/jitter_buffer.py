@@ -90,9 +90,9 @@ class JitterBuffer:
             due.append(self.pop())
         return due
 
-    def _make_up(self, wanted: int) -> int:
+    def _make_up(self, requested: int) -> int:
         """Return how many extra steps may run."""
-        extra = min(wanted, int(self._missed))
+        extra = min(requested, int(self._missed))
         self._missed -= extra
         self._spare_since = inf
         return extra

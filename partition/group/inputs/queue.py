@@ -7,7 +7,7 @@ from typing import Final
 from partition.callbacks.batches import Step
 from partition.group.messaging.operations import Binding
 
-INPUTS_PER_MEMBER: Final = 16
+MAX_INPUTS_PER_MEMBER: Final = 16
 """How many inputs of one member wait at most: a quarter of a second at 60 Hz."""
 
 

@@ -15,7 +15,7 @@ from connserver.cluster.messages.inputs import MAX_INPUT_DELAY_S
 from partition.callbacks.batches import Batch, Step
 from partition.group.inputs.budgets import BEHIND_S, EXPENSIVE_S, MAX_RUN_S, InputBudgets
 from partition.group.inputs.jitter_buffer import BufferedInput, JitterBuffer
-from partition.group.inputs.queue import INPUTS_PER_MEMBER, InputQueue
+from partition.group.inputs.queue import MAX_INPUTS_PER_MEMBER, InputQueue
 from partition.group.messaging.call_routing import CallRouter
 from partition.group.outcomes import Outcomes
 from partition.group.rooms.room import Room, Viewer
@@ -25,7 +25,7 @@ from partition.group.turn import TurnBuilder
 OVERDUE_S: Final = 2 * MAX_INPUT_DELAY_S
 """Inputs wait this long only if the worker is overloaded."""
 
-BUFFERED_INPUTS: Final = 2 * INPUTS_PER_MEMBER
+MAX_BUFFERED_INPUTS: Final = 2 * MAX_INPUTS_PER_MEMBER
 """The size of a jitter buffer, which also holds the burst after a stall of the network."""
 
 
@@ -58,7 +58,10 @@ class InputRuns:
             queue.acks[viewer.binding] = number
         if step is not None:
             queue.steps.append(step)
-            if len(queue.steps) > INPUTS_PER_MEMBER and queue.count(step.caller.user) > INPUTS_PER_MEMBER:
+            if (
+                len(queue.steps) > MAX_INPUTS_PER_MEMBER
+                and queue.count(step.caller.user) > MAX_INPUTS_PER_MEMBER
+            ):
                 # A burst loses nothing. Under overload, running it would take the time that the ticks need.
                 if self._turn.now - queue.since > OVERDUE_S:
                     queue.drop_oldest(step.caller.user)
@@ -80,7 +83,7 @@ class InputRuns:
         elif buffer is None or not buffer.inputs:
             return False
         buffer.add(BufferedInput(step, viewer.binding, number))
-        if len(buffer.inputs) > BUFFERED_INPUTS:
+        if len(buffer.inputs) > MAX_BUFFERED_INPUTS:
             self.dropped += 1
             self._enqueue(room, [buffer.pop()._replace(step=None)])
         return True
@@ -102,7 +105,7 @@ class InputRuns:
             if step is not None:
                 room.inputs.steps.append(step)
 
-    def up_to_date(self, name: str) -> Room | None:
+    def flush(self, name: str) -> Room | None:
         """The room with this name, after its waiting inputs have run; they can have closed it."""
         room = self._rooms.get(name)
         if room is None or room.inputs is None or self._router.quarantined:
@@ -184,10 +187,10 @@ class InputRuns:
         budgets, now = self.budgets, self._dispatcher.clock()
         if budgets is None:
             return steps
-        kept = [
+        remaining = [
             step
             for step in steps
             if step is tick or not (now > until or budgets.is_exhausted(step.caller.user, now))
         ]
-        self.dropped += len(steps) - len(kept)
-        return kept
+        self.dropped += len(steps) - len(remaining)
+        return remaining

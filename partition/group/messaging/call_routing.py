@@ -19,7 +19,7 @@ from partition.group.messaging.operations import Operation, read_operation
 from partition.group.messaging.outbox import Outbox
 from partition.group.turn import TURN_BYTES, TurnBuilder
 
-HOPS_PER_TURN = 1_024
+MAX_HOPS_PER_TURN = 1_024
 
 Op = TypeVar("Op", bound=Operation)
 
@@ -52,7 +52,7 @@ class CallRouter:
     def send(self, oid: int, operation: Operation) -> None:
         """Send an operation to the group of this object, exactly once."""
         target = self.groups.of(oid)
-        if target == self._group and self._hops < HOPS_PER_TURN and self._outbox.all_received(target):
+        if target == self._group and self._hops < MAX_HOPS_PER_TURN and self._outbox.all_received(target):
             self._hops += 1
             self._local.append(operation)
             return
@@ -97,11 +97,11 @@ class CallRouter:
         The work is always done, but without the hooks of rooms if it has crashed workers with them.
         """
         self.without_hooks = not guard.allows(key, what, "", "")
-        guard.begins(key)
+        guard.enter(key)
         action()
         self.deliver_local()
         self.without_hooks = False
-        guard.begins(0)
+        guard.enter(0)
 
     def deliver_local(self) -> None:
         """Carry out the operations that were sent within the group, and those that they send, in order."""

@@ -66,7 +66,7 @@ class Calls:
 
     def load(self) -> None:
         """Count the parked continuations."""
-        self.parked = sum(1 for _, kept in self._objects.all(Continuation) if kept.parked)
+        self.parked = sum(1 for _, record in self._objects.all(Continuation) if record.parked)
 
     def send(self, call: Call, caller: Caller, request: PendingRequest | None) -> None:
         """Send a call; if its result is needed, store a continuation first."""
@@ -174,35 +174,35 @@ class Calls:
         question = continuation.question
         if question is not None and not question.has_key:
             question = None
-        kept = msgspec.structs.replace(continuation, question=question, parked=parked)
-        self._objects.put(result.continuation, kept)
+        record = msgspec.structs.replace(continuation, question=question, parked=parked)
+        self._objects.put(result.continuation, record)
 
     def discard(self, oid: int) -> None:
         """Delete a parked continuation, because a retry of its HTTP request takes its place."""
-        kept = self._objects.get(oid, Continuation)
-        if kept is not None and kept.parked is not None:
+        record = self._objects.get(oid, Continuation)
+        if record is not None and record.parked is not None:
             self.parked -= 1
             self._objects.delete(oid, Continuation.KIND)
 
     def retry(self, oid: int) -> None:
         """Run a parked continuation again; ValueError if there is none with this id."""
-        kept = self._objects.get(oid, Continuation)
-        if kept is None or kept.parked is None:
+        record = self._objects.get(oid, Continuation)
+        if record is None or record.parked is None:
             raise ValueError(f"no parked call has the id {format_oid(oid)}")
         self.parked -= 1
-        self._on_return(Return(oid, kept.parked.value, kept.parked.error, kept.parked.is_body))
+        self._on_return(Return(oid, record.parked.value, record.parked.error, record.parked.is_body))
 
     def describe_parked(self) -> list[dict[str, Any]]:
         """The parked continuations for an operator, in the order of ids."""
         return [
             {
                 "call": format_oid(oid),
-                "object": format_oid(kept.origin),
-                "then": kept.then,
-                "user": kept.caller.name,
-                "incident": kept.parked.incident or "",
-                "reason": kept.parked.reason,
+                "object": format_oid(record.origin),
+                "then": record.then,
+                "user": record.caller.name,
+                "incident": record.parked.incident or "",
+                "reason": record.parked.reason,
             }
-            for oid, kept in self._objects.all(Continuation)
-            if kept.parked is not None
+            for oid, record in self._objects.all(Continuation)
+            if record.parked is not None
         ]

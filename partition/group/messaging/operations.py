@@ -71,7 +71,7 @@ class Join(Operation, tag="room.join", kw_only=True):
     `search`: the id of the search that has chosen the room, 0 if the client has; `create`: it may be new.
     `present`: rooms of this kind in which the user is; `refused`: those that have not let it in; `left`:
     those that the session has left since the client sent this. `profile`: what the room may know of the user.
-    `company`: users for whom the room must have seats, too, each with the session that joins, or 0 for all.
+    `party`: users for whom the room must have seats, too, each with the session that joins, or 0 for all.
     `continuation`: what waits for the result, or 0.
     """
 
@@ -94,7 +94,7 @@ class Join(Operation, tag="room.join", kw_only=True):
     left: list[str] = field(default_factory=list)
     profile: Fields = field(default_factory=dict)
     question: PendingRequest | None = None
-    company: list[tuple[int, int]] = field(default_factory=list)
+    party: list[tuple[int, int]] = field(default_factory=list, name="company")
     continuation: int = 0
 
     @property
@@ -188,14 +188,14 @@ class Close(Operation, tag="room.close"):
 class Move(Operation, tag="room.member"):
     """A plugin lets all sessions of a user join or leave a room, or only this `session` if it is not 0.
 
-    `company`, `continuation`: as in Join.
+    `party`, `continuation`: as in Join.
     """
 
     user: int
     room: str
     join: bool
     fields: Fields = field(default_factory=dict)
-    company: list[tuple[int, int]] = field(default_factory=list)
+    party: list[tuple[int, int]] = field(default_factory=list, name="company")
     continuation: int = 0
     session: int = 0
 
@@ -264,7 +264,7 @@ class Update(Operation, tag="room.update"):
     at: Point | None = None
 
 
-class Look(Operation, tag="room.look"):
+class SetRoomView(Operation, tag="room.look"):
     """Change the circle in which a session of a room receives placed values.
 
     `is_echo`: that room has set this view itself.
@@ -279,7 +279,7 @@ class Look(Operation, tag="room.look"):
 # --- sessions and users ---------------------------------------------------------------------------------
 
 
-class LookAround(Operation, tag="session.look"):
+class SetUserView(Operation, tag="session.look"):
     """Change the view of a user, or else of the user of `session`, in all rooms.
 
     `source`: the room that has set it and applied it already, or "".
@@ -304,14 +304,14 @@ class ProfileChanged(Operation, tag="session.profile"):
     user: int
 
 
-class Lacks(Operation, tag="session.lacks"):
+class EventsDropped(Operation, tag="session.lacks"):
     """Events for these sessions were dropped on the way to their gateway: they must resume."""
 
     gateway: int
     sessions: list[int]
 
 
-class Welcomed(Operation, tag="session.welcomed"):
+class InitialStateSent(Operation, tag="session.welcomed"):
     """A user has received so many bytes by a join or resume."""
 
     user: int
@@ -484,7 +484,8 @@ class Wake(Operation, tag="archive.wake"):
 
 Known: TypeAlias = (
     Join | Joined | Leave | Removed | Resume | Lose | Close | Move | Find | Report
-    | Send | Who | CallRoom | Update | Look | LookAround | Lacks | Welcomed | Answered | TellUser
+    | Send | Who | CallRoom | Update | SetRoomView | SetUserView | EventsDropped
+    | InitialStateSent | Answered | TellUser
     | KickUser | ProfileChanged | ShowProfile | ActAsBot | UpdateAsBot | Hear | CallObject | Return | Sweep
     | Wake | Undo | Undone | EraseUser | EraseEvents | EventsErased
 )  # fmt: skip
@@ -496,33 +497,33 @@ _read = record_reader(Known)
 def read_operation(body: bytes) -> Operation:
     """The operation in a parcel; WireError if there is none."""
     try:
-        found: Operation = _read(body)
-        return found
+        operation: Operation = _read(body)
+        return operation
     except WireError:
-        earlier = _earlier(body)
-        if earlier is None:
+        legacy = _legacy(body)
+        if legacy is None:
             raise
-        return earlier
+        return legacy
 
 
 # --- parcels that earlier versions have stored ----------------------------------------------------------
 
 
-def _earlier(body: bytes) -> Operation | None:
+def _legacy(body: bytes) -> Operation | None:
     """The operation in a parcel of 2b6767f or before whose form has changed since."""
-    kept: Any = msgspec.msgpack.decode(body)
-    op = kept.get("op") if isinstance(kept, dict) else None
+    stored: Any = msgspec.msgpack.decode(body)
+    op = stored.get("op") if isinstance(stored, dict) else None
     try:
         if op == "room.end":
-            return Leave(kept["room"], kept["session"])
+            return Leave(stored["room"], stored["session"])
         if op in ("room.enter", "room.find"):
-            one = {**kept["sessions"][0], **kept, "op": "room.join", "number": 0}
-            return msgspec.convert({**one, "present": kept.get("present") or []}, Join)
+            fields = {**stored["sessions"][0], **stored, "op": "room.join", "number": 0}
+            return msgspec.convert({**fields, "present": stored.get("present") or []}, Join)
         if op == "room.entered":
-            (session, place, _), refused = kept["sessions"][0], kept["error"] is not None
-            question = msgspec.convert(kept["question"], PendingRequest | None)
-            error = msgspec.convert(kept["error"], Refusal | None)
-            return Joined(session, 0, kept["room"], not refused, tuple(place), False, question, b"", error)
+            (session, place, _), refused = stored["sessions"][0], stored["error"] is not None
+            question = msgspec.convert(stored["question"], PendingRequest | None)
+            error = msgspec.convert(stored["error"], Refusal | None)
+            return Joined(session, 0, stored["room"], not refused, tuple(place), False, question, b"", error)
     except (KeyError, IndexError, TypeError, ValueError, msgspec.ValidationError):
         pass
     return None

@@ -47,15 +47,15 @@ class Outbox:
 
     def load(self) -> None:
         """Load parcels and cursors from the group's objects."""
-        for _, kept in self._objects.of_kind(OUTBOX):
-            self._targets[kept["target"]] = _Target(kept["last"], kept["last"])
-        for _, kept in self._objects.of_kind(CURSOR):
-            self._cursors[kept["source"]] = kept["number"]
+        for _, stored in self._objects.of_kind(OUTBOX):
+            self._targets[stored["target"]] = _Target(stored["last"], stored["last"])
+        for _, stored in self._objects.of_kind(CURSOR):
+            self._cursors[stored["source"]] = stored["number"]
         outbox_messages = sorted(self._objects.of_kind(OUTBOX_MESSAGE), key=lambda item: item[1]["number"])
-        for oid, kept in outbox_messages:
-            target = self._targets.setdefault(kept["target"], _Target())
-            target.unconfirmed.append((kept["number"], oid, kept["body"]))
-            target.last = target.loaded = max(target.last, kept["number"])  # its counter may be damaged
+        for oid, stored in outbox_messages:
+            target = self._targets.setdefault(stored["target"], _Target())
+            target.unconfirmed.append((stored["number"], oid, stored["body"]))
+            target.last = target.loaded = max(target.last, stored["number"])  # its counter may be damaged
 
     # --- sending ---
 
@@ -101,7 +101,7 @@ class Outbox:
         group.synchronized = True
         return renumber
 
-    def take_back(self, target: int, cursor: int) -> list[bytes]:
+    def recall(self, target: int, cursor: int) -> list[bytes]:
         """A stream to the target begins, which was divided, and carries out nothing that was sent before.
 
         Returns the parcels after `cursor`, the last one that it has carried out. Those that are sent to it

@@ -14,14 +14,14 @@ def receiver_of(operation: op.Operation) -> int | None:
     match operation:
         case (
             op.Join() | op.Leave() | op.Resume() | op.Lose() | op.Close()
-            | op.ShowProfile() | op.Send() | op.Who() | op.CallRoom() | op.Update() | op.Look()
+            | op.ShowProfile() | op.Send() | op.Who() | op.CallRoom() | op.Update() | op.SetRoomView()
         ):  # fmt: skip
             return named_id("room", operation.room)
-        case op.Joined() | op.Removed() | op.LookAround() | op.Hear():
+        case op.Joined() | op.Removed() | op.SetUserView() | op.Hear():
             return operation.session
         case op.Find() | op.Report():
             return operation.search
-        case op.Move() | op.TellUser() | op.Welcomed() | op.KickUser() | op.ProfileChanged():
+        case op.Move() | op.TellUser() | op.InitialStateSent() | op.KickUser() | op.ProfileChanged():
             return operation.user
         case op.Answered():
             return operation.question.session
@@ -40,17 +40,17 @@ def receiver_of(operation: op.Operation) -> int | None:
         case op.Undone() | op.EventsErased():
             return operation.record
         case _:
-            assert isinstance(operation, op.Lacks | op.Wake), operation
+            assert isinstance(operation, op.EventsDropped | op.Wake), operation
             return None
 
 
-def distributed(body: bytes, groups: Groups, former: int) -> Iterator[tuple[int, bytes]]:
+def reroute(body: bytes, groups: Groups, former: int) -> Iterator[tuple[int, bytes]]:
     """The groups that get a parcel which was for a group that was divided, each with its part of it.
 
     What is for no object stays with the `former` one.
     """
     operation = op.read_operation(body)
-    if isinstance(operation, op.Lacks):
+    if isinstance(operation, op.EventsDropped):
         by_group: dict[int, list[int]] = {}
         for session in operation.sessions:
             by_group.setdefault(groups.of(session), []).append(session)

@@ -46,19 +46,21 @@ class Attendance:
     def all(self, name: str) -> list[Member]:
         """The members of a room in the order of their names, also the one whose `on_join` runs."""
         room = self._rooms.get(name)
-        found = [room.member(user) for user in room.users] if room is not None else []
+        members = [room.member(user) for user in room.users] if room is not None else []
         if self._joining is not None and self._joining[0] == name:
-            found.append(self._joining[1])
-        return sorted(found, key=lambda member: (member.name, member.user))
+            members.append(self._joining[1])
+        return sorted(members, key=lambda member: (member.name, member.user))
 
     def spectators(self, name: str) -> list[Member]:
         """The users who watch a room, in the order of their names."""
         room = self._rooms.get(name)
-        found = {one.user: one for one in room.spectators.values()} if room is not None else {}
-        members = [room.member_of([viewer]) for viewer in found.values()] if room is not None else []
+        by_user = (
+            {spectator.user: spectator for spectator in room.spectators.values()} if room is not None else {}
+        )
+        members = [room.member_of([viewer]) for viewer in by_user.values()] if room is not None else []
         return sorted(members, key=lambda member: (member.name, member.user))
 
-    def one(self, name: str, user: int) -> Member | None:
+    def member(self, name: str, user: int) -> Member | None:
         """A member of a room, also if its `on_join` runs; None if the user is not in it."""
         room = self._rooms.get(name)
         if room is not None and user in room.users:

@@ -26,8 +26,8 @@ from partition.objects.kinds import TIME
 
 TIME_LOCAL: Final = 0x8_0000
 """Local id of the object, in the group's first partition."""
-NOTE_S: Final = 1.0
-RETURN_S: Final = 10.0
+CHECKPOINT_INTERVAL_S: Final = 1.0
+RECONNECT_GRACE_S: Final = 10.0
 """How long rooms wait for their members once clients can connect again. Client libraries try again after 5 s
 at the latest."""
 POLL_INTERVAL_S: Final = 0.25
@@ -61,20 +61,20 @@ class Downtime:
         self._rooms = rooms
         self._outcomes = outcomes
         self._timers = timers
-        self._noted = 0.0
+        self._recorded_at = 0.0
         self._gateways: set[int] = set()
         """Those with a connection to this worker."""
         self._waiting: set[int] = set()
         """The objects of rooms that still stand still."""
-        self._looked, self._until = 0.0, 0.0
+        self._polled_at, self._until = 0.0, 0.0
         self._was_restart = False
         self._plugins: PluginTable | None = None
         self._kinds: tuple[str, ...] = ()
 
     def load(self) -> None:
         """Load when the former primary has executed something."""
-        kept = self._objects.get(self._oid, StoredTime)
-        self._noted = kept.at if kept is not None else 0.0
+        stored = self._objects.get(self._oid, StoredTime)
+        self._recorded_at = stored.at if stored is not None else 0.0
 
     # --- while the group is executed ---
 
@@ -83,7 +83,9 @@ class Downtime:
         if self._plugins is not self._outcomes.plugins:
             self._plugins = self._outcomes.plugins
             kinds = self._plugins.rooms.items()
-            self._kinds = tuple(name for name, one in kinds if one.kind is not None and one.kind.deadlines)
+            self._kinds = tuple(
+                name for name, room_kind in kinds if room_kind.kind is not None and room_kind.kind.deadlines
+            )
         for name in self._kinds:
             yield from self._rooms.occupied(name)
 
@@ -94,46 +96,46 @@ class Downtime:
         rooms = map(self._rooms.of_object, self._with_deadlines())
         return any(room is not None and room.connections() for room in rooms)
 
-    def note(self) -> None:
+    def record_time(self) -> None:
         """Store the time with this turn, if it matters."""
-        if self._noted != self._turn.now and self._is_used():
-            self._noted = self._turn.now
-            self._objects.put(self._oid, StoredTime(self._noted))
+        if self._recorded_at != self._turn.now and self._is_used():
+            self._recorded_at = self._turn.now
+            self._objects.put(self._oid, StoredTime(self._recorded_at))
 
     def next_due(self) -> float:
         """When `run` is needed."""
         if self._waiting:
-            return self._looked + POLL_INTERVAL_S
-        return self._noted + NOTE_S if self._is_used() else inf
+            return self._polled_at + POLL_INTERVAL_S
+        return self._recorded_at + CHECKPOINT_INTERVAL_S if self._is_used() else inf
 
-    def run(self, guard: CrashGuard, has_time: Callable[[], bool]) -> None:
+    def run(self, guard: CrashGuard, has_time_left: Callable[[], bool]) -> None:
         """Store the time, and let the rooms go on whose members are back."""
         now = self._turn.now
         if not self._gateways:
-            self._until = now + RETURN_S
-        if self._waiting and now - self._looked >= POLL_INTERVAL_S:
-            since, self._looked = self._looked, now
-            self._waiting = {oid for oid in self._waiting if now < self._until and self._lacks_members(oid)}
+            self._until = now + RECONNECT_GRACE_S
+        if self._waiting and now - self._polled_at >= POLL_INTERVAL_S:
+            since, self._polled_at = self._polled_at, now
+            self._waiting = {oid for oid in self._waiting if now < self._until and self._awaits_members(oid)}
             self._delay(self._waiting, since)
-        if now - self._noted >= NOTE_S:
-            self.note()
+        if now - self._recorded_at >= CHECKPOINT_INTERVAL_S:
+            self.record_time()
 
     # --- after a standstill ---
 
-    def go_on(self) -> None:
+    def resume(self) -> None:
         """The group is executed again, and nothing has run yet."""
         rooms = {*self._with_deadlines()}
-        if rooms and 0 < self._noted < self._turn.now:
-            self._was_restart = self._turn.now - self._noted > RESTART_S
-            self._delay(rooms, self._noted)
-            self._waiting, self._looked = rooms, self._turn.now
-            self._until = self._turn.now + RETURN_S
+        if rooms and 0 < self._recorded_at < self._turn.now:
+            self._was_restart = self._turn.now - self._recorded_at > RESTART_S
+            self._delay(rooms, self._recorded_at)
+            self._waiting, self._polled_at = rooms, self._turn.now
+            self._until = self._turn.now + RECONNECT_GRACE_S
 
     def gateway_connected(self, gateway: int) -> None:
         """The connections at this gateway reach their clients."""
         self._gateways.add(gateway)
 
-    def _lacks_members(self, oid: int) -> bool:
+    def _awaits_members(self, oid: int) -> bool:
         """Whether a member has lost its connection by the standstill, and has no other one yet."""
         room = self._rooms.of_object(oid)
         return room is not None and any(
@@ -167,7 +169,7 @@ class Downtime:
 def _later(value: Any, since: float, seconds: float) -> Any:
     """A deadline, or several, with those later that are after `since`."""
     if isinstance(value, dict):
-        return {name: _later(one, since, seconds) for name, one in value.items()}
+        return {name: _later(item, since, seconds) for name, item in value.items()}
     if isinstance(value, list):
-        return [_later(one, since, seconds) for one in value]
+        return [_later(item, since, seconds) for item in value]
     return value + seconds if type(value) in (int, float) and value > since else value

@@ -19,7 +19,7 @@ from partition.group.outcomes import Outcomes
 from partition.group.rooms.members import CLOSED, Members
 from partition.group.rooms.room import NOT_CONNECTED, Room, Viewer
 from partition.group.rooms.room_registry import RoomRegistry
-from partition.group.rooms.search import search_on
+from partition.group.rooms.search import continue_search
 from partition.group.sync.following import followed_view
 from partition.group.sync.shared_state import SharedState
 
@@ -61,7 +61,7 @@ class Joins:
         elif outcome.error is None and not is_member:
             outcome = self._admit(room, kind, join, secret)
             if outcome.error is not None and join.search and not _is_final(room, join, outcome.error):
-                self._search_on(room, join, outcome.error)
+                self._continue_search(room, join, outcome.error)
                 return
         elif outcome.error is None and room is not None and not join.search:
             outcome.error = self._difference(room, join)
@@ -73,13 +73,13 @@ class Joins:
         search = join.search or (room.search if room is not None else 0)
         self._members.seats.report(join.room, search, answered=bool(join.search))
 
-    def _search_on(self, room: Room | None, join: Join, error: ClientError) -> None:
+    def _continue_search(self, room: Room | None, join: Join, error: ClientError) -> None:
         """The room does not let the user in: try the next one."""
         if room is not None and error.code == DIFFERENT:
             room.search = 0  # the plugin has changed the field: the search must not find it again
             self._rooms.write(room)
         self._members.seats.report(join.room, join.search, answered=True)
-        search_on(self._router, join)
+        continue_search(self._router, join)
 
     # --- whether a user may join ---
 
@@ -89,9 +89,9 @@ class Joins:
         if refusal is not None or kind.join is None or kind.create is None or kind.kind is None:
             return Outcome(error=refusal)
         if room is None:
-            for one in kind.by:
-                if one.required and one.name not in join.by:
-                    reason = f"room.join: missing argument `{one.name}` ({one.type})"
+            for criterion in kind.by:
+                if criterion.required and criterion.name not in join.by:
+                    reason = f"room.join: missing argument `{criterion.name}` ({criterion.type})"
                     return Outcome(error=ClientError("bad_argument", reason))
         arguments = {
             name: value
@@ -157,9 +157,9 @@ class Joins:
 
     def _difference(self, room: Room, join: Join) -> ClientError | None:
         """The refusal of a join that asks for another value of `by` than the room has."""
-        one = self._outcomes.dispatcher.store.live(room.object) if join.by else None
+        live = self._outcomes.dispatcher.store.live(room.object) if join.by else None
         for name, value in join.by.items():
-            if name in join.fields and getattr(one, name, value) != value:
+            if name in join.fields and getattr(live, name, value) != value:
                 return ClientError("refused", f"{room.name} has another {name}", code=DIFFERENT)
         return None
 
@@ -169,7 +169,7 @@ class Joins:
         """Make the session a viewer. It gets the whole state, not what `on_join` has changed."""
         self._outcomes.apply_images(outcome)
         if kind.kind is not None:
-            self._outcomes.keep_transients(room_object_id(join.room))
+            self._outcomes.save_transients(room_object_id(join.room))
         is_new, was_online = join.user not in room.users, room.is_online(join.user)
         known = None if is_new else room.member(join.user).profile
         former = room.viewers.get(join.session)
@@ -184,7 +184,7 @@ class Joins:
         body = join.question.pack_reply(answer) if join.question is not None else b""
         # the state is sent once to each connection (again when a spectator becomes a member), and
         # the history once in a membership
-        self._shared.welcome(
+        self._shared.send_initial_state(
             room,
             viewer,
             has_state=former is not None and former.binding == join.binding and former.watches == watches,
@@ -202,12 +202,12 @@ class Joins:
         self._outcomes.apply_effects(outcome, join.caller)
         if join.user not in room.users:
             return  # the plugin has put it out again
-        self._members.free_a_seat(room, kind)
+        self._members.free_seat(room, kind)
         if is_new:
             self._members.start_if_ready(room, is_first=len(room.users) == 1)
         elif not was_online:
             self._members.back(room, join.user)
-        self._members.profile_known(room, join.user, known)
+        self._members.check_profile(room, join.user, known)
 
     def _viewer(
         self, room: Room, former: Viewer | None, join: Join, outcome: Outcome, watches: bool
@@ -246,7 +246,7 @@ class Joins:
 
     def _refuse(self, room: Room | None, join: Join, error: ClientError) -> None:
         if room is not None:
-            self._members.stays_away(room, join.user)
+            self._members.on_refused(room, join.user)
         inside = room is not None and join.session in room.viewers
         body = b""
         if join.question is not None:

@@ -47,7 +47,7 @@ from partition.group.rooms.room import NOT_CONNECTED, Room, Viewer
 from partition.group.rooms.room_registry import RoomRegistry
 from partition.group.rooms.seats import Seats
 from partition.group.sessions.pending_requests import PendingRequest
-from partition.group.turn import ENDED_BYTES, TurnBuilder
+from partition.group.turn import CLEANUP_BYTES_PER_TICK, TurnBuilder
 
 REMOVED, CLOSED = "removed", "closed"
 """Values of `reason` in `room.left`."""
@@ -91,7 +91,7 @@ class Members:
         outcomes.handle(RoomClose, lambda effect, caller, request: self.close(effect.room))
         outcomes.handle(RoomStart, self._start)
         outcomes.handle(RoomJoin, self._move)
-        outcomes.when_deleted(self._object_deleted)
+        outcomes.on_deleted(self._object_deleted)
 
     def load(self) -> None:
         """Continue what was in progress before a failover, or what waited for a plugin."""
@@ -110,12 +110,12 @@ class Members:
         """Whether this is, or would be, a plain room."""
         return self._outcomes.plugins.room_kind(name) is PLAIN and (room is None or not room.kind)
 
-    def free_a_seat(self, room: Room, kind: RoomKind) -> None:
+    def free_seat(self, room: Room, kind: RoomKind) -> None:
         """Take out a lost member if a new one has taken its seat."""
-        most = kind.declared.max_members
-        if most is not None and len(room.users) > most:
+        max_members = kind.declared.max_members
+        if max_members is not None and len(room.users) > max_members:
             for user in room.lost_users()[:1]:
-                self.put_out(room, user)
+                self.remove_user(room, user)
 
     # --- members ---
 
@@ -136,7 +136,7 @@ class Members:
         if until:
             heappush(self._starting, (until, room.name))
 
-    def stays_away(self, room: Room, user: int) -> None:
+    def on_refused(self, room: Room, user: int) -> None:
         """The room has refused a user, who was perhaps expected."""
         if self.seats.forget(room, user):
             self.start_if_ready(room)
@@ -153,9 +153,9 @@ class Members:
         if room is not None and viewer is not None:
             known = None if viewer.watches else room.member(viewer.user).profile
             self._rooms.add(room, replace(viewer, profile=shown.profile))
-            self.profile_known(room, viewer.user, known)
+            self.check_profile(room, viewer.user, known)
 
-    def profile_known(self, room: Room, user: int, former: Mapping[str, Any] | None) -> None:
+    def check_profile(self, room: Room, user: int, former: Mapping[str, Any] | None) -> None:
         """A session has brought the profile of its user: tell the plugin if it has changed.
 
         `former`: None for a new member.
@@ -171,7 +171,7 @@ class Members:
         """
         room = self._rooms.get(effect.room)
         if not effect.join and room is not None and effect.user in room.users:
-            self.put_out(room, effect.user)
+            self.remove_user(room, effect.user)
         else:
             continuation = self._calls.wait(
                 effect.origin, effect.then, effect.arguments, caller, request if effect.deferred else None
@@ -179,11 +179,11 @@ class Members:
             if self._refuse_large_party(effect, continuation):
                 return
             home = self._rooms.of_object(effect.origin) if effect.others else None
-            company = [(user, _session_of(home, user)) for user in effect.others]
+            party = [(user, _session_of(home, user)) for user in effect.others]
             session = caller.session if effect.deferred else _session_of(home, effect.user)
             self._router.send_first(
                 effect.user,
-                Move(effect.user, effect.room, effect.join, effect.fields, company, continuation, session),
+                Move(effect.user, effect.room, effect.join, effect.fields, party, continuation, session),
             )
 
     def _refuse_large_party(self, effect: RoomJoin, continuation: int) -> bool:
@@ -205,18 +205,18 @@ class Members:
             )
         return True
 
-    def put_out(self, room: Room, user: int, reason: str = REMOVED) -> None:
+    def remove_user(self, room: Room, user: int, reason: str = REMOVED) -> None:
         """End the membership of a user who did not ask for it, and its sessions that only watch."""
         watching = [viewer for viewer in room.spectators.values() if viewer.user == user]
         for viewer in [*watching, *room.users.get(user, {}).values()]:
-            self._take_out(room, viewer, reason)
+            self._remove_viewer(room, viewer, reason)
 
-    def _take_out(self, room: Room, viewer: Viewer, reason: str) -> None:
+    def _remove_viewer(self, room: Room, viewer: Viewer, reason: str) -> None:
         self.leave(room, viewer, reason)
         self._router.send(viewer.session, Removed(room.name, viewer.session, viewer.number))
 
     def _on_lose(self, lose: Lose) -> None:
-        room = self._inputs.up_to_date(lose.room)
+        room = self._inputs.flush(lose.room)
         viewer = room.viewers.get(lose.session) if room is not None else None
         if room is None or viewer is None or viewer.lost:
             return
@@ -227,7 +227,7 @@ class Members:
                 self.seats.report(room.name, room.search)
 
     def _on_leave(self, leave: Leave) -> None:
-        room = self._inputs.up_to_date(leave.room)
+        room = self._inputs.flush(leave.room)
         viewer = room.viewers.get(leave.session) if room is not None else None
         if room is not None and viewer is not None and viewer.number <= leave.number:
             self.leave(room, viewer, REMOVED if leave.removed else "")
@@ -240,15 +240,15 @@ class Members:
         user, was_online = viewer.user, room.is_online(viewer.user)
         self._rooms.remove(room, viewer)
         if reason:
-            self.tell_left(room.name, viewer.binding, reason)
+            self.notify_left(room.name, viewer.binding, reason)
         if viewer.watches:
             return
         if user not in room.users:
-            self._left_by(room, room.member_of([viewer]), user, reason)
+            self._on_member_left(room, room.member_of([viewer]), user, reason)
         elif was_online and not room.is_online(user):
             self.run_hook(room, "on_lost", user)
 
-    def _left_by(self, room: Room, member: Member, user: int, reason: str) -> None:
+    def _on_member_left(self, room: Room, member: Member, user: int, reason: str) -> None:
         """A user is not a member any more."""
         kind = self.seats.kind_of(room)
         if kind is None:
@@ -266,7 +266,7 @@ class Members:
         else:
             self._delete(room)
 
-    def tell_left(self, room: str, binding: Binding, reason: str) -> None:
+    def notify_left(self, room: str, binding: Binding, reason: str) -> None:
         """Tell a client that it is not in a room any more."""
         if binding != NOT_CONNECTED:
             left: Message = {"msg": "room.left", "room": room, "reason": reason}
@@ -286,7 +286,7 @@ class Members:
         outcome = self._outcomes.dispatcher.in_room(
             method, room.object, member, {}, caller=caller, now=self._turn.now
         )
-        self._outcomes.keep_transients(room.object)
+        self._outcomes.save_transients(room.object)
         self._outcomes.apply(outcome, caller)
 
     # --- the beginning of a room ---
@@ -316,7 +316,7 @@ class Members:
         room.started = True
         self._rooms.write(room)
         for user in lost:
-            self.put_out(room, user)
+            self.remove_user(room, user)
         self._begin(room, kind)
 
     def _start(self, effect: RoomStart, caller: Caller, request: PendingRequest | None) -> None:
@@ -355,13 +355,13 @@ class Members:
             room.closing = True
             self._rooms.write(room)
             self.seats.report(room.name, room.search)
-        most = self._turn.size + ENDED_BYTES
+        max_size = self._turn.size + CLEANUP_BYTES_PER_TICK
         for viewer in list(room.viewers.values()):
-            if self._turn.size > most:
+            if self._turn.size > max_size:
                 self._closing[room.name] = None
                 return
             if viewer.session in room.viewers:
-                self._take_out(room, viewer, CLOSED)
+                self._remove_viewer(room, viewer, CLOSED)
         self._delete(room)
 
     def _delete(self, room: Room) -> None:
@@ -381,7 +381,7 @@ class Members:
         """When `run` is needed: 0 as soon as possible, infinity if nothing is known yet."""
         return 0.0 if self._closing else self._starting[0][0] if self._starting else inf
 
-    def run(self, guard: CrashGuard, has_time: Callable[[], bool]) -> None:
+    def run(self, guard: CrashGuard, has_time_left: Callable[[], bool]) -> None:
         """Start the rooms that have waited long enough, and continue to close large ones."""
         while self._starting and self._starting[0][0] <= self._turn.now:
             self._run_timed(guard, heappop(self._starting)[1], "start of room", self.start_if_ready)
@@ -413,19 +413,19 @@ class Members:
 
     def delete_unused(self, guard: CrashGuard) -> bool:
         """Delete rooms that have had no members for long enough; False if some are left for the next tick."""
-        most = self._turn.size + ENDED_BYTES
-        for name, kept_s in self._kept():
+        max_size = self._turn.size + CLEANUP_BYTES_PER_TICK
+        for name, kept_s in self._idle_timeouts():
             while room := self._rooms.unused(name, kept_s):
-                if self._turn.size > most:
+                if self._turn.size > max_size:
                     return False
                 self._run_timed(guard, room.name, "end of room", self._delete)
         return True
 
     def next_unused(self) -> float:
         """When `delete_unused` has something to do; infinity if that is not known yet."""
-        return min(self._rooms.empty_since(name) + kept_s for name, kept_s in self._kept())
+        return min(self._rooms.empty_since(name) + kept_s for name, kept_s in self._idle_timeouts())
 
-    def _kept(self) -> list[tuple[str, float]]:
+    def _idle_timeouts(self) -> list[tuple[str, float]]:
         """How long rooms of each kind are kept without members."""
         kinds = self._outcomes.plugins.rooms.items()
         return [("", self._idle_s), *((name, kind.declared.kept_s) for name, kind in kinds)]
@@ -434,4 +434,4 @@ class Members:
 def _session_of(room: Room | None, user: int) -> int:
     """The session with which a user is in a room, if possible a connected one; 0 if it is not there."""
     viewers = room.users.get(user, {}).values() if room is not None else ()
-    return max(viewers, key=lambda one: one.binding != NOT_CONNECTED).session if viewers else 0
+    return max(viewers, key=lambda viewer: viewer.binding != NOT_CONNECTED).session if viewers else 0

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from connserver.cluster.messages import OutputKind
 from connserver.protocol.model import Message
 from partition.group.messaging.call_routing import CallRouter
-from partition.group.messaging.operations import Binding, Lacks, Removed, Resume
+from partition.group.messaging.operations import Binding, EventsDropped, Removed, Resume
 from partition.group.rooms.members import REMOVED, Members
 from partition.group.rooms.room import NOT_CONNECTED, Room, Viewer
 from partition.group.rooms.room_registry import RoomRegistry
@@ -48,7 +48,7 @@ class Resumes:
         room = self._rooms.get(resume.room)
         viewer = room.viewers.get(resume.session) if room is not None else None
         if viewer is None and not self._members.is_plain(resume.room, room):
-            self._members.tell_left(resume.room, resume.binding, REMOVED)
+            self._members.notify_left(resume.room, resume.binding, REMOVED)
             self._router.send(resume.session, Removed(resume.room, resume.session, resume.number))
             return
         # of plain rooms the session's group knows it better: this one may have lost its log
@@ -70,12 +70,12 @@ class Resumes:
                 profile=viewer.profile if resume.profile is None else resume.profile,
             ),
         )
-        self._shared.welcome(room, viewer, resumed=True)
+        self._shared.send_initial_state(room, viewer, resumed=True)
         if resume.seq is not None:
             self._replay(room, viewer, resume.seq)
         if not (was_online or viewer.watches):
             self._members.back(room, viewer.user)
-        self._members.profile_known(room, viewer.user, known)
+        self._members.check_profile(room, viewer.user, known)
 
     def _replay(self, room: Room, viewer: Viewer, seen: int) -> None:
         """Send the events after `seen`, and `room.gap` for those that are no longer available."""
@@ -110,7 +110,7 @@ class Resumes:
         for sessions in by_group.values():
             for start in range(0, len(sessions), SESSIONS_PER_MESSAGE):
                 some = sessions[start : start + SESSIONS_PER_MESSAGE]
-                self._router.send(some[0], Lacks(gateway, some))
+                self._router.send(some[0], EventsDropped(gateway, some))
                 for session in some:
                     for room in rooms[session]:
                         self._rooms.disconnect(room, session)

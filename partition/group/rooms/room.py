@@ -168,12 +168,12 @@ class Room(Struct):
     def member_of(self, viewers: Iterable[Viewer]) -> Member:
         """The user of these sessions."""
         viewers = list(viewers)
-        one = viewers[0]
+        first = viewers[0]
         roles = frozenset[str]().union(*(viewer.roles for viewer in viewers))
         return Member(
-            name=one.name,
-            key=self.key(one.user, one.name),
-            user=Ref(one.user, one.name),
+            name=first.name,
+            key=self.key(first.user, first.name),
+            user=Ref(first.user, first.name),
             online=any(not viewer.lost for viewer in viewers),
             is_bot=BOT_ROLE in roles,
             roles=roles,
@@ -301,12 +301,12 @@ class Room(Struct):
 
     def connections_of(self, sessions: Iterable[int]) -> Connections:
         """The connections of some of the viewers."""
-        found: Connections = {}
+        by_gateway: Connections = {}
         for session in sessions:
             viewer = self.viewers.get(session)
             if viewer is not None and viewer.binding != NOT_CONNECTED:
-                found.setdefault(viewer.binding[0], []).append(viewer.binding[1])
-        return found
+                by_gateway.setdefault(viewer.binding[0], []).append(viewer.binding[1])
+        return by_gateway
 
     def unlimited_connections(self) -> Connections:
         """The connections of the viewers without a view."""
@@ -314,14 +314,14 @@ class Room(Struct):
 
     def connections_except(self, sessions: Iterable[int]) -> Connections:
         """The connections of all viewers but these."""
-        left_out = {binding for one in self.connections_of(sessions).items() for binding in _bindings(*one)}
+        left_out = {binding for item in self.connections_of(sessions).items() for binding in _bindings(*item)}
         if not left_out:
             return self.connections()
-        found = {
-            gateway: [one for one in connections if (gateway, one) not in left_out]
+        remaining = {
+            gateway: [item for item in connections if (gateway, item) not in left_out]
             for gateway, connections in self.connections().items()
         }
-        return {gateway: connections for gateway, connections in found.items() if connections}
+        return {gateway: connections for gateway, connections in remaining.items() if connections}
 
     def at_gateway(self, gateway: int) -> Iterable[int]:
         """The sessions that are connected to a gateway."""
@@ -341,7 +341,9 @@ class Room(Struct):
     def check_invariants(self) -> None:
         """What is derived from the viewers agrees with them."""
         self.history.check_invariants()
-        bindings = {one.session: one.binding for one in self.viewers.values() if one.binding != NOT_CONNECTED}
+        bindings = {
+            other.session: other.binding for other in self.viewers.values() if other.binding != NOT_CONNECTED
+        }
         listed = {
             session: (gateway, connection)
             for gateway, sessions in self._connected.items()
@@ -351,11 +353,13 @@ class Room(Struct):
         assert bindings == listed and all(self._connected.values())
         for gateway, targets in self._targets.items():
             assert targets == list(self._connected[gateway].values())
-        assert self.unlimited == {one.session: one for one in self.viewers.values() if one.view is None}
-        assert self.listeners == {one.session: one for one in self.viewers.values() if one.hears}
+        assert self.unlimited == {
+            other.session: other for other in self.viewers.values() if other.view is None
+        }
+        assert self.listeners == {other.session: other for other in self.viewers.values() if other.hears}
         assert self.followers == {key: viewer for key, viewer in self.viewers.items() if viewer.follow}
         assert self.viewers == {key: own[key] for own in self._by_user.values() for key in own}
-        by_user = {session: one for viewers in self.users.values() for session, one in viewers.items()}
+        by_user = {session: other for viewers in self.users.values() for session, other in viewers.items()}
         assert {**by_user, **self.spectators} == self.viewers and all(self.users.values())
         assert not by_user.keys() & self.spectators.keys()
         assert set(self._keys.values()) == set(self.users) and len(self._keys) == len(self.users)

@@ -20,7 +20,13 @@ from connserver.protocol.model import Message, pack
 from partition.callbacks.effects import Follow
 from partition.group.event_log import EventLog
 from partition.group.rooms.room import NOT_CONNECTED, Room, Viewer
-from partition.group.rooms.stored_form import SAME, StoredRoom, StoredViewer, stored_room, stored_viewer
+from partition.group.rooms.stored_form import (
+    COMMON_FIELDS,
+    StoredRoom,
+    StoredViewer,
+    stored_room,
+    stored_viewer,
+)
 from partition.group.sync.grid import View
 from partition.group.sync.volatile_values import VolatileValues
 from partition.group.system_objects import SystemObjects
@@ -71,16 +77,16 @@ class RoomRegistry:
     def load(self) -> None:
         """Load rooms and viewers from the group's objects."""
         by_oid: dict[int, Room] = {}
-        for oid, kept in self._objects.all(StoredRoom):
-            fields = {name: getattr(kept, name) for name in SAME}
-            room = Room(oid, history=self._history(oid, kept.block, is_new=False), loaded=True, **fields)
+        for oid, record in self._objects.all(StoredRoom):
+            fields = {name: getattr(record, name) for name in COMMON_FIELDS}
+            room = Room(oid, history=self._history(oid, record.block, is_new=False), loaded=True, **fields)
             self._rooms[room.name] = by_oid[oid] = room
             if room.kind:
                 self._by_object[room.object] = room
-        for oid, one in self._objects.all(StoredViewer):
-            if one.room not in by_oid:
+        for oid, stored in self._objects.all(StoredViewer):
+            if stored.room not in by_oid:
                 continue  # that room is damaged, and begins anew
-            viewer, room = one.viewer(oid), by_oid[one.room]
+            viewer, room = stored.viewer(oid), by_oid[stored.room]
             room.add(viewer)
             if room.kind:
                 self._occupied[room.kind].add(room.object)
@@ -88,7 +94,7 @@ class RoomRegistry:
             if not room.viewers and not room.empty_since:
                 room.empty_since = 1.0  # its members are damaged
         empty = [room for room in self._rooms.values() if room.empty_since]
-        for room in sorted(empty, key=lambda one: one.empty_since):
+        for room in sorted(empty, key=lambda stored: stored.empty_since):
             self._empty[room.kind][room.name] = room.empty_since
 
     # --- finding ---
@@ -115,11 +121,11 @@ class RoomRegistry:
 
     def at_gateway(self, gateway: int) -> dict[int, list[Room]]:
         """The sessions, of any group, that are connected to this gateway, with their rooms here."""
-        found: dict[int, list[Room]] = {}
+        by_session: dict[int, list[Room]] = {}
         for room in self._rooms.values():
             for session in room.at_gateway(gateway):
-                found.setdefault(session, []).append(room)
-        return found
+                by_session.setdefault(session, []).append(room)
+        return by_session
 
     def unused(self, kind: str, kept_s: float) -> Room | None:
         """A room of this kind that has had no members for `kept_s`."""
@@ -147,7 +153,7 @@ class RoomRegistry:
         self._rooms[name] = room
         if kind:
             self._by_object[object_] = room
-        self._now_empty(room)
+        self._mark_empty(room)
         return room
 
     def write(self, room: Room) -> None:
@@ -163,7 +169,7 @@ class RoomRegistry:
             self._empty[room.kind].pop(room.name, None)
             room.empty_since = self._empty[room.kind][room.name] = self._objects.turn.now
 
-    def _now_empty(self, room: Room) -> None:
+    def _mark_empty(self, room: Room) -> None:
         room.empty_since = self._empty[room.kind][room.name] = self._objects.turn.now
         self._occupied[room.kind].discard(room.object)
         self.write(room)
@@ -226,7 +232,7 @@ class RoomRegistry:
         if room.volatile is not None or room.loaded:  # it may have had values before a failover
             self.changing(room).leave(viewer.session)
         if not room.viewers:
-            self._now_empty(room)
+            self._mark_empty(room)
 
     def disconnect(self, room: Room, session: int, *, lost: bool = False) -> None:
         """Send a session nothing more until it resumes."""
@@ -257,14 +263,14 @@ class RoomRegistry:
         for viewer in room.viewers.values():
             self.volatile(room).set_view(viewer.session, viewer.view, fresh=True)
 
-    def write_views(self, most: int) -> int:
-        """Store at most `most` changed views; returns what is left of `most`."""
-        while self._changed_views and most > 0:
-            most -= 1
+    def write_views(self, limit: int) -> int:
+        """Store at most `limit` changed views; returns what is left of `limit`."""
+        while self._changed_views and limit > 0:
+            limit -= 1
             (_, session), room = next(iter(self._changed_views.items()))
             del self._changed_views[room.oid, session]
             self._write_viewer(room, room.viewers[session])
-        return most
+        return limit
 
     def volatile(self, room: Room) -> VolatileValues:
         """The volatile values of a room."""
@@ -287,6 +293,6 @@ class RoomRegistry:
         empty = {(room.kind, name) for name, room in self._rooms.items() if not room.viewers}
         assert {(kind, name) for kind, rooms in self._empty.items() for name in rooms} == empty
         occupied = {(room.kind, room.object) for room in self._rooms.values() if room.kind and room.viewers}
-        assert {(kind, one) for kind, objects in self._occupied.items() for one in objects} == occupied
+        assert {(kind, oid) for kind, objects in self._occupied.items() for oid in objects} == occupied
         for (_, session), room in self._changed_views.items():
             assert session in room.viewers

@@ -86,7 +86,7 @@ class RoomRequests:
         self._turn.send_postponed()  # if it has just joined, it gets the state from before the call
         if call.question is None and self._queue_as_input(call):
             return
-        room, caller = self._inputs.up_to_date(call.room), call.caller
+        room, caller = self._inputs.flush(call.room), call.caller
         kind = self._outcomes.plugins.rooms.get(room.kind) if room is not None else None
         method = kind.methods.get(call.method) if kind is not None else None
         error = self._router.quarantined or _not_a_member(room, call.room, caller.session)
@@ -128,7 +128,7 @@ def page_of(names: list[str], after: str, limit: int) -> tuple[list[str], bool]:
     """A page of sorted names, beginning after `after`, and whether there are more."""
     first = bisect_right(names, after)
     page = names[first : first + min(limit, ROOM_WHO_PAGE)]
-    size = sum(len(one.encode()) for one in page)
+    size = sum(len(name.encode()) for name in page)
     while size > ROOM_WHO_BYTES:
         size -= len(page.pop().encode())
     return page, len(names) > first + len(page)

@@ -19,13 +19,13 @@ from connserver.protocol.ids import ObjectId, named_id, partition_of
 from partition.callbacks.dispatch import Dispatcher
 from partition.group.messaging.call_routing import CallRouter
 from partition.group.messaging.operations import Find, Join, Report
-from partition.group.rooms.stored_form import EarlierSearch, StoredOpening
+from partition.group.rooms.stored_form import LegacySearch, StoredOpening
 from partition.group.system_objects import SystemObjects
 
-REFUSALS = 8
+MAX_REFUSALS = 8
 """Most rooms that may refuse a user one after the other; then it gets a new one."""
 
-LOOKED_AT = 256
+MAX_SCANNED_ROOMS = 256
 """Most rooms that are looked at for one with seats for several users who stay together."""
 
 _LETTERS = "abcdefghijkmnpqrstuvwxyz23456789"
@@ -48,7 +48,7 @@ class RoomSearch:
         self._dispatcher = dispatcher
         self._router = router
         self._searches: dict[int, _Search] = {}
-        self._earlier: dict[int, str] = {}
+        self._legacy: dict[int, str] = {}
         """Searches that an earlier version has stored in one object, which is kept until they change."""
         router.handle(Find, self._on_find)
         router.handle(Report, self._on_report)
@@ -58,26 +58,26 @@ class RoomSearch:
         self._searches.clear()
         for oid, opening in self._objects.all(StoredOpening):
             self._list(oid, opening)
-        for search, kept in self._objects.all(EarlierSearch):
-            self._earlier[search] = kept.kind
-            for room, (free, sent) in kept.rooms.items():
-                self._list(0, StoredOpening(search, kept.kind, room, free, sent))
+        for search, legacy in self._objects.all(LegacySearch):
+            self._legacy[search] = legacy.kind
+            for room, (free, sent) in legacy.rooms.items():
+                self._list(0, StoredOpening(search, legacy.kind, room, free, sent))
 
     def _on_find(self, find: Find) -> None:
         """Send a join to a room."""
         kind = self._dispatcher.plugins.rooms.get(find.kind)
-        most = kind.declared.max_members if kind is not None else None
-        if most is None:
+        max_members = kind.declared.max_members if kind is not None else None
+        if max_members is None:
             self._enter(msgspec.structs.replace(find.join, room=find.kind, search=0))  # changed meanwhile
             return
         search, refused = self._changing(find.search), find.join.refused
-        open_rooms = self._with_seats(search, 1 + len(find.join.company))
-        open_rooms = islice(open_rooms, len(refused) + 1 if len(refused) < REFUSALS else 0)
+        open_rooms = self._with_seats(search, 1 + len(find.join.party))
+        open_rooms = islice(open_rooms, len(refused) + 1 if len(refused) < MAX_REFUSALS else 0)
         name = next((room for room in open_rooms if room not in refused), "")
         create = not name
         if create:
             name = f"{find.kind}:{_random_name(self._dispatcher.random)}"
-        free, sent = self._seats(search, name) if not create else (most, 0)
+        free, sent = self._seats(search, name) if not create else (max_members, 0)
         self._write(StoredOpening(find.search, find.kind, name, free, sent + 1))
         self._enter(msgspec.structs.replace(find.join, room=name, create=create))
 
@@ -86,7 +86,7 @@ class RoomSearch:
         """The rooms that have so many free seats, as far as this is known."""
         if count == 1:
             return search.free
-        openings = ((room, search.openings[room][1]) for room in islice(search.free, LOOKED_AT))
+        openings = ((room, search.openings[room][1]) for room in islice(search.free, MAX_SCANNED_ROOMS))
         return (room for room, opening in openings if opening.free - opening.sent >= count)
 
     def _enter(self, join: Join) -> None:
@@ -108,17 +108,17 @@ class RoomSearch:
     @staticmethod
     def _seats(search: _Search, room: str) -> tuple[int, int]:
         """The free seats of a room, and how many joins it has not answered yet."""
-        found = search.openings.get(room)
-        return (found[1].free, found[1].sent) if found is not None else (0, 0)
+        opening = search.openings.get(room)
+        return (opening[1].free, opening[1].sent) if opening is not None else (0, 0)
 
     def _changing(self, search: int) -> _Search:
         """A search, in the present stored form."""
-        found = self._searches.setdefault(search, _Search())
-        if self._earlier.pop(search, ""):
-            self._objects.delete(search, EarlierSearch.KIND)
-            for _, opening in list(found.openings.values()):
+        state = self._searches.setdefault(search, _Search())
+        if self._legacy.pop(search, ""):
+            self._objects.delete(search, LegacySearch.KIND)
+            for _, opening in list(state.openings.values()):
                 self._write(opening)
-        return found
+        return state
 
     def _write(self, opening: StoredOpening) -> None:
         known = self._searches[opening.search].openings.get(opening.room)
@@ -138,9 +138,9 @@ class RoomSearch:
 
     def check_invariants(self) -> None:
         """Each open room is stored, and those with more free seats than unanswered joins can be found."""
-        stored = {(one.search, one.room): one for _, one in self._objects.all(StoredOpening)}
+        stored = {(record.search, record.room): record for _, record in self._objects.all(StoredOpening)}
         for number, search in self._searches.items():
-            assert search.openings or number in self._earlier
+            assert search.openings or number in self._legacy
             for room, (oid, opening) in search.openings.items():
                 assert not oid or stored.pop((number, room)) == opening
                 assert (room in search.free) == (opening.free > opening.sent)
@@ -149,11 +149,11 @@ class RoomSearch:
 
 def search_id(kind: str, values: list[object]) -> ObjectId:
     """The id of the search for rooms of a kind with these values of its `by`; equal values have the same."""
-    values = [int(one) if isinstance(one, float) and one.is_integer() else one for one in values]
+    values = [int(value) if isinstance(value, float) and value.is_integer() else value for value in values]
     return named_id("room.search", f"{kind}:{values!r}")
 
 
-def search_on(router: CallRouter, join: Join) -> None:
+def continue_search(router: CallRouter, join: Join) -> None:
     """Send a join to the next of the rooms in which the user is already, then to its search.
 
     `join.room`: the kind, or the room that has refused it last.

@@ -14,7 +14,7 @@ from partition.group.rooms.room import Room
 from partition.group.rooms.room_registry import RoomRegistry
 from partition.group.turn import TurnBuilder
 
-SEATS_KEPT_S = 10.0
+SEAT_RESERVATION_S = 10.0
 
 
 class Seats:
@@ -65,7 +65,7 @@ class Seats:
     def _without_seat(self, room: Room, join: Join) -> list[tuple[int, int]]:
         """The company of a user, as far as it is not in the room or expected."""
         known = {*room.users, *self.expected(room)}
-        return [(user, session) for user, session in dict(join.company).items() if user not in known]
+        return [(user, session) for user, session in dict(join.party).items() if user not in known]
 
     def follow(self, room: Room, kind: RoomKind, join: Join) -> float:
         """A user is in: keep seats for its company, and let that join.
@@ -73,23 +73,27 @@ class Seats:
         Returns until when they are kept; 0 if there are none.
         """
         self.forget(room, join.user)
-        company, most = self._without_seat(room, join), kind.declared.max_members
-        if most is not None:
-            company = company[: max(0, most - self.taken(room))]
-        if not company:
+        party, max_members = self._without_seat(room, join), kind.declared.max_members
+        if max_members is not None:
+            party = party[: max(0, max_members - self.taken(room))]
+        if not party:
             return 0.0
-        until = self._turn.now + SEATS_KEPT_S
-        room.expected += [(user, until) for user, _ in company]
+        until = self._turn.now + SEAT_RESERVATION_S
+        room.expected += [(user, until) for user, _ in party]
         self._rooms.write(room)
-        for user, session in company:
+        for user, session in party:
             self._router.send(user, Move(user, room.name, True, join.fields, session=session))
         return until
 
     def forget(self, room: Room, user: int = 0) -> bool:
         """Keep no seat for a user any more, nor those that were kept for long; False if there was none."""
-        kept = [one for one in room.expected if one[0] != user and one[1] > self._turn.now]
-        if len(kept) == len(room.expected):
+        remaining = [
+            reservation
+            for reservation in room.expected
+            if reservation[0] != user and reservation[1] > self._turn.now
+        ]
+        if len(remaining) == len(room.expected):
             return False
-        room.expected = kept
+        room.expected = remaining
         self._rooms.write(room)
         return True

@@ -31,13 +31,13 @@ class StoredRoom(StoredRecord):
     expected: list[tuple[int, float]] = field(default_factory=list)
 
 
-SAME = tuple(name for name in StoredRoom.__struct_fields__ if name != "block")
+COMMON_FIELDS = tuple(name for name in StoredRoom.__struct_fields__ if name != "block")
 """The fields that both have."""
 
 
 def stored_room(room: Room) -> StoredRoom:
     """The stored form of a room."""
-    return StoredRoom(block=room.history.first, **{name: getattr(room, name) for name in SAME})
+    return StoredRoom(block=room.history.first, **{name: getattr(room, name) for name in COMMON_FIELDS})
 
 
 class StoredViewer(StoredRecord):
@@ -113,7 +113,7 @@ class StoredOpening(StoredRecord):
     sent: int = 0
 
 
-class EarlierSearch(StoredRecord):
+class LegacySearch(StoredRecord):
     """All open rooms of one search, until 2b6767f: room → [free, sent]."""
 
     KIND: ClassVar[str] = "cs.room.search"

@@ -16,7 +16,7 @@ from partition.group.messaging.call_routing import CallRouter
 from partition.group.rooms.members import Members
 from partition.group.rooms.room_registry import RoomRegistry
 from partition.group.sessions.session_registry import SessionRegistry
-from partition.group.sessions.termination import Endings
+from partition.group.sessions.termination import SessionTerminator
 from partition.group.transients import Transients
 from partition.group.turn import TURN_BYTES, TurnBuilder
 
@@ -43,24 +43,26 @@ ALL = 1 << 32
 class Expiry:
     """Ends idle rooms and expired sessions."""
 
-    def __init__(self, members: Members, endings: Endings, router: CallRouter, turn: TurnBuilder) -> None:
+    def __init__(
+        self, members: Members, terminator: SessionTerminator, router: CallRouter, turn: TurnBuilder
+    ) -> None:
         self._members = members
-        self._endings = endings
+        self._terminator = terminator
         self._router = router
         self._turn = turn
         self._at = 0.0
 
-    def run(self, guard: CrashGuard, has_time: Callable[[], bool]) -> None:
+    def run(self, guard: CrashGuard, has_time_left: Callable[[], bool]) -> None:
         """End what is over; if some are left, the next tick continues."""
         if self._turn.now - self._at < EXPIRY_S:
             return
         all_rooms = self._members.delete_unused(guard)
-        if self._endings.expire(guard, self._router) and all_rooms:
+        if self._terminator.expire(guard, self._router) and all_rooms:
             self._at = self._turn.now
 
     def next_due(self) -> float:
         """When something may be over; infinity if nothing is known yet."""
-        due = min(self._members.next_unused(), self._endings.next_expiry())
+        due = min(self._members.next_unused(), self._terminator.next_expiry())
         return max(due, self._at + EXPIRY_S)
 
 
@@ -77,7 +79,7 @@ class DelayedWrites:
         self._partitions: deque[int] = deque()
         """The partitions that this pass has yet to save."""
 
-    def run(self, guard: CrashGuard, has_time: Callable[[], bool]) -> None:
+    def run(self, guard: CrashGuard, has_time_left: Callable[[], bool]) -> None:
         """Start a pass if it is time, or continue one."""
         turn = self._turn
         if not self._is_writing:
@@ -88,7 +90,7 @@ class DelayedWrites:
         if self._has_views_left:
             self._has_views_left = not self._rooms.write_views(self._sessions.write_views(OBJECTS_PER_TICK))
         saved = 0
-        while self._partitions and turn.size < TURN_BYTES and (saved < OBJECTS_PER_TICK or has_time()):
+        while self._partitions and turn.size < TURN_BYTES and (saved < OBJECTS_PER_TICK or has_time_left()):
             saved += self._transients.save(self._partitions.popleft(), retry=True)
         self._is_writing = self._has_views_left or bool(self._partitions)
         duration = turn.now - self._started_at

@@ -68,7 +68,7 @@ class PeriodicTasks:
         self._rates: dict[str, float] = {}
         """How often each name has run lately, as a part of its rate."""
 
-    def run(self, guard: CrashGuard, has_time: Callable[[], bool]) -> None:
+    def run(self, guard: CrashGuard, has_time_left: Callable[[], bool]) -> None:
         """Run what is due, as long as there is time."""
         if not self._queue:
             self._updates.hold()
@@ -83,7 +83,7 @@ class PeriodicTasks:
         for name, (remaining, dt) in list(self._queue.items()):
             current = self._dispatcher.plugins.periodic_tasks.get(name)
             while remaining and current is not None:
-                if not has_time():
+                if not has_time_left():
                     return
                 self._run_on(current, remaining.popleft(), dt, guard)
             del self._queue[name]
@@ -123,12 +123,12 @@ class PeriodicTasks:
         if room is not None and room.inputs is not None:
             tick = None
             if may_run and not dispatcher.has_timed_out(name, target.partition, oid):
-                tick = Step(method, SYSTEM_CALLER, (), NO_KEYWORDS, 0.0, dt, partial(guard.begins, key))
-            guard.begins(0)  # a crash in an input must not put the room's tick in quarantine
+                tick = Step(method, SYSTEM_CALLER, (), NO_KEYWORDS, 0.0, dt, partial(guard.enter, key))
+            guard.enter(0)  # a crash in an input must not put the room's tick in quarantine
             has_run = self._inputs.run(room, tick)
             may_run = may_run and bool(room.users)
         if may_run and not has_run:
-            guard.begins(key)
+            guard.enter(key)
             self._outcomes.apply(dispatcher.every(name, target.partition, dt, now, oid), SYSTEM_CALLER)
         self._router.deliver_local()  # while the crash guard still has its key
         if room is not None:

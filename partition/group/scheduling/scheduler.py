@@ -34,7 +34,7 @@ class Scheduler:
         self.sweeps = Sweeps(core.number, core.objects, core.calls, outcomes, router, turn)
         self.periodic_tasks = PeriodicTasks(core.rooms, inputs, sync.tick_updates, outcomes, router, turn)
         self.delayed_writes = DelayedWrites(core.sessions, core.rooms, core.transients)
-        expiry = Expiry(rooms.members, sessions.endings, router, turn)
+        expiry = Expiry(rooms.members, sessions.terminator, router, turn)
         self.ticks = Ticks(
             [
                 rooms.downtime,  # first, because it postpones timers and deadlines after an outage

@@ -92,7 +92,7 @@ class Sweeps:
         )
         self._objects.put(oid, self._running[oid])
 
-    def give_away(self, partition: int) -> None:
+    def hand_over(self, partition: int) -> None:
         """The partitions from this one on go to another group, and with them the sweeps that have come so
         far."""
         for oid, sweep in self._running.items():
@@ -100,15 +100,15 @@ class Sweeps:
                 self._objects.delete(oid, StoredSweep.KIND)
                 self._objects.put(self._objects.allocate(partition), sweep)
 
-    def run(self, guard: CrashGuard, has_time: Callable[[], bool]) -> None:
+    def run(self, guard: CrashGuard, has_time_left: Callable[[], bool]) -> None:
         """Do as many objects as there is time for."""
         for oid in list(self._running):
             if self._running[oid].method in self._outcomes.plugins.internals:  # else it waits for the plugin
-                while (target := self._following(oid)) is not None:
-                    self._do(oid, target, guard)
-                    if not has_time():
+                while (target := self._next_target(oid)) is not None:
+                    self._run_on(oid, target, guard)
+                    if not has_time_left():
                         return
-                self._pass_on(oid)
+                self._hand_on(oid)
 
     def next_due(self) -> float:
         """When `run` is needed: 0 as soon as possible, infinity if there is nothing to do."""
@@ -117,18 +117,18 @@ class Sweeps:
         internals = self._outcomes.plugins.internals
         return 0.0 if any(sweep.method in internals for sweep in self._running.values()) else inf
 
-    def _following(self, oid: int) -> int | None:
+    def _next_target(self, oid: int) -> int | None:
         """The next object of a sweep; None if all of this group are done."""
         sweep, known = self._running[oid], self._next.setdefault(oid, deque())
         if not known:
             plugins, store = self._outcomes.plugins, self._outcomes.dispatcher.store
             # user objects that were made before a plugin declared their kind still have the built-in one
             kinds = {sweep.kind, USER} if sweep.kind == plugins.user_kind else {sweep.kind}
-            found = {image.oid for kind in kinds for image in store.page(kind, sweep.after, PAGE)}
-            known.extend(sorted(found)[:PAGE])
+            oids = {image.oid for kind in kinds for image in store.page(kind, sweep.after, PAGE)}
+            known.extend(sorted(oids)[:PAGE])
         return known.popleft() if known else None
 
-    def _do(self, oid: int, target: int, guard: CrashGuard) -> None:
+    def _run_on(self, oid: int, target: int, guard: CrashGuard) -> None:
         """Run the method on one object, unless it was deleted meanwhile."""
         sweep, dispatcher = self._running[oid], self._outcomes.dispatcher
         method = self._outcomes.plugins.internals[sweep.method]
@@ -138,7 +138,7 @@ class Sweeps:
             key = key_of("each", format_oid(target), method.name, method.plugin, method.version)
             has_failed = not guard.allows(key, method.name, method.plugin, method.version)
             if not has_failed:
-                guard.begins(key)
+                guard.enter(key)
                 outcome = dispatcher.internal(
                     sweep.method, sweep.arguments, me=target, caller=sweep.caller, now=self._turn.now
                 )
@@ -150,7 +150,7 @@ class Sweeps:
         self._router.deliver_local()  # while the crash guard still has its key
         self._turn.end_if_large()
 
-    def _pass_on(self, oid: int) -> None:
+    def _hand_on(self, oid: int) -> None:
         """Let the next group continue, or return the result."""
         sweep = self._running.pop(oid)
         del self._next[oid]

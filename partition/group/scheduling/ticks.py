@@ -19,7 +19,7 @@ SHARE_S = 0.004
 class TimedWork(Protocol):
     """A part of the timed work."""
 
-    def run(self, guard: CrashGuard, has_time: Callable[[], bool]) -> None:
+    def run(self, guard: CrashGuard, has_time_left: Callable[[], bool]) -> None:
         """Do what is due, as long as there is time."""
 
     def next_due(self) -> float:
@@ -45,10 +45,10 @@ class Ticks:
         """Run everything that is due, as far as there is time."""
         for part in self._parts:
             self._until = self.clock() + SHARE_S
-            part.run(self.crash_guard, self._has_time)
-            self.crash_guard.begins(0)
+            part.run(self.crash_guard, self._has_time_left)
+            self.crash_guard.enter(0)
 
-    def _has_time(self) -> bool:
+    def _has_time_left(self) -> bool:
         return self.clock() < self._until
 
     def next_due(self) -> float:

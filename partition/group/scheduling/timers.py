@@ -22,7 +22,7 @@ from partition.group.system_objects import SystemObjects
 from partition.group.turn import TurnBuilder
 from partition.objects.kinds import TIMER
 
-SLACK = 1_024
+MAX_STALE_ENTRIES = 1_024
 """Most outdated entries in the queue, besides as many as there are timers; then it is built again."""
 
 
@@ -63,9 +63,16 @@ class Timers:
 
     def load(self) -> None:
         """Load the timers from the group's objects."""
-        for oid, kept in self._objects.of_kind(TIMER):
+        for oid, stored in self._objects.of_kind(TIMER):
             self._add(
-                Timer(oid, kept["target"], kept["name"], kept["method"], kept["due"], kept["arguments"])
+                Timer(
+                    oid,
+                    stored["target"],
+                    stored["name"],
+                    stored["method"],
+                    stored["due"],
+                    stored["arguments"],
+                )
             )
 
     def apply(self, change: SetTimer) -> None:
@@ -82,8 +89,8 @@ class Timers:
 
     def delay(self, targets: Set[int], since: float, seconds: float) -> None:
         """Let the timers of these objects that were due after `since` be due so much later."""
-        found = [one for one in self._by_oid.values() if one.target in targets and one.due > since]
-        for timer in found:
+        delayed = [timer for timer in self._by_oid.values() if timer.target in targets and timer.due > since]
+        for timer in delayed:
             later = replace(timer, due=timer.due + seconds)
             self._objects.write(later.oid, TIMER, _stored(later))
             self._add(later)
@@ -142,18 +149,18 @@ class Timers:
     @property
     def held(self) -> list[Timer]:
         """Overdue timers that may not run."""
-        found = ((due, self._by_oid.get(oid)) for due, oid in self._held)
-        return [timer for due, timer in found if timer is not None and timer.due == due]
+        entries = ((due, self._by_oid.get(oid)) for due, oid in self._held)
+        return [timer for due, timer in entries if timer is not None and timer.due == due]
 
     def _add(self, timer: Timer) -> None:
         self._by_name[timer.target, timer.name] = timer
         self._by_oid[timer.oid] = timer
         heapq.heappush(self._queue, (timer.due, timer.oid))
-        if len(self._queue) > 2 * len(self._by_oid) + SLACK:
+        if len(self._queue) > 2 * len(self._by_oid) + MAX_STALE_ENTRIES:
             # most are of timers that were replaced before they were due
             held = set(self._held)
             self._queue = [
-                entry for one in self._by_oid.values() if (entry := (one.due, one.oid)) not in held
+                entry for timer in self._by_oid.values() if (entry := (timer.due, timer.oid)) not in held
             ]
             heapq.heapify(self._queue)
 
@@ -173,17 +180,17 @@ class TimerRuns:
         self._turn = turn
         outcomes.handle(SetTimer, lambda effect, caller, request: timers.apply(effect))
 
-    def run(self, guard: CrashGuard, has_time: Callable[[], bool]) -> None:
+    def run(self, guard: CrashGuard, has_time_left: Callable[[], bool]) -> None:
         """Run what is due, as long as there is time."""
         for timer in self._timers.due(self._turn.now, partial(self._may_run, guard)):
-            guard.begins(self._key(timer))
+            guard.enter(self._key(timer))
             outcome = self._outcomes.dispatcher.internal(
                 timer.method, timer.arguments, me=timer.target, caller=SYSTEM_CALLER, now=self._turn.now
             )
             self._outcomes.apply(outcome, SYSTEM_CALLER)
             self._router.deliver_local()  # while the crash guard still has its key
             self._turn.end_if_large()
-            if not has_time():
+            if not has_time_left():
                 break
 
     def next_due(self) -> float:

@@ -109,7 +109,7 @@ class Bots:
     def _find(self, name: str, plugin: str) -> Session | None:
         """The bot of this name and plugin."""
         user = named_id("user", name)
-        return next((one for one in self._sessions.of_user(user) if one.bot == plugin), None)
+        return next((session for session in self._sessions.of_user(user) if session.bot == plugin), None)
 
     def _open(self, name: str, plugin: str) -> Session | None:
         user = named_id("user", name)

@@ -61,7 +61,7 @@ class Seen(TypedDict):
 
 
 def _refuse_unknown(fields: Message) -> None:
-    known = {"msg", "id"}.union(one.name for one in BUILTINS[str(fields["msg"])].arguments)
+    known = {"msg", "id"}.union(parameter.name for parameter in BUILTINS[str(fields["msg"])].arguments)
     for name in fields:
         if name not in known:
             raise ClientError("bad_argument", f"{name}: {fields['msg']!s} has no such argument")
@@ -90,7 +90,7 @@ def _integer(fields: Message, name: str, default: int, largest: int) -> int:
 def hello(group: Group, session: Session, request: PendingRequest, fields: Message) -> Message:
     """The server's protocol version, limits and time. `open`: ids of requests that have no answer yet."""
     if fields.get("open") is not None:
-        session.replies.say_open(_open_ids(fields["open"]))
+        session.replies.set_pending_ids(_open_ids(fields["open"]))
     return hello_fields(fields, group.limits, group.keepalive_ms, group.now)
 
 
@@ -124,7 +124,7 @@ def methods(group: Group, session: Session, request: PendingRequest, fields: Mes
 
 def logout(group: Group, session: Session, request: PendingRequest, fields: Message) -> Message | None:
     """End the session; the connection is closed after the reply."""
-    group.session_services.endings.logout(session, request)
+    group.session_services.terminator.logout(session, request)
     return None
 
 
@@ -167,14 +167,14 @@ def room_join(group: Group, session: Session, request: PendingRequest, fields: M
 def _has_too_many_rooms(group: Group, session: Session, room: str) -> bool:
     """Whether the sessions of the user together have no place for this room."""
     sessions = group.sessions.of_user(session.user)
-    if sum(len(one.rooms) for one in sessions) < ROOMS_PER_SESSION:
+    if sum(len(other.rooms) for other in sessions) < ROOMS_PER_SESSION:
         return False
     rooms: set[str] = set()
-    for one in sessions:
-        if room in one.rooms:
+    for other in sessions:
+        if room in other.rooms:
             return False
         if len(rooms) < ROOMS_PER_SESSION:
-            rooms.update(one.rooms)
+            rooms.update(other.rooms)
     return len(rooms) >= ROOMS_PER_SESSION
 
 

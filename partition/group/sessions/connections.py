@@ -10,7 +10,7 @@ from connserver.errors import ClientError
 from connserver.protocol.close_codes import CloseCode
 from connserver.protocol.model import Message
 from partition.group.messaging.call_routing import CallRouter
-from partition.group.messaging.operations import Binding, Lacks
+from partition.group.messaging.operations import Binding, EventsDropped
 from partition.group.rooms.members import REMOVED
 from partition.group.sessions.logins import address_in, send_binding
 from partition.group.sessions.memberships import Memberships
@@ -42,7 +42,7 @@ class Connections:
         self._shared = shared
         self._unconfirmed: set[Binding] = set()
         """Connections whose gateway was asked whether the client still waits for its resume."""
-        router.handle(Lacks, self._on_lacks)
+        router.handle(EventsDropped, self._on_events_dropped)
 
     # --- gateways ---
 
@@ -52,27 +52,27 @@ class Connections:
         for session in self._sessions.all():
             if session.binding is not None and session.binding[0] == gateway:
                 self._sessions.disconnect(session)
-                self._presence.lost_later(session)
+                self._presence.queue_loss(session)
                 self._turn.end_if_large()
 
     def gateway_missed_outputs(self, gateway: int) -> None:
         """Outputs for a running gateway were dropped: let its clients resume to get what they missed."""
         for session in self._sessions.all():
-            self._let_resume(session, gateway)
+            self._force_resume(session, gateway)
             self._turn.end_if_large()
 
-    def _on_lacks(self, lacks: Lacks) -> None:
+    def _on_events_dropped(self, dropped: EventsDropped) -> None:
         """Another group has dropped events of its rooms for these sessions."""
-        for oid in lacks.sessions:
+        for oid in dropped.sessions:
             session = self._sessions.get(oid)
             if session is not None:
-                self._let_resume(session, lacks.gateway)
+                self._force_resume(session, dropped.gateway)
 
-    def _let_resume(self, session: Session, gateway: int) -> None:
+    def _force_resume(self, session: Session, gateway: int) -> None:
         if session.binding is not None and session.binding[0] == gateway:
             close(self._turn, gateway, session.binding[1], CloseCode.RECONNECT, EVENTS_LOST)
             self._sessions.disconnect(session)
-            self._presence.lost_later(session)
+            self._presence.queue_loss(session)
 
     # --- connections ---
 
@@ -101,7 +101,7 @@ class Connections:
         request = (gateway, connection, sequence)
         if self._sessions.has_resumed(oid, request):
             return
-        if not body.get("confirmed") and self._sessions.may_be_given_up(oid, digest, binding):
+        if not body.get("confirmed") and self._sessions.may_be_abandoned(oid, digest, binding):
             self._unconfirmed.add(binding)
             self._turn.message(gateway, connection, OutputKind.CONFIRM, {}, sequence)
             return

@@ -8,17 +8,17 @@ from partition.group.messaging.operations import KickUser, TellUser
 from partition.group.outcomes import Outcomes
 from partition.group.sessions.pending_requests import PendingRequest
 from partition.group.sessions.session_registry import SessionRegistry
-from partition.group.sessions.termination import Endings
+from partition.group.sessions.termination import SessionTerminator
 
 
 class DirectMessages:
     """Forwards these effects to the user's group, and applies those that arrive there."""
 
     def __init__(
-        self, sessions: SessionRegistry, endings: Endings, outcomes: Outcomes, router: CallRouter
+        self, sessions: SessionRegistry, terminator: SessionTerminator, outcomes: Outcomes, router: CallRouter
     ) -> None:
         self._sessions = sessions
-        self._endings = endings
+        self._terminator = terminator
         self._router = router
         outcomes.handle(Tell, self._send_tell)
         outcomes.handle(Kick, self._send_kick)
@@ -37,4 +37,4 @@ class DirectMessages:
                 self._sessions.send_event(session, tell.message)
 
     def _on_kick(self, kick: KickUser) -> None:
-        self._endings.kick(kick.user, kick.spared)
+        self._terminator.kick(kick.user, kick.spared)

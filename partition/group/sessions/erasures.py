@@ -34,7 +34,7 @@ from partition.group.outcomes import Outcomes
 from partition.group.rooms.room_registry import RoomRegistry
 from partition.group.sessions.presence import NO_GUARD
 from partition.group.sessions.roles import UserRoles
-from partition.group.sessions.termination import Endings
+from partition.group.sessions.termination import SessionTerminator
 from partition.group.system_objects import StoredRecord, SystemObjects
 from partition.objects.erased_user import ErasedUser
 from partition.objects.kinds import USER
@@ -75,7 +75,7 @@ class Erasures:
         outcomes: Outcomes,
         router: CallRouter,
         rooms: RoomRegistry,
-        endings: Endings,
+        terminator: SessionTerminator,
         roles: UserRoles,
         http_answers: HttpAnswers,
     ) -> None:
@@ -85,7 +85,7 @@ class Erasures:
         self._outcomes = outcomes
         self._router = router
         self._rooms = rooms
-        self._endings = endings
+        self._terminator = terminator
         self._roles = roles
         self._http_answers = http_answers
         self._records: dict[int, Erasure] = {}
@@ -135,7 +135,7 @@ class Erasures:
         oid = self._objects.allocate(partition_of(user))
         action = new_action(self._outcomes.now, dispatcher.random).to_bytes(16, "big")
         self._store(oid, Erasure(name, action, by))
-        self._endings.kick(user, deletes_guest=False)
+        self._terminator.kick(user, deletes_guest=False)
         self._router.send(0, EraseEvents(oid, name, 0))
 
     def _on_erase_events(self, operation: EraseEvents) -> None:
@@ -168,13 +168,13 @@ class Erasures:
     def _awaits_purge(self, oid: int) -> bool:
         return self._is_purging and self._records[oid].phase == "history"
 
-    def run(self, guard: CrashGuard, has_time: Callable[[], bool]) -> None:
+    def run(self, guard: CrashGuard, has_time_left: Callable[[], bool]) -> None:
         """Continue the erasures that are due."""
         now = self._outcomes.now
         ready = [oid for oid, due in self._due.items() if due <= now and not self._awaits_purge(oid)]
         self._start_purge([oid for oid in ready if self._records[oid].phase == "history"][:BATCH])
         for oid in ready:
-            if oid in self._due and self._records[oid].phase == "objects" and has_time():
+            if oid in self._due and self._records[oid].phase == "objects" and has_time_left():
                 self._erase_objects(oid, guard)
 
     def _erase_objects(self, oid: int, guard: CrashGuard) -> None:
@@ -220,7 +220,7 @@ class Erasures:
             if not guard.allows(key, method.name, method.plugin, method.version):
                 failed.append(method.name)
                 continue
-            guard.begins(key)
+            guard.enter(key)
             outcome = self._outcomes.dispatcher.about_user(
                 method, record.name, self._outcomes.now, caller, temporary=False
             )

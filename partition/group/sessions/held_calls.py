@@ -46,12 +46,12 @@ class HeldCalls:
         """The connection is closed. The client sends the calls again when it resumes."""
         self.calls.pop(binding, None)
 
-    def run(self, guard: CrashGuard, has_time: Callable[[], bool]) -> None:
+    def run(self, guard: CrashGuard, has_time_left: Callable[[], bool]) -> None:
         """Run the calls again; the first one may have to wait longer."""
         self._tried_at = self._turn.now
         for binding in list(self.calls):
             calls = self.calls.pop(binding)
-            while calls and binding not in self.calls and has_time():
+            while calls and binding not in self.calls and has_time_left():
                 self._request(*binding, _CALL, *calls.popleft(), self._turn.now)
                 self._turn.end_if_large()
             if calls:

@@ -18,7 +18,7 @@ from connserver.errors import ClientError
 from connserver.limits import INITIAL_STATE_BURST_BYTES, INITIAL_STATE_BYTES_PER_S, INITIAL_STATE_MAX_BYTES
 from connserver.runtime.rate_limits import Buckets
 from partition.group.messaging.call_routing import CallRouter
-from partition.group.messaging.operations import Welcomed
+from partition.group.messaging.operations import InitialStateSent
 from partition.group.turn import TurnBuilder
 
 FREE_BYTES = 4_096
@@ -43,7 +43,7 @@ class InitialStateRates:
         self._turn = turn
         self.uncommitted: Callable[[], int] = int
         self._begun_at = -inf
-        router.handle(Welcomed, self._on_welcomed)
+        router.handle(InitialStateSent, self._on_sent)
 
     def begin(self, uncommitted: Callable[[], int], now: float) -> None:
         """A worker begins to serve the group. It does not know what the one before has counted, so at first
@@ -76,10 +76,10 @@ class InitialStateRates:
         """A client of this user gets so many bytes because it has joined or resumed."""
         if size < FREE_BYTES:
             return
-        self._on_welcomed(Welcomed(user, size))
+        self._on_sent(InitialStateSent(user, size))
         if not self._router.is_local(user):
-            self._router.send_volatile(user, Welcomed(user, size))
+            self._router.send_volatile(user, InitialStateSent(user, size))
 
-    def _on_welcomed(self, one: Welcomed) -> None:
-        level = self._level(one.user) + one.size / INITIAL_STATE_BYTES_PER_S
-        self._buckets.fill(one.user, level, self._turn.now)
+    def _on_sent(self, sent: InitialStateSent) -> None:
+        level = self._level(sent.user) + sent.size / INITIAL_STATE_BYTES_PER_S
+        self._buckets.fill(sent.user, level, self._turn.now)

@@ -18,13 +18,13 @@ from partition.group.sessions.pending_requests import PendingRequest, pack_reply
 from partition.group.sessions.presence import Presence
 from partition.group.sessions.session import Session
 from partition.group.sessions.session_registry import SessionRegistry
-from partition.group.sessions.termination import Endings
+from partition.group.sessions.termination import SessionTerminator
 from partition.group.sessions.token_roles import TokenRoles
 from partition.group.sessions.user_states import UserStates
 from partition.group.turn import TurnBuilder
 
 
-class Given(NamedTuple):
+class LoginGrant(NamedTuple):
     """What a login gives to the session. `until`: when the token expires that has the `roles`."""
 
     roles: frozenset[str] = frozenset()
@@ -54,7 +54,7 @@ class Logins:
         sessions: SessionRegistry,
         outcomes: Outcomes,
         presence: Presence,
-        endings: Endings,
+        terminator: SessionTerminator,
         user_states: UserStates,
         token_roles: TokenRoles,
         erasures: Erasures,
@@ -65,7 +65,7 @@ class Logins:
         self._sessions = sessions
         self._outcomes = outcomes
         self._presence = presence
-        self._endings = endings
+        self._terminator = terminator
         self._user_states = user_states
         self._token_roles = token_roles
         self._erasures = erasures
@@ -81,7 +81,7 @@ class Logins:
         if session is None and body.get("other_names") and self._outcomes.dispatcher.user_name(user) is None:
             turn.message(gateway, connection, OutputKind.OTHER_NAME, {}, sequence)
             return
-        given, error = self.authenticate(user, name, body) if session is None else (Given(), None)
+        grant, error = self.authenticate(user, name, body) if session is None else (LoginGrant(), None)
         if session is None and error is None:
             error = self._admit(user, name)
         if error is None:
@@ -89,7 +89,7 @@ class Logins:
                 binding, digest = (gateway, connection), str(body["next"])
                 self._user_states.hold_changes(binding)
                 session = self._sessions.open(
-                    user, name, given.roles, binding, digest, roles_until=given.until, claims=given.claims
+                    user, name, grant.roles, binding, digest, roles_until=grant.until, claims=grant.claims
                 )
                 session.address = address_in(body)
                 self._token_roles.watch(session)
@@ -117,27 +117,27 @@ class Logins:
         error = self._outcomes.dispatcher.too_often(session.oid, "login", LOGINS_HZ, self._outcomes.now)
         if error is not None:
             raise error
-        given, error = self.authenticate(session.user, session.name, body)
+        grant, error = self.authenticate(session.user, session.name, body)
         if error is not None:
             raise error
-        self._sessions.logged_in_again(session, given.claims)
-        self._token_roles.change(session, given.roles, given.until)
+        self._sessions.logged_in_again(session, grant.claims)
+        self._token_roles.change(session, grant.roles, grant.until)
         fields = self._sessions.describe(session)
         del fields["resume"]  # the client has it
         self._outcomes.replies.reply(request, fields, durable=True)
 
-    def authenticate(self, user: int, name: str, body: Message) -> tuple[Given, ClientError | None]:
+    def authenticate(self, user: int, name: str, body: Message) -> tuple[LoginGrant, ClientError | None]:
         """What a login gives, or why a plugin or the limit on new users refuses it."""
         address, now = address_in(body), self._outcomes.now
         is_new = self._outcomes.dispatcher.user_name(user) is None
         if is_new and (limited := self._new_users.refusal(address, now)) is not None:
-            return Given(), limited
-        given, error = self._ask_plugins(user, name, body)
+            return LoginGrant(), limited
+        grant, error = self._ask_plugins(user, name, body)
         if is_new and error is None:
             self._new_users.count(address, now)
-        return given, error
+        return grant, error
 
-    def _ask_plugins(self, user: int, name: str, body: Message) -> tuple[Given, ClientError | None]:
+    def _ask_plugins(self, user: int, name: str, body: Message) -> tuple[LoginGrant, ClientError | None]:
         login: Value = body
         error: ClientError | None = None
         if self._by_plugin and "proof" in body:
@@ -147,7 +147,7 @@ class Logins:
             )
             self._outcomes.apply(outcome, SYSTEM_CALLER)
             login, error = outcome.result, outcome.error
-        return _given_in(login), error or self._refusal(name)
+        return _grant_in(login), error or self._refusal(name)
 
     def _refusal(self, name: str) -> ClientError | None:
         """Why a plugin does not let a user log in who is the right one, such as a banned one."""
@@ -174,7 +174,7 @@ class Logins:
             return ClientError("conflict", f"{name} already has {SESSIONS_PER_USER} sessions: log out of one")
         oldest = min(disconnected, key=lambda session: session.expires)
         self._presence.tell("on_expire", oldest)
-        self._endings.end(oldest)
+        self._terminator.end(oldest)
         return None
 
 
@@ -183,11 +183,11 @@ def address_in(body: Message) -> str:
     return str(body.get("address", ""))
 
 
-def _given_in(login: Value) -> Given:
+def _grant_in(login: Value) -> LoginGrant:
     if not isinstance(login, dict):
-        return Given()
+        return LoginGrant()
     until, claims = login.get("until"), login.get("claims")
-    return Given(
+    return LoginGrant(
         frozenset(_names_in(login.get("roles"))),
         until if isinstance(until, (int, float)) else inf,
         claims if isinstance(claims, dict) else {},

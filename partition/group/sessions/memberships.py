@@ -33,13 +33,13 @@ from partition.group.outcomes import Outcomes
 from partition.group.rooms.members import REMOVED
 from partition.group.rooms.resumes import SINCE_JOIN
 from partition.group.rooms.room import NOT_CONNECTED
-from partition.group.rooms.search import search_id, search_on
+from partition.group.rooms.search import continue_search, search_id
 from partition.group.sessions.pending_requests import PendingRequest
 from partition.group.sessions.profiles import Profiles
-from partition.group.sessions.session import Searching, Session, caller_of_session
+from partition.group.sessions.session import PendingSearch, Session, caller_of_session
 from partition.group.sessions.session_registry import SessionRegistry
 
-MAX_BEHIND = 8
+MAX_QUEUED_JOINS = 8
 """Joins that may wait behind another one of the same user."""
 
 
@@ -68,12 +68,12 @@ class Memberships:
         *,
         history: int = 0,
         hears: str = "",
-        company: list[tuple[int, int]] | None = None,
+        party: list[tuple[int, int]] | None = None,
         continuation: int = 0,
     ) -> None:
         """Join a room, or find one of this kind. `fields`: what else the join says, for the plugin.
 
-        `company`, `continuation`: see Join. ClientError if the fields by which rooms are found are wrong.
+        `party`, `continuation`: see Join. ClientError if the fields by which rooms are found are wrong.
         """
         kind = self._outcomes.plugins.room_kind(room)
         fields = kind.said(fields)
@@ -99,7 +99,7 @@ class Memberships:
             profile=self._profiles.of(session) if kind.kind is not None else {},
             question=request,
             create=request is None or ":" not in room or kind.declared.create,
-            company=company or [],
+            party=party or [],
             continuation=continuation,
         )
         self._outcomes.replies.mark_pending(request)
@@ -107,7 +107,7 @@ class Memberships:
             number = self._sessions.begin_join(session, room, hears)
             self._router.send(named_id("room", room), msgspec.structs.replace(join, number=number))
         else:
-            search = search_id(kind.name, [join.by.get(one.name) for one in kind.by])
+            search = search_id(kind.name, [join.by.get(criterion.name) for criterion in kind.by])
             self._search(session, msgspec.structs.replace(join, search=search))
 
     def _limit_matches(self, session: Session, room: str, kind: RoomKind) -> None:
@@ -125,15 +125,15 @@ class Memberships:
         """Look for a room, unless the user is doing so already."""
         for other in self._sessions.of_user(session.user):
             for search in other.searches.values():
-                if search.search == join.search and len(search.behind) < MAX_BEHIND:
-                    self._sessions.wait_behind(other, search, join)
+                if search.search == join.search and len(search.behind) < MAX_QUEUED_JOINS:
+                    self._sessions.queue_behind(other, search, join)
                     return
         number = self._sessions.begin_search(session, join)
-        rooms = {room for one in self._sessions.of_user(session.user) for room in one.rooms}
+        rooms = {room for other in self._sessions.of_user(session.user) for room in other.rooms}
         present = sorted(room for room in rooms if room.startswith(f"{join.room}:"))
-        search_on(self._router, msgspec.structs.replace(join, number=number, present=present))
+        continue_search(self._router, msgspec.structs.replace(join, number=number, present=present))
 
-    def _begin_behind(self, search: Searching, without: int = 0) -> None:
+    def _start_queued(self, search: PendingSearch, without: int = 0) -> None:
         """A search has ended: the joins that have waited for it begin, but not those of one session."""
         for join in search.behind:
             session = self._sessions.get(join.session)
@@ -165,7 +165,7 @@ class Memberships:
             self._refuse_left(joined.question, room)
             if session is not None and search is not None:
                 self._sessions.end_search(session, joined.number)
-                self._begin_behind(search)
+                self._start_queued(search)
             return
         if session is not None and search is not None:
             self._sessions.end_search(session, joined.number, room if joined.inside else "")
@@ -182,13 +182,13 @@ class Memberships:
             if error is not None and joined.question is None:
                 self._report_unheard(session, error)
         elif search is not None:
-            self._is_elsewhere(session, room, joined)
+            self._sync_binding(session, room, joined)
         elif not joined.number:  # an earlier version has asked
             session.rooms.setdefault(room, 0)
         if search is not None:
-            self._begin_behind(search)
+            self._start_queued(search)
 
-    def _is_elsewhere(self, session: Session, room: str, joined: Joined) -> None:
+    def _sync_binding(self, session: Session, room: str, joined: Joined) -> None:
         """Tell a room if the session has another connection than when the search began, or none."""
         if session.binding is None and not session.bot:
             self.lost(session, room)
@@ -217,29 +217,29 @@ class Memberships:
         `removed`: a plugin takes the session out, so its client is told.
         """
         if room not in session.rooms:
-            if self._give_up(session, room):
+            if self._cancel_searches(session, room):
                 if request is not None:
                     self._outcomes.replies.reply(request, {}, durable=True)
                 return
             # the client may have left before it knew to which room of this kind its join has led
-            removed, found = True, [name for name in session.rooms if name.startswith(f"{room}:")]
-            if not found:
+            removed, matches = True, [name for name in session.rooms if name.startswith(f"{room}:")]
+            if not matches:
                 raise ClientError("not_found", f"not a member of {room}")
-            room = max(found, key=session.rooms.__getitem__)
+            room = max(matches, key=session.rooms.__getitem__)
         self._outcomes.replies.mark_pending(request)
         number = self._sessions.leave_room(session, room)
         self._router.send(named_id("room", room), Leave(room, session.oid, number, removed, request))
 
-    def _give_up(self, session: Session, kind: str) -> bool:
+    def _cancel_searches(self, session: Session, kind: str) -> bool:
         """End the session's searches for a kind of room; False if there are none."""
-        found = [search for search in session.searches.values() if search.kind == kind]
-        for search in found:
+        searches = [search for search in session.searches.values() if search.kind == kind]
+        for search in searches:
             self._sessions.end_search(session, search.number)
             for join in search.behind:
                 if join.session == session.oid:
                     self._refuse_left(join.question, kind)
-            self._begin_behind(search, without=session.oid)
-        return bool(found)
+            self._start_queued(search, without=session.oid)
+        return bool(searches)
 
     def _on_removed(self, removed: Removed) -> None:
         """A room has ended a membership."""
@@ -253,7 +253,7 @@ class Memberships:
             self._router.send(named_id("room", room), Leave(room, session.oid, number))
         searches, session.searches = session.searches, {}
         for search in searches.values():
-            self._begin_behind(search, without=session.oid)
+            self._start_queued(search, without=session.oid)
 
     # --- connections ---
 
@@ -263,10 +263,10 @@ class Memberships:
 
     def lose_all(self, session: Session) -> None:
         """Tell the rooms that have to know it that a session has no connection."""
-        for room in self.noticing(session):
+        for room in self.rooms_tracking_presence(session):
             self.lost(session, room)
 
-    def noticing(self, session: Session) -> list[str]:
+    def rooms_tracking_presence(self, session: Session) -> list[str]:
         """The rooms of a session that have to know whether it is connected."""
         kind_of = self._outcomes.plugins.room_kind
         return sorted(room for room in session.rooms if kind_of(room).kind is not None)
@@ -277,7 +277,7 @@ class Memberships:
         `seen`: the newest seq that the client has, by room. A room that is not in it replays everything since
         the join; if it is None, no room replays anything.
         """
-        profile = self._profiles.of(session) if self.noticing(session) else {}
+        profile = self._profiles.of(session) if self.rooms_tracking_presence(session) else {}
         for room in sorted(session.rooms):
             self._resume(session, room, None if seen is None else seen.get(room, SINCE_JOIN), profile)
 
@@ -331,14 +331,12 @@ class Memberships:
 
     def _join_all(self, sessions: list[Session], move: Move) -> None:
         """Let all sessions of a user join. The first one brings the company, and has the result."""
-        company, continuation = move.company, move.continuation
-        for session in sorted(sessions, key=lambda one: one.binding is None):
+        party, continuation = move.party, move.continuation
+        for session in sorted(sessions, key=lambda other: other.binding is None):
             if session.may_join(move.room):
                 try:
-                    self.join(
-                        session, move.room, None, move.fields, company=company, continuation=continuation
-                    )
-                    company, continuation = [], 0
+                    self.join(session, move.room, None, move.fields, party=party, continuation=continuation)
+                    party, continuation = [], 0
                 except ClientError as error:
                     if continuation:
                         self._return(continuation, error)
@@ -353,13 +351,15 @@ def _left(room: str) -> ClientError:
 
 def _criteria(kind: RoomKind, fields: Message) -> Message:
     """The values by which a room is found: those of the join, else the defaults of the class."""
-    found: Message = {}
-    for one in kind.by:
-        if one.name in fields:
+    values: Message = {}
+    for criterion in kind.by:
+        if criterion.name in fields:
             try:
-                found[one.name] = one.convert(fields[one.name])
+                values[criterion.name] = criterion.convert(fields[criterion.name])
             except ValueError as error:
-                raise ClientError("bad_argument", f"room.join: argument `{one.name}`: {error}") from None
-        elif not one.required:
-            found[one.name] = one.default
-    return found
+                raise ClientError(
+                    "bad_argument", f"room.join: argument `{criterion.name}`: {error}"
+                ) from None
+        elif not criterion.required:
+            values[criterion.name] = criterion.default
+    return values

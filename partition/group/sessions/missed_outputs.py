@@ -15,7 +15,7 @@ MISSED = "cs.lacking"
 MISSED_LOCAL = 0x6_0000
 """The object's local id in the group's first partition."""
 
-GATEWAYS = 1_024
+MAX_GATEWAYS = 1_024
 """Most gateways that are remembered; a new one replaces the oldest."""
 
 ALL_OUTPUTS = (1 << 63) - 1
@@ -32,8 +32,8 @@ class MissedOutputs:
 
     def load(self) -> None:
         """Load what former primaries have dropped."""
-        kept = self._objects.read(self._oid, MISSED)
-        self._upto = dict(kept["upto"]) if kept is not None else {}
+        stored = self._objects.read(self._oid, MISSED)
+        self._upto = dict(stored["upto"]) if stored is not None else {}
         self._objects.turn.absent_gateways = self._absent()
 
     def has_missed(self, boot: int, received: int) -> bool:
@@ -44,19 +44,19 @@ class MissedOutputs:
         """Outputs for this gateway are no longer stored, up to this op or ALL_OUTPUTS."""
         self._upto.pop(boot, None)
         self._upto[boot] = upto
-        while len(self._upto) > GATEWAYS:
+        while len(self._upto) > MAX_GATEWAYS:
             oldest = next(iter(self._upto))
             del self._upto[oldest]
-            self.gateway_is_back(oldest)
+            self.mark_present(oldest)
         if upto == ALL_OUTPUTS:
             self._objects.turn.absent_gateways.add(boot)
         self._write()
 
-    def gateway_is_back(self, boot: int) -> None:
+    def mark_present(self, boot: int) -> None:
         """From now on outputs are made for this gateway."""
         self._objects.turn.absent_gateways.discard(boot)
 
-    def clients_resume(self, boot: int) -> None:
+    def clear_missed(self, boot: int) -> None:
         """The gateway's clients have been told to resume: it has missed nothing any more."""
         if self._upto.pop(boot, 0):
             self._write()
@@ -70,4 +70,4 @@ class MissedOutputs:
     def check_invariants(self) -> None:
         """Outputs are made for exactly those gateways for which they are stored."""
         assert self._objects.turn.absent_gateways == self._absent()
-        assert len(self._upto) <= GATEWAYS
+        assert len(self._upto) <= MAX_GATEWAYS

@@ -1,7 +1,9 @@
-"""A client's request until it has its reply.
+"""A client request that is waiting for its reply.
 
-It is passed on with the calls that it causes, also to other groups, so that the last of them can reply.
-Invariant: a request gets one reply, and that one is stored.
+The record travels with the calls that the request causes, even across groups, so that the last call can
+reply.
+
+Invariant: a request gets exactly one reply, and that reply is stored.
 """
 
 from __future__ import annotations
@@ -15,18 +17,19 @@ from connserver.limits import LARGEST_INTEGER
 from connserver.protocol.model import Message, Value, pack
 from partition.group.sessions.reply_cache import RequestKey, RequestSource
 
-REPEATED_S: Final = 600
-"""How long answers are kept for HTTP requests without a key: only a gateway repeats them, after a
-failover."""
+UNKEYED_RETENTION_S: Final = 600
+"""How long to store the answer to an HTTP request without a key. Only a gateway repeats such a request, after
+a failover.
+"""
 
 
 class PendingRequest(msgspec.Struct, frozen=True, gc=False):
-    """A request and where its reply goes. Its fields are stored with the continuations of calls.
+    """A request and the destination of its reply. It is stored in continuations, so its encoding is fixed.
 
-    `source`: where it came from: (gateway boot, connection, sequence). `kept_s`: how long the answer to an
-    HTTP request is kept, 0 for those of clients. Then `session` and `key` are a `Place` of `http_answers`,
-    and `content` is a hash of what was sent, or 0 if it can differ when the request is sent again.
-    `new_user`: the user's object was created for this HTTP request.
+    `source` is (gateway boot, connection, sequence). `kept_s` is 0 for a session's request; for an HTTP
+    request it is the retention time of the answer, and `session` and `key` then form an `AnswerSlot`.
+    `content` is a hash of the HTTP request, or 0 if a retry may differ. `new_user` is set if this HTTP
+    request created the user object.
     """
 
     session: int
@@ -41,7 +44,7 @@ class PendingRequest(msgspec.Struct, frozen=True, gc=False):
     @property
     def has_key(self) -> bool:
         """Whether this is an HTTP request with an idempotency key, which its sender may retry."""
-        return self.kept_s > REPEATED_S
+        return self.kept_s > UNKEYED_RETENTION_S
 
     def pack_reply(self, fields: Message) -> bytes:
         """The packed reply of a successful request."""
@@ -59,9 +62,9 @@ class PendingRequest(msgspec.Struct, frozen=True, gc=False):
 
 
 def request_key(request_id: Value, source: RequestSource) -> RequestKey:
-    """What identifies a request in its session: its integer id, else where it came from.
+    """Return the deduplication key of a request: its integer id, or its source if it has none.
 
-    A float without a fraction is the same integer: some languages have no other numbers.
+    A float without a fraction counts as an integer, because some languages have only floats.
     """
     if type(request_id) is int:
         return request_id

@@ -38,7 +38,7 @@ class People:
 
     def member(self, room: str, user: int) -> Member | None:
         """A user as a member of a room; None if it is none."""
-        return self._attendance.one(room, user)
+        return self._attendance.member(room, user)
 
     def spectators(self, room: str) -> list[Member]:
         """Those of a room, in the order of their names."""
@@ -51,8 +51,8 @@ class People:
 
     def roles(self, user: int) -> frozenset[str]:
         """The roles that a user of this group has from its logins, and from operators."""
-        given = self._sessions.granted_roles.get(user, NO_ROLES)
-        return given.union(*(session.roles for session in self._sessions.of_user(user)))
+        granted = self._sessions.granted_roles.get(user, NO_ROLES)
+        return granted.union(*(session.roles for session in self._sessions.of_user(user)))
 
     @contextmanager
     def request_from(self, address: str) -> Iterator[None]:
@@ -75,5 +75,5 @@ class People:
 
     def claims(self, session: int) -> Message:
         """What the login of a session of this group says about its user."""
-        found = self._sessions.get(session)
-        return found.claims if found is not None else {}
+        record = self._sessions.get(session)
+        return record.claims if record is not None else {}

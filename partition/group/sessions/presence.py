@@ -20,11 +20,11 @@ from partition.group.outcomes import Outcomes
 from partition.group.sessions.memberships import Memberships
 from partition.group.sessions.session import Session, caller_of_session
 from partition.group.sessions.session_registry import SessionRegistry
-from partition.group.turn import ENDED_BYTES, TurnBuilder
+from partition.group.turn import CLEANUP_BYTES_PER_TICK, TurnBuilder
 
 NO_GUARD = NoCrashGuard()
 
-TOLD_BYTES = ENDED_BYTES // 4
+NOTIFY_BYTES_PER_TICK = CLEANUP_BYTES_PER_TICK // 4
 """What one tick may add to an entry by telling who is lost: some hundred callbacks run for that."""
 
 
@@ -44,12 +44,12 @@ class Presence:
         self._outcomes = outcomes
         self._router = router
         self._turn = turn
-        self._untold: dict[int, None] = {}
+        self._unnotified: dict[int, None] = {}
         """Sessions without a connection that are not lost yet."""
 
     def load(self) -> None:
         """Continue after a failover."""
-        self._untold = {
+        self._unnotified = {
             session.oid: None
             for session in self._sessions.all()
             if session.binding is None and not session.bot and not session.lost
@@ -61,7 +61,7 @@ class Presence:
         for method in self._outcomes.plugins.hooks.get(hook, ()):
             key = key_of(hook, format_oid(session.oid), method.name, method.plugin, method.version)
             if guard.allows(key, method.name, method.plugin, method.version):
-                guard.begins(key)
+                guard.enter(key)
                 caller = caller_of_session(session)
                 outcome = self._outcomes.dispatcher.hook(method, session.user, caller, self._turn.now)
                 self._outcomes.apply(outcome, caller)
@@ -73,31 +73,33 @@ class Presence:
 
     def next_due(self) -> float:
         """When `tell_lost` is needed."""
-        return 0.0 if self._untold else inf
+        return 0.0 if self._unnotified else inf
 
-    def lost_later(self, session: Session) -> None:
+    def queue_loss(self, session: Session) -> None:
         """One of many sessions has lost its connection: `tell_lost` tells it in one of the next ticks."""
         if self._concerns_plugins(session):
-            self._untold[session.oid] = None
+            self._unnotified[session.oid] = None
         else:
             self._sessions.set_lost(session, lost=True)
 
     def _concerns_plugins(self, session: Session) -> bool:
-        return "on_lost" in self._outcomes.plugins.hooks or bool(self._memberships.noticing(session))
+        return "on_lost" in self._outcomes.plugins.hooks or bool(
+            self._memberships.rooms_tracking_presence(session)
+        )
 
-    def run(self, guard: CrashGuard, has_time: Callable[[], bool]) -> None:
+    def run(self, guard: CrashGuard, has_time_left: Callable[[], bool]) -> None:
         """Tell which sessions are lost, until the turn has grown enough."""
-        most = self._turn.size + TOLD_BYTES
-        while self._untold and self._turn.size <= most:
-            session = self._sessions.get(next(iter(self._untold)))
-            self._untold.pop(next(iter(self._untold)))
+        max_size = self._turn.size + NOTIFY_BYTES_PER_TICK
+        while self._unnotified and self._turn.size <= max_size:
+            session = self._sessions.get(next(iter(self._unnotified)))
+            self._unnotified.pop(next(iter(self._unnotified)))
             if session is not None and session.binding is None:
                 key = key_of("loss of session", format_oid(session.oid))
                 self._router.run_timed(guard, key, "loss of session", partial(self.lost, session, guard))
 
     def lost(self, session: Session, guard: CrashGuard = NO_GUARD) -> None:
         """The session has no connection any more."""
-        self._untold.pop(session.oid, None)
+        self._unnotified.pop(session.oid, None)
         if session.lost:
             return
         self._sessions.set_lost(session, lost=True)
@@ -107,9 +109,11 @@ class Presence:
 
     def back(self, session: Session, *, is_new: bool = False) -> None:
         """The session has a connection again, or is new: run `on_back` if the user was lost."""
-        self._untold.pop(session.oid, None)
-        others = [one for one in self._sessions.of_user(session.user) if one is not session and not one.bot]
-        was_lost = (session.lost or (is_new and bool(others))) and all(one.lost for one in others)
+        self._unnotified.pop(session.oid, None)
+        others = [
+            other for other in self._sessions.of_user(session.user) if other is not session and not other.bot
+        ]
+        was_lost = (session.lost or (is_new and bool(others))) and all(other.lost for other in others)
         if session.lost:
             self._sessions.set_lost(session, lost=False)
         if was_lost:
@@ -117,11 +121,11 @@ class Presence:
 
     def ended(self, session: Session) -> None:
         """A session has ended. If the user's others are all lost, the user is."""
-        self._untold.pop(session.oid, None)
-        others = [one for one in self._sessions.of_user(session.user) if not one.bot]
-        if others and not session.lost and not session.bot and all(one.lost for one in others):
+        self._unnotified.pop(session.oid, None)
+        others = [other for other in self._sessions.of_user(session.user) if not other.bot]
+        if others and not session.lost and not session.bot and all(other.lost for other in others):
             self.tell("on_lost", others[0])
 
     def _others_connected(self, session: Session) -> bool:
         others = self._sessions.of_user(session.user)
-        return any(not one.lost for one in others if one is not session and not one.bot)
+        return any(not other.lost for other in others if other is not session and not other.bot)

@@ -31,18 +31,18 @@ class Profiles:
         return self._collect(caller_of_session(session))
 
     def _collect(self, caller: Caller) -> Message:
-        found: Message = {}
+        profile: Message = {}
         for method in self._outcomes.plugins.profiles:
             outcome = self._outcomes.dispatcher.hook(method, caller.user, caller, self._outcomes.now)
             self._outcomes.apply(outcome, caller)
             if isinstance(outcome.result, dict):
-                found |= outcome.result
-        if len(pack(found)) > CLAIMS_BYTES:
+                profile |= outcome.result
+        if len(pack(profile)) > CLAIMS_BYTES:
             self._outcomes.dispatcher.report(
                 f"the profile of {caller.name} has more than {CLAIMS_BYTES} bytes"
             )
             return {}
-        return found
+        return profile
 
     def _on_changed(self, changed: ProfileChanged) -> None:
         kind_of = self._outcomes.plugins.room_kind
@@ -52,9 +52,9 @@ class Profiles:
             for room in rooms:
                 self._router.send(named_id("room", room), ShowProfile(room, session.oid, profile))
         if self._outcomes.plugins.profile_changes:
-            self._tell_plugins(changed.user)
+            self._notify_plugins(changed.user)
 
-    def _tell_plugins(self, user: int) -> None:
+    def _notify_plugins(self, user: int) -> None:
         """Run the `on_profile` handlers. The user need not be logged in, and may have been deleted."""
         dispatcher, sessions = self._outcomes.dispatcher, self._sessions.of_user(user)
         name = dispatcher.user_name(user)

@@ -28,7 +28,9 @@ class ReplySender:
         self._router = router
         self._turn = turn
         self._repeated_from: dict[tuple[int, RequestKey], RequestSource] = {}
-        router.handle(Answered, lambda one: self.keep(one.question, one.body, is_sent=True, later=one.later))
+        router.handle(
+            Answered, lambda answer: self.keep(answer.question, answer.body, is_sent=True, later=answer.later)
+        )
 
     def repeat(self, session: Session, key: RequestKey, source: RequestSource) -> None:
         """A known request came again: send the stored reply, or send it to `source` once it is made."""

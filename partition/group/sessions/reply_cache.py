@@ -22,7 +22,7 @@ from partition.group.system_objects import Fields, SystemObjects
 REPLY = "cs.session.reply"
 EVENT = "cs.session.event"
 BLOCK = 256
-KEPT_EVENTS = BLOCK - 1 - KEPT_REPLIES
+MAX_DIRECT_EVENTS = BLOCK - 1 - KEPT_REPLIES
 SMALL_REPLY_BYTES = 512
 CACHE_BYTES = 64 << 10
 """A larger reply to a request that changed nothing is kept only while all replies fit in this. Repeating such
@@ -38,19 +38,19 @@ BELOW_ALL_IDS = -LARGEST_INTEGER - 1
 """Smaller than every integer id."""
 
 
-class KeptReplies:
+class ReplyCache:
     """The replies to a session's last requests by request key; None while a request is in progress.
 
     `session`: the id of the session; `is_new`: nothing is stored yet, so nothing has to be read.
     """
 
-    __slots__ = ("_count", "_first", "_floor", "_kept", "_objects", "_open", "_slots", "_unread")
+    __slots__ = ("_count", "_first", "_floor", "_objects", "_open", "_replies", "_slots", "_unread")
 
     def __init__(self, objects: SystemObjects, session: int, *, is_new: bool) -> None:
         self._objects = objects
         self._first = session + 1
         self._unread = not is_new
-        self._kept: OrderedDict[RequestKey, bytes | None] = OrderedDict()
+        self._replies: OrderedDict[RequestKey, bytes | None] = OrderedDict()
         self._slots: dict[RequestKey, int] = {}
         """For each reply that is in the log: its number among all that were written there."""
         self._count = 0
@@ -62,9 +62,9 @@ class KeptReplies:
     def _read(self) -> None:
         self._unread = False
         stored = self._objects.read_block(self._first, KEPT_REPLIES, REPLY)
-        for fields in sorted(stored, key=lambda one: one["count"]):
+        for fields in sorted(stored, key=lambda record: record["count"]):
             key: RequestKey = fields["key"] if isinstance(fields["key"], int) else tuple(fields["key"])
-            self._kept[key] = fields["body"]
+            self._replies[key] = fields["body"]
             self._slots[key] = self._count = fields["count"]
             self._floor = max(self._floor, fields["floor"])
             self._open = frozenset(fields.get("open", ()))
@@ -72,32 +72,32 @@ class KeptReplies:
     def __len__(self) -> int:
         if self._unread:
             self._read()
-        return len(self._kept)
+        return len(self._replies)
 
     def __contains__(self, key: RequestKey) -> bool:
         """Whether this request has run or is in progress."""
         if self._unread:
             self._read()
-        return key in self._kept
+        return key in self._replies
 
     def __getitem__(self, key: RequestKey) -> bytes | None:
         """The stored reply; None while the request is in progress."""
         if self._unread:
             self._read()
-        return self._kept[key]
+        return self._replies[key]
 
     @property
     def size(self) -> int:
         """The bytes of all replies."""
         if self._unread:
             self._read()
-        return sum(map(len, filter(None, self._kept.values())))
+        return sum(map(len, filter(None, self._replies.values())))
 
     def is_expired(self, key: RequestKey) -> bool:
         """Whether this id is older than the stored replies, so that it is unknown whether it has run."""
         return isinstance(key, int) and key not in self and key <= self._floor
 
-    def say_open(self, ids: frozenset[int]) -> None:
+    def set_pending_ids(self, ids: frozenset[int]) -> None:
         """The client waits for the replies to these requests, and has those of all earlier ones."""
         if self._unread:
             self._read()
@@ -112,20 +112,20 @@ class KeptReplies:
             self._read()
         is_optional = not durable and reply is not None and len(reply) > SMALL_REPLY_BYTES
         if is_optional and key not in self._slots and self.size + len(reply or b"") > CACHE_BYTES:
-            self._kept.pop(key, None)
+            self._replies.pop(key, None)
             return
-        self._kept[key] = reply
-        moved = self._drop_oldest(key) if len(self._kept) > KEPT_REPLIES else ()
+        self._replies[key] = reply
+        moved = self._drop_oldest(key) if len(self._replies) > KEPT_REPLIES else ()
         if durable or key in self._slots:
             self._write(key, reply)
         for other in moved:
-            self._write(other, self._kept[other])
+            self._write(other, self._replies[other])
 
     def forget(self, key: RequestKey) -> None:
         """The request was not executed and can come again, with the same id."""
         if self._unread:
             self._read()
-        self._kept.pop(key, None)
+        self._replies.pop(key, None)
         count = self._slots.pop(key, None)
         if count is not None:
             self._objects.delete(self._first + count % KEPT_REPLIES, REPLY)
@@ -138,20 +138,22 @@ class KeptReplies:
         returned and must be written again. If the client lacks all replies, the oldest is dropped, and if all
         requests are in progress, the oldest of them.
         """
-        kept, moved = self._kept, list[RequestKey]()
+        replies, moved = self._replies, list[RequestKey]()
 
         def oldest_besides(spared: Set[RequestKey]) -> RequestKey | None:
-            return next((key for key, body in kept.items() if body is not None and key not in spared), None)
+            return next(
+                (key for key, body in replies.items() if body is not None and key not in spared), None
+            )
 
         done = oldest_besides({newest, *self._open})
         if done is None:
             done = oldest_besides({newest})
         while True:
-            oldest, body = kept.popitem(last=False)
+            oldest, body = replies.popitem(last=False)
             is_stored = self._slots.pop(oldest, None) is not None
             if oldest == done or done is None:
                 break
-            kept[oldest] = body
+            replies[oldest] = body
             if is_stored:
                 moved.append(oldest)
         if isinstance(oldest, int):
@@ -177,10 +179,10 @@ class KeptReplies:
 
     def check_invariants(self) -> None:
         """There are at most KEPT_REPLIES, and each that is in the log is in memory, too."""
-        assert len(self._kept) <= KEPT_REPLIES and self._slots.keys() <= self._kept.keys()
+        assert len(self._replies) <= KEPT_REPLIES and self._slots.keys() <= self._replies.keys()
 
 
 def direct_events(objects: SystemObjects, session: int, *, is_new: bool) -> EventLog:
     """The event log of a session's direct events."""
     first = session + 1 + KEPT_REPLIES
-    return EventLog(objects, EVENT, first, KEPT_EVENTS, number="n", is_new=is_new)
+    return EventLog(objects, EVENT, first, MAX_DIRECT_EVENTS, number="n", is_new=is_new)

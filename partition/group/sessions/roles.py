@@ -25,14 +25,14 @@ class UserRoles:
     def __init__(self, objects: SystemObjects, sessions: SessionRegistry) -> None:
         self._objects = objects
         self._sessions = sessions
-        self._kept: dict[int, int] = {}
+        self._oids: dict[int, int] = {}
         """User → the id of its object."""
 
     def load(self) -> None:
         """Load the roles and give them to the sessions, which must be loaded before."""
-        for oid, kept in self._objects.of_kind(USER_ROLE):
-            self._kept[kept["user"]] = oid
-            self._equip(kept["user"], frozenset(kept["roles"]))
+        for oid, stored in self._objects.of_kind(USER_ROLE):
+            self._oids[stored["user"]] = oid
+            self._apply_to_sessions(stored["user"], frozenset(stored["roles"]))
 
     def of(self, user: int) -> frozenset[str]:
         """The roles that operators gave to this user."""
@@ -59,20 +59,20 @@ class UserRoles:
 
     def forget(self, user: int) -> None:
         """Delete the roles of a user who was deleted."""
-        if user in self._kept:
+        if user in self._oids:
             self._write(user, "", NO_ROLES)
 
     def _write(self, user: int, name: str, roles: frozenset[str]) -> None:
-        oid = self._kept.get(user) or self._objects.allocate(partition_of(user))
+        oid = self._oids.get(user) or self._objects.allocate(partition_of(user))
         if roles:
-            self._kept[user] = oid
+            self._oids[user] = oid
             self._objects.write(oid, USER_ROLE, {"user": user, "name": name, "roles": sorted(roles)})
         else:
-            del self._kept[user]
+            del self._oids[user]
             self._objects.delete(oid, USER_ROLE)
-        self._equip(user, roles)
+        self._apply_to_sessions(user, roles)
 
-    def _equip(self, user: int, roles: frozenset[str]) -> None:
+    def _apply_to_sessions(self, user: int, roles: frozenset[str]) -> None:
         """Let all sessions of a user have these roles, also later ones."""
         self._sessions.granted_roles.pop(user, None)
         if roles:

@@ -15,7 +15,7 @@ from partition.group.sessions.missed_outputs import MissedOutputs
 from partition.group.sessions.presence import Presence
 from partition.group.sessions.profiles import Profiles
 from partition.group.sessions.roles import UserRoles
-from partition.group.sessions.termination import Endings
+from partition.group.sessions.termination import SessionTerminator
 from partition.group.sessions.token_roles import TokenRoles
 from partition.group.sync.state_sync import StateSync
 
@@ -32,16 +32,16 @@ class SessionServices:
         profiles = Profiles(sessions, outcomes, router)
         memberships = self.memberships = Memberships(sessions, profiles, outcomes, router)
         self.presence = Presence(sessions, memberships, outcomes, router, turn)
-        self.endings = Endings(sessions, memberships, self.presence, outcomes, self.roles)
+        self.terminator = SessionTerminator(sessions, memberships, self.presence, outcomes, self.roles)
         self.token_roles = TokenRoles(sessions, memberships, turn)
         self.erasures = Erasures(
-            core.objects, outcomes, router, core.rooms, self.endings, self.roles, http_answers
+            core.objects, outcomes, router, core.rooms, self.terminator, self.roles, http_answers
         )
         self.logins = Logins(
             sessions,
             outcomes,
             self.presence,
-            self.endings,
+            self.terminator,
             sync.user_states,
             self.token_roles,
             self.erasures,
@@ -50,4 +50,4 @@ class SessionServices:
         )
         self.connections = Connections(sessions, memberships, self.presence, sync.shared, router)
         self.bots = Bots(sessions, memberships, outcomes, router)
-        self.direct_messages = DirectMessages(sessions, self.endings, outcomes, router)
+        self.direct_messages = DirectMessages(sessions, self.terminator, outcomes, router)

@@ -14,14 +14,14 @@ from connserver.protocol.model import Message
 from partition.callbacks.effects import Caller
 from partition.group.event_log import EventLog
 from partition.group.messaging.operations import Binding, Join
-from partition.group.sessions.reply_cache import KeptReplies, RequestSource
+from partition.group.sessions.reply_cache import ReplyCache, RequestSource
 from partition.group.sync.grid import View
 from partition.group.system_objects import Fields, StoredRecord
 
 NO_ROLES: frozenset[str] = frozenset()
 
 
-class Searching(msgspec.Struct):
+class PendingSearch(msgspec.Struct):
     """A join that looks for a room of a `kind`. `number`, `hears`: see `Join`.
 
     `behind`: joins of the user with the same `search`, which begin when this one has ended. So they find the
@@ -55,7 +55,7 @@ class StoredSession(StoredRecord):
     lost: bool | None = None
     joins: int = 0
     numbers: list[int] = msgspec.field(default_factory=list)
-    searches: list[Searching] = msgspec.field(default_factory=list)
+    searches: list[PendingSearch] = msgspec.field(default_factory=list)
     logged_in: float = 0.0
     roles_until: float = inf
     claims: Fields = msgspec.field(default_factory=dict)
@@ -72,13 +72,13 @@ class Session(Struct):
     """Digests of the secrets that resume it, oldest first; see `connserver.auth.resume_tokens`."""
     binding: Binding | None
     expires: float
-    replies: KeptReplies
+    replies: ReplyCache
     events: EventLog
     rooms: dict[str, int] = field(default_factory=dict)
     """The rooms in which it is, or which it has asked to let it in, with the number of its last join."""
     joins: int = 0
     """The number of the last join."""
-    searches: dict[int, Searching] = field(default_factory=dict)
+    searches: dict[int, PendingSearch] = field(default_factory=dict)
     """Joins that look for a room, by number."""
     view: View | None = None
     """The circle in which it receives placed volatile values. A change is stored later, by `write_views`."""
@@ -109,9 +109,9 @@ class Session(Struct):
         """The newest resume token, hashed."""
         return f"{self.oid:016x}.{self.tokens[-1]}"
 
-    def place_of(self, digest: str) -> int:
+    def token_index(self, digest: str) -> int:
         """The place of the digest among the valid ones; -1 if it is not there."""
-        return next((place for place, one in enumerate(self.tokens) if compare_digest(one, digest)), -1)
+        return next((index for index, token in enumerate(self.tokens) if compare_digest(token, digest)), -1)
 
     def may_join(self, room: str) -> bool:
         """Whether it is in this room or may join it: the number and total length of the names is limited."""

@@ -16,13 +16,13 @@ from connserver.protocol.ids import format_oid, partition_of
 from connserver.protocol.model import Message, pack
 from partition.group.event_log import EventLog
 from partition.group.messaging.operations import Binding, Join
-from partition.group.sessions.reply_cache import BLOCK, KeptReplies, RequestSource, direct_events
-from partition.group.sessions.session import NO_ROLES, Searching, Session, StoredSession
+from partition.group.sessions.reply_cache import BLOCK, ReplyCache, RequestSource, direct_events
+from partition.group.sessions.session import NO_ROLES, PendingSearch, Session, StoredSession
 from partition.group.sync.grid import View
 from partition.group.system_objects import SystemObjects
 from partition.group.turn import TURN_BYTES
 
-TOKENS_KEPT = 16
+MAX_RESUME_TOKENS = 16
 """Valid resume tokens of a session: the last one used and those issued since. There can be several, because a
 client repeats its resume at one gateway after the other while the group has no primary."""
 
@@ -60,38 +60,38 @@ class SessionRegistry:
         """Load the sessions from the group's objects."""
         now = self.turn.now
         stored = list(self._objects.all(StoredSession))
-        for oid, kept in sorted(stored, key=lambda one: one[1].logged_in or now):
-            numbers = kept.numbers or [0] * len(kept.rooms)
+        for oid, record in sorted(stored, key=lambda item: item[1].logged_in or now):
+            numbers = record.numbers or [0] * len(record.rooms)
             session = Session(
                 oid,
-                kept.user,
-                kept.name,
-                frozenset(kept.roles),
-                kept.tokens,
-                kept.place,
-                kept.expires,
-                *self._kept_for_client(oid, is_new=False),
-                rooms=dict(zip(kept.rooms, numbers, strict=True)),
-                joins=kept.joins,
-                searches={one.number: one for one in kept.searches},
-                view=kept.view,
-                bot=kept.bot,
-                hears=kept.hears,
-                resumed_by=kept.resumed,
-                logged_in=kept.logged_in or now,  # earlier releases have not stored it
-                roles_until=kept.roles_until,
-                claims=kept.claims,
-                lost=kept.place is None if kept.lost is None else kept.lost,
+                record.user,
+                record.name,
+                frozenset(record.roles),
+                record.tokens,
+                record.place,
+                record.expires,
+                *self._create_caches(oid, is_new=False),
+                rooms=dict(zip(record.rooms, numbers, strict=True)),
+                joins=record.joins,
+                searches={item.number: item for item in record.searches},
+                view=record.view,
+                bot=record.bot,
+                hears=record.hears,
+                resumed_by=record.resumed,
+                logged_in=record.logged_in or now,  # earlier releases have not stored it
+                roles_until=record.roles_until,
+                claims=record.claims,
+                lost=record.place is None if record.lost is None else record.lost,
             )
             self._add(session)
 
-    def _kept_for_client(self, session: int, *, is_new: bool = True) -> tuple[KeptReplies, EventLog]:
-        replies = KeptReplies(self._objects, session, is_new=is_new)
+    def _create_caches(self, session: int, *, is_new: bool = True) -> tuple[ReplyCache, EventLog]:
+        replies = ReplyCache(self._objects, session, is_new=is_new)
         return replies, direct_events(self._objects, session, is_new=is_new)
 
     def _add(self, session: Session) -> None:
         if session.view is None:  # all sessions of a user have the same view, so none sees more
-            session.view = next((one.view for one in self.of_user(session.user) if one.view), None)
+            session.view = next((other.view for other in self.of_user(session.user) if other.view), None)
         session.granted_roles = NO_ROLES if session.bot else self.granted_roles.get(session.user, NO_ROLES)
         self._by_oid[session.oid] = session
         self._by_user.setdefault(session.user, {})[session.oid] = session
@@ -133,9 +133,9 @@ class SessionRegistry:
 
     def expired(self, now: float) -> list[Session]:
         """The sessions whose resume window has passed, or whose last login is too old."""
-        found = {oid: session for oid, session in self._disconnected.items() if session.expires <= now}
-        too_old = takewhile(lambda one: one.logged_in + self._max_age_s <= now, self._by_login.values())
-        return list({**found, **{session.oid: session for session in too_old}}.values())
+        timed_out = {oid: session for oid, session in self._disconnected.items() if session.expires <= now}
+        too_old = takewhile(lambda other: other.logged_in + self._max_age_s <= now, self._by_login.values())
+        return list({**timed_out, **{session.oid: session for session in too_old}}.values())
 
     def describe(self, session: Session) -> Message:
         """What its client is told after a login or resume."""
@@ -176,7 +176,7 @@ class SessionRegistry:
     ) -> Session:
         """Create a session that is bound to this connection. `digest`: of the secret that resumes it."""
         oid = self._objects.allocate(partition_of(user), BLOCK, BLOCK)
-        session = Session(oid, user, name, roles, [digest], binding, 0.0, *self._kept_for_client(oid))
+        session = Session(oid, user, name, roles, [digest], binding, 0.0, *self._create_caches(oid))
         session.logged_in, session.roles_until = self.turn.now, roles_until
         session.claims = claims or {}
         self._add(session)
@@ -197,7 +197,7 @@ class SessionRegistry:
     def open_bot(self, user: int, name: str, plugin: str, roles: frozenset[str]) -> Session:
         """Create a session without a client; it does not expire."""
         oid = self._objects.allocate(partition_of(user), BLOCK, BLOCK)
-        session = Session(oid, user, name, roles, [], None, 0.0, *self._kept_for_client(oid), bot=plugin)
+        session = Session(oid, user, name, roles, [], None, 0.0, *self._create_caches(oid), bot=plugin)
         self._add(session)
         self._write(session)
         return session
@@ -210,7 +210,7 @@ class SessionRegistry:
         session = self._by_oid.get(oid)
         return session is not None and session.resumed_by == request and session.binding is not None
 
-    def may_be_given_up(self, oid: int, digest: str, binding: Binding) -> bool:
+    def may_be_abandoned(self, oid: int, digest: str, binding: Binding) -> bool:
         """Whether another connection has resumed the session with this very token.
 
         Then the client has repeated its resume, and it is unknown which of the two it has given up.
@@ -220,7 +220,7 @@ class SessionRegistry:
             session is not None
             and session.resumed_by is not None
             and session.binding not in (None, binding)
-            and session.place_of(digest) == 0
+            and session.token_index(digest) == 0
         )
 
     def resume(
@@ -234,14 +234,14 @@ class SessionRegistry:
         """
         binding = request[:2]
         session = self._by_oid.get(oid)
-        place = session.place_of(digest) if session is not None else -1
-        if session is None or place < 0:
+        index = session.token_index(digest) if session is not None else -1
+        if session is None or index < 0:
             return None
         former = session.binding
         # A resume that the client has given up may run after the next one. So the tokens issued after the one
         # used here stay valid until one of them is used.
-        later = [one for one in session.tokens[place + 1 :] if one != following]
-        session.tokens = [digest, *later[2 - TOKENS_KEPT :], following]
+        later = [token for token in session.tokens[index + 1 :] if token != following]
+        session.tokens = [digest, *later[2 - MAX_RESUME_TOKENS :], following]
         session.resumed_by = request
         self._bind(session, binding)
         return session, former if former != binding else None
@@ -249,7 +249,7 @@ class SessionRegistry:
     def rebind(self, oid: int, digest: str, binding: Binding) -> Session | None:
         """After a failover: confirm that a connection has this session; None if it has not."""
         session = self._by_oid.get(oid)
-        if session is None or session.place_of(digest) < 0:
+        if session is None or session.token_index(digest) < 0:
             return None
         if session.binding != binding:
             if session.binding is not None:
@@ -323,15 +323,15 @@ class SessionRegistry:
         number = session.rooms.pop(room)
         session.hears.pop(room, None)
         for other in self.of_user(session.user):
-            searches = [one for one in other.searches.values() if room.startswith(f"{one.kind}:")]
+            searches = [pending for pending in other.searches.values() if room.startswith(f"{pending.kind}:")]
             for search in searches if other is session else ():
                 search.left = [*search.left, room]
             for search in searches:
                 search.behind = [
-                    msgspec.structs.replace(one, left=[*one.left, room])
-                    if one.session == session.oid
-                    else one
-                    for one in search.behind
+                    msgspec.structs.replace(pending, left=[*pending.left, room])
+                    if pending.session == session.oid
+                    else pending
+                    for pending in search.behind
                 ]
             if searches and other is not session:
                 self._write(other)
@@ -341,12 +341,12 @@ class SessionRegistry:
     def begin_search(self, session: Session, join: Join) -> int:
         """Store that the session looks for a room; returns the number of the join."""
         session.joins += 1
-        search = Searching(session.joins, join.room, join.search, join.hears, left=join.left)
+        search = PendingSearch(session.joins, join.room, join.search, join.hears, left=join.left)
         session.searches[session.joins] = search
         self._write(session)
         return session.joins
 
-    def end_search(self, session: Session, number: int, room: str = "") -> Searching | None:
+    def end_search(self, session: Session, number: int, room: str = "") -> PendingSearch | None:
         """A search has ended, perhaps with a room; None if the session has given it up."""
         search = session.searches.pop(number, None)
         if search is not None and room:
@@ -356,7 +356,7 @@ class SessionRegistry:
         self._write(session)
         return search
 
-    def wait_behind(self, session: Session, search: Searching, join: Join) -> None:
+    def queue_behind(self, session: Session, search: PendingSearch, join: Join) -> None:
         """Store a join that begins when this search has ended."""
         search.behind.append(join)
         self._write(session)
@@ -366,16 +366,16 @@ class SessionRegistry:
         session.view = view
         self._changed_views[session.oid] = None
 
-    def write_views(self, most: int) -> int:
-        """Store at most `most` changed views, until the turn is full.
+    def write_views(self, limit: int) -> int:
+        """Store at most `limit` changed views, until the turn is full.
 
-        Returns what is left of `most`, or 0 if views are left.
+        Returns what is left of `limit`, or 0 if views are left.
         """
-        while self._changed_views and most > 0 and self._objects.turn.size < TURN_BYTES:
-            most -= 1
+        while self._changed_views and limit > 0 and self._objects.turn.size < TURN_BYTES:
+            limit -= 1
             oid = next(iter(self._changed_views))
             self._write(self._by_oid[oid])
-        return 0 if self._changed_views else most
+        return 0 if self._changed_views else limit
 
     def send_event(self, session: Session, message: Message) -> None:
         """Number a direct event, store it for a resume, and send it if a client is connected."""

@@ -22,10 +22,10 @@ from partition.group.sessions.presence import Presence
 from partition.group.sessions.roles import UserRoles
 from partition.group.sessions.session import Session
 from partition.group.sessions.session_registry import SessionRegistry
-from partition.group.turn import ENDED_BYTES, TurnBuilder
+from partition.group.turn import CLEANUP_BYTES_PER_TICK, TurnBuilder
 
 
-class Endings:
+class SessionTerminator:
     """Ends sessions."""
 
     def __init__(
@@ -45,9 +45,9 @@ class Endings:
     def expire(self, guard: CrashGuard, router: CallRouter) -> bool:
         """End the sessions that are over; False if some are left for the next tick."""
         turn = self._sessions.turn
-        most = turn.size + ENDED_BYTES
+        max_size = turn.size + CLEANUP_BYTES_PER_TICK
         for session in self._sessions.expired(turn.now):
-            if turn.size > most:
+            if turn.size > max_size:
                 return False
             if session.binding is not None:
                 close(turn, *session.binding, CloseCode.SESSION_EXPIRED, "the last login is too long ago")

@@ -11,9 +11,9 @@ from partition.group.faults.crash_guard import CrashGuard
 from partition.group.sessions.memberships import Memberships
 from partition.group.sessions.session import Session
 from partition.group.sessions.session_registry import SessionRegistry
-from partition.group.turn import ENDED_BYTES, TurnBuilder
+from partition.group.turn import CLEANUP_BYTES_PER_TICK, TurnBuilder
 
-KEPT = frozenset({GUEST_ROLE})
+PERMANENT_ROLES = frozenset({GUEST_ROLE})
 """A guest stays one: by this role its object is deleted with its last session."""
 
 
@@ -29,12 +29,12 @@ class TokenRoles:
 
     def load(self) -> None:
         """Find the sessions with such roles."""
-        self._due = [(one.roles_until, one.oid) for one in self._sessions.all() if _will_end(one)]
+        self._due = [(other.roles_until, other.oid) for other in self._sessions.all() if _will_end(other)]
         heapify(self._due)
 
     def change(self, session: Session, roles: frozenset[str], until: float) -> None:
         """Give a session the roles of a newer token, which expires at `until`, or none."""
-        had, roles = session.roles, roles | (session.roles & KEPT)
+        had, roles = session.roles, roles | (session.roles & PERMANENT_ROLES)
         self._sessions.set_roles(session, roles, until)
         if roles != had and session.binding is not None:
             self._memberships.resume(session, None)  # rooms send each member what its roles may see
@@ -47,10 +47,10 @@ class TokenRoles:
             if len(self._due) > 2 * len(self._sessions) + 64:
                 self.load()  # without those of sessions that have ended
 
-    def run(self, guard: CrashGuard, has_time: Callable[[], bool]) -> None:
+    def run(self, guard: CrashGuard, has_time_left: Callable[[], bool]) -> None:
         """Take away the roles of tokens that have expired."""
-        most = self._turn.size + ENDED_BYTES
-        while self.next_due() <= self._turn.now and self._turn.size <= most and has_time():
+        max_size = self._turn.size + CLEANUP_BYTES_PER_TICK
+        while self.next_due() <= self._turn.now and self._turn.size <= max_size and has_time_left():
             until, oid = heappop(self._due)
             session = self._sessions.get(oid)
             if session is not None and session.roles_until == until and _will_end(session):
@@ -62,4 +62,4 @@ class TokenRoles:
 
 
 def _will_end(session: Session) -> bool:
-    return session.roles_until < inf and not session.roles <= KEPT
+    return session.roles_until < inf and not session.roles <= PERMANENT_ROLES

@@ -33,11 +33,13 @@ class UserStates:
         old, new = former.kind_of_user(), self._dispatcher.plugins.kind_of_user()
         if not (old.shared or new.shared) or shared_form(old) == shared_form(new):
             return []
-        return [one.user for one in self._sessions.all() if one.binding is not None]
+        return [session.user for session in self._sessions.all() if session.binding is not None]
 
     def publish(self, kind: Kind, change: SharedChange) -> None:
         """Send what has changed."""
-        sessions = [one for one in self._sessions.of_user(change.image.oid) if one.binding is not None]
+        sessions = [
+            session for session in self._sessions.of_user(change.image.oid) if session.binding is not None
+        ]
         difference = change.difference(kind) if sessions else {}
         if difference:
             self._send(sessions, {"msg": "session.shared", **difference})
@@ -50,13 +52,13 @@ class UserStates:
         """Send a client the whole, because it has logged in or resumed."""
         self._newcomer = None
         if self._dispatcher.plugins.kind_of_user().shared:
-            self._send_whole(session.user, [session])
+            self._send_full_state(session.user, [session])
 
     def refresh(self, user: int) -> None:
         """Send the whole to all clients."""
-        self._send_whole(user, self._sessions.of_user(user))
+        self._send_full_state(user, self._sessions.of_user(user))
 
-    def _send_whole(self, user: int, sessions: Iterable[Session]) -> None:
+    def _send_full_state(self, user: int, sessions: Iterable[Session]) -> None:
         store = self._dispatcher.store
         try:
             store.live(user)  # finds out whether `Kind.differs`

@@ -16,7 +16,7 @@ from connserver.protocol.objects import Object
 from connserver.protocol.records import pack_record
 from connserver.protocol.shared_changes import difference
 from partition.group.rooms.room import NOT_CONNECTED, Room, Viewer
-from partition.group.sync.spatial_field import Places
+from partition.group.sync.spatial_field import SpatialField
 from partition.group.sync.visibility import Audience, Connections, Part
 from partition.objects.kinds import Kind
 from partition.objects.store import Entries
@@ -69,26 +69,28 @@ class FastFields:
         self._is_open = self._audience.is_open
         self._newcomers: dict[int, Message] = {}
         """What members have that joined since the last tick, by session."""
-        self._places = {
-            each.name: Places(each.name, each.shared.at)
+        self._spatial_fields = {
+            each.name: SpatialField(each.name, each.shared.at)
             for each in kind.fast
             if each.shared is not None and each.shared.at is not None
         }
 
     def publish(self, values: Message, entries: Entries, room: Room) -> Changes:
         """The differences to these present `entries`, with the connections that get them."""
-        if self._places and room.has_views:
-            self._begin_places(room)
+        if self._spatial_fields and room.has_views:
+            self._start_filtering(room)
         former: Message = {}
         for name, keys in entries.items():
-            kept: Any = self.values[name]
+            published: Any = self.values[name]
             if keys is None:
-                former[name], self.values[name] = kept, values[name]
+                former[name], self.values[name] = published, values[name]
             else:
-                former[name] = {key: kept.pop(key) for key in _existing(keys, kept)}
-                kept.update(values[name])
+                former[name] = {key: published.pop(key) for key in _existing(keys, published)}
+                published.update(values[name])
         change = difference(former, values, splice=False)
-        if self._is_open and not (self._places and any(field.used for field in self._places.values())):
+        if self._is_open and not (
+            self._spatial_fields and any(field.used for field in self._spatial_fields.values())
+        ):
             changes: Changes = [(room.connections(), change)] if change else []
         else:
             changes = list(self._changes(room, change))
@@ -107,40 +109,40 @@ class FastFields:
                     yield {viewer.binding[0]: [viewer.binding[1]]}, change
 
     def _changes(self, room: Room, change: Message) -> Iterator[tuple[Connections, Message]]:
-        used = tuple([name for name, places in self._places.items() if places.used])
+        used = tuple([name for name, spatial in self._spatial_fields.items() if spatial.used])
         audience = self._audiences.get(used)
         if audience is None:
             audience = self._audiences[used] = Audience(self.kind.fast, apart=used)
         parts = audience.split(change)
         own: dict[int, list[Part]] = {}
         for name in used:
-            self._places[name].add_parts(self.values[name], parts, own)
+            self._spatial_fields[name].add_parts(self.values[name], parts, own)
         return audience.deliveries(room, parts, own) if parts else iter(())
 
-    def _begin_places(self, room: Room) -> None:
+    def _start_filtering(self, room: Room) -> None:
         """A viewer has a view."""
-        for name, one in self._places.items():
-            if not one.used:
+        for name, spatial in self._spatial_fields.items():
+            if not spatial.used:
                 viewers = (each for each in room.viewers.values() if self._audience.may_see(name, each))
-                one.begin(self.values[name], viewers)
+                spatial.begin(self.values[name], viewers)
 
     def look(self, viewer: Viewer) -> None:
         """A session is new in the room, or may have another view or other roles."""
-        for one in self._places.values():
-            if one.used and self._audience.may_see(one.field, viewer):
-                one.look(viewer)
+        for spatial in self._spatial_fields.values():
+            if spatial.used and self._audience.may_see(spatial.field, viewer):
+                spatial.look(viewer)
             else:
-                one.leave(viewer.session)
+                spatial.leave(viewer.session)
 
     def leave(self, session: int) -> None:
         """A session has left the room."""
-        for one in self._places.values():
-            one.leave(session)
+        for spatial in self._spatial_fields.values():
+            spatial.leave(session)
 
     def everything(self, room: Room) -> Iterator[tuple[Connections, Message]]:
         """Messages that replace whatever the clients have."""
         gone: list[Value] = [[name] for name in self.values]
-        if self._audience.is_open and not (self._places and room.has_views):
+        if self._audience.is_open and not (self._spatial_fields and room.has_views):
             yield room.connections(), {"gone": gone, "set": self.values}
             return
         for viewer in room.viewers.values():
@@ -148,7 +150,7 @@ class FastFields:
                 gateway, connection = viewer.binding
                 yield {gateway: [connection]}, {"gone": gone, "set": self._seen_by(room, viewer, self.values)}
 
-    def welcome(self, room: Room, viewer: Viewer, changed: Message | None) -> Message:
+    def initial_state(self, room: Room, viewer: Viewer, changed: Message | None) -> Message:
         """All that a viewer sees, because it has joined or resumed.
 
         `changed`: the present values if they are others than those of the last tick. They may already have an
@@ -160,12 +162,12 @@ class FastFields:
         return seen
 
     def _seen_by(self, room: Room, viewer: Viewer, values: Message) -> Message:
-        seen = self._audience.whole(values, viewer, room.key(viewer.user, viewer.name))
+        seen = self._audience.visible_state(values, viewer, room.key(viewer.user, viewer.name))
         if viewer.view is None:
             return seen
-        self._begin_places(room)
-        for name, one in self._places.items():
+        self._start_filtering(room)
+        for name, spatial in self._spatial_fields.items():
             if name in seen:
                 present = None if values is self.values else values[name]
-                seen = {**seen, name: one.inside(viewer.session, viewer.view, self.values[name], present)}
+                seen = {**seen, name: spatial.inside(viewer.session, viewer.view, self.values[name], present)}
         return seen

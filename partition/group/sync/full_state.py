@@ -14,7 +14,7 @@ _SET = bytes(msgpack.packb("set"))
 _ALL = bytes(msgpack.packb("all")) + bytes(msgpack.packb(True))
 
 
-class Whole:
+class FullState:
     """The state of a room. `fast`: its fast fields, `changed`: their present values if they are others."""
 
     fast: FastFields | None = None
@@ -29,15 +29,15 @@ class Whole:
 
     def message(self, head: Message, room: Room, viewer: Viewer, key: str) -> bytes:
         """The packed message for a viewer: these fields, then what it sees. `key`: of its user."""
-        seen = self._audience.whole(self._limited, viewer, key)
+        seen = self._audience.visible_state(self._limited, viewer, key)
         if self.fast is not None:
-            seen = {**seen, **self.fast.welcome(room, viewer, self.changed)}
+            seen = {**seen, **self.fast.initial_state(room, viewer, self.changed)}
         count = map_header(self._common_count + len(seen))
-        whole = [map_header(len(head) + 2), _items(head), _SET, count, self._common, _items(seen), _ALL]
-        return b"".join(whole)
+        chunks = [map_header(len(head) + 2), _items(head), _SET, count, self._common, _items(seen), _ALL]
+        return b"".join(chunks)
 
 
-Wholes = dict[int, Whole]
+FullStates = dict[int, FullState]
 """By the id of the room."""
 
 

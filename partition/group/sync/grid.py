@@ -20,7 +20,7 @@ View = tuple[float, float, float]
 
 Cell = tuple[int, int]
 
-SMALLEST_CELL = 2.0**-20
+MIN_CELL_SIZE = 2.0**-20
 """Lower bound, so that radius 0 does not give cells of size 0."""
 
 
@@ -31,7 +31,7 @@ def view_of(stored: Any) -> View | None:
 
 def cell_size(radius: float) -> float:
     """The cell size for circles of this radius: one circle touches at most nine cells."""
-    return max(SMALLEST_CELL, 2.0 ** frexp(radius)[1])
+    return max(MIN_CELL_SIZE, 2.0 ** frexp(radius)[1])
 
 
 def is_inside(point: Point, view: View) -> bool:
@@ -58,7 +58,7 @@ class Grid(Generic[K]):
         """The numbers of all points."""
         return self._points.keys()
 
-    def place_of(self, number: K) -> Point | None:
+    def position_of(self, number: K) -> Point | None:
         """Where a point is; None if there is none."""
         return self._points.get(number)
 

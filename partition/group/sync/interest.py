@@ -25,7 +25,7 @@ MAX_SCANNED_PAIRS = 600
 
 
 @dataclass(slots=True)
-class _Look(Generic[K]):
+class _ViewerState(Generic[K]):
     """What one viewer has. `view`: None if it sees everything again since the last tick.
 
     `had`: the entries that its client has; None for all. `moved`: the view has changed since the last tick.
@@ -36,7 +36,7 @@ class _Look(Generic[K]):
     moved: bool = True
 
 
-class Seen(Struct, Generic[K], gc=False):
+class ViewDelta(Struct, Generic[K], gc=False):
     """What a tick changes for one viewer.
 
     `entered` are new for its client, `left` it does not see any more, `changed` it has and sees.
@@ -49,7 +49,7 @@ class Seen(Struct, Generic[K], gc=False):
     had_all: bool = False
 
 
-class Sight(Generic[K]):
+class InterestTracker(Generic[K]):
     """Placed entries and those who look at them."""
 
     def __init__(self) -> None:
@@ -57,13 +57,13 @@ class Sight(Generic[K]):
         """All entries with their places."""
         self._touched: set[K] = set()
         """Entries that were placed, moved, changed or removed since the last tick."""
-        self._changed_places: list[Point] = []
+        self._changed_positions: list[Point] = []
         """Where these entries were at the last tick, and during a tick also where they are."""
         self._recent: list[tuple[K, Point]] = []
         """The touched entries that have a place, during a tick."""
         self._recent_grid: Grid[K] | None = None
         """A spatial index of those entries, built only when there are many."""
-        self._looks: dict[int, _Look[K]] = {}
+        self._viewers: dict[int, _ViewerState[K]] = {}
         self._due: set[int] = set()
         """Viewers whose view has changed or whose client was sent its entries, since the last tick."""
         self._centers: dict[float, Grid[int]] = {}
@@ -79,12 +79,12 @@ class Sight(Generic[K]):
 
     def __contains__(self, session: object) -> bool:
         """Whether this viewer has a view."""
-        look = self._looks.get(session)  # type: ignore[call-overload]
+        look = self._viewers.get(session)  # type: ignore[call-overload]
         return look is not None and look.view is not None
 
     def sessions(self) -> Iterable[int]:
         """The viewers that may have only some of the entries."""
-        return list(self._looks)
+        return list(self._viewers)
 
     # --- entries ---
 
@@ -94,21 +94,21 @@ class Sight(Generic[K]):
         if key not in self._touched:
             self._touched.add(key)
             if former is not None:
-                self._changed_places.append(former)
+                self._changed_positions.append(former)
 
     def drop(self, key: K) -> None:
         """An entry has no place any more, or is removed."""
-        former = self.grid.place_of(key)
+        former = self.grid.position_of(key)
         if former is not None:
             self._touched.add(key)
-            self._changed_places.append(former)
+            self._changed_positions.append(former)
             self.grid.drop(key)
 
     # --- views ---
 
     def set_view(self, session: int, view: View | None, *, fresh: bool = False) -> None:
         """Change a view; None: everything. `fresh`: the client has nothing yet."""
-        look = self._looks.get(session)
+        look = self._viewers.get(session)
         if look is None and view is None:
             return
         if look is not None and view and look.view and view[2] == look.view[2] and not fresh:
@@ -122,7 +122,7 @@ class Sight(Generic[K]):
             self._remove(session)
             return
         had = set[K]() if fresh else look.had if look is not None else None
-        self._looks[session] = _Look(view, had)
+        self._viewers[session] = _ViewerState(view, had)
         self._due.add(session)
 
     def _move_center(self, session: int, former: View | None, view: View | None) -> None:
@@ -139,19 +139,19 @@ class Sight(Generic[K]):
             self._centers[size].put(session, view[:2])
 
     def _remove(self, session: int) -> None:
-        self._looks.pop(session, None)
+        self._viewers.pop(session, None)
         self._due.discard(session)
 
     def _update_centers(self) -> None:
         while self._outdated_centers:
             session = self._outdated_centers.pop()
-            view = self._looks[session].view
+            view = self._viewers[session].view
             assert view is not None
             self._centers[cell_size(view[2])].put(session, view[:2])
 
-    def has_now(self, session: int, entries: set[K]) -> None:
+    def set_known(self, session: int, entries: set[K]) -> None:
         """The client of a viewer with a view has been sent these entries, and has no others."""
-        self._looks[session].had = entries
+        self._viewers[session].had = entries
         self._due.add(session)
 
     def forget(self, session: int) -> None:
@@ -159,18 +159,18 @@ class Sight(Generic[K]):
         self.set_view(session, None)
         self._remove(session)
 
-    def all_for(self, session: int) -> set[K] | None:
+    def snapshot_for(self, session: int) -> set[K] | None:
         """The entries that a viewer sees, because its client gets all of them now; None for all there are."""
-        look = self._looks.get(session)
+        look = self._viewers.get(session)
         if look is None or look.view is None:
             self._remove(session)
             return None
-        self.has_now(session, inside := self.grid.within(look.view))
+        self.set_known(session, inside := self.grid.within(look.view))
         return set(inside)
 
     def has(self, session: int) -> set[K]:
         """The entries that the client of a viewer with a view has after this tick."""
-        return self._looks[session].had or set()
+        return self._viewers[session].had or set()
 
     # --- ticks ---
 
@@ -186,11 +186,11 @@ class Sight(Generic[K]):
             size, centers = max(self._centers.items(), key=lambda item: len(item[1]))
             if len(centers) > 2 * len(self._centers.get(self.grid.size, ())):
                 self.grid.resize(size)  # moving all points needs a majority
-        self._recent, self._recent_grid, place_of = [], None, self.grid.place_of
-        for key in self._touched if self._looks else ():
-            if (point := place_of(key)) is not None:
+        self._recent, self._recent_grid, position_of = [], None, self.grid.position_of
+        for key in self._touched if self._viewers else ():
+            if (point := position_of(key)) is not None:
                 self._recent.append((key, point))
-                self._changed_places.append(point)
+                self._changed_positions.append(point)
         if len(self._recent) > MAX_SCANNED_CHANGES:
             self._recent_grid = Grid(self.grid.size)
             for key, point in self._recent:
@@ -198,45 +198,49 @@ class Sight(Generic[K]):
 
     def due(self) -> Iterable[int]:
         """The viewers for which this tick may change something."""
-        places, resting = self._changed_places, len(self._looks) - len(self._due)
-        if len(places) * resting <= MAX_SCANNED_PAIRS:
-            return self._scan() if places else sorted(self._due)
-        if len(places) * len(self._centers) >= resting:
+        positions, resting = self._changed_positions, len(self._viewers) - len(self._due)
+        if len(positions) * resting <= MAX_SCANNED_PAIRS:
+            return self._scan() if positions else sorted(self._due)
+        if len(positions) * len(self._centers) >= resting:
             return self.sessions()  # this takes less time than finding out
         self._update_centers()
-        near = (centers.within((*place, size)) for size, centers in self._centers.items() for place in places)
+        near = (
+            centers.within((*position, size))
+            for size, centers in self._centers.items()
+            for position in positions
+        )
         return sorted(self._due.union(*near))
 
     def _scan(self) -> list[int]:
-        due, places, sessions = self._due, self._changed_places, []
-        for session, look in self._looks.items():
+        due, positions, sessions = self._due, self._changed_positions, []
+        for session, look in self._viewers.items():
             if session in due or look.view is None:
                 sessions.append(session)
                 continue
             x, y, radius = look.view
             square = radius * radius
-            for px, py in places:
+            for px, py in positions:
                 if (px - x) * (px - x) + (py - y) * (py - y) <= square:
                     sessions.append(session)
                     break
         return sessions
 
-    def look(self, session: int) -> Seen[K]:
+    def look(self, session: int) -> ViewDelta[K]:
         """What this tick changes for a viewer."""
-        look, touched = self._looks[session], self._touched
+        look, touched = self._viewers[session], self._touched
         had = look.had
         if look.view is None:
             assert had is not None
             inside = set(self.grid.keys())
-            return Seen(inside - had, had - inside, touched & inside & had)
+            return ViewDelta(inside - had, had - inside, touched & inside & had)
         if look.moved or had is None:
             look.moved = False
             inside = look.had = self.grid.within(look.view)
             if had is None:
-                return Seen(inside, {*self.grid.keys(), *touched} - inside, set(), had_all=True)
-            return Seen(inside - had, had - inside, touched & inside & had)
+                return ViewDelta(inside, {*self.grid.keys(), *touched} - inside, set(), had_all=True)
+            return ViewDelta(inside - had, had - inside, touched & inside & had)
         if not touched:
-            return Seen(set(), set(), set())
+            return ViewDelta(set(), set(), set())
         if self._recent_grid is not None:
             near = self._recent_grid.within(look.view)
         else:
@@ -249,25 +253,25 @@ class Sight(Generic[K]):
         entered, changed = near - had, near & had
         had -= left
         had |= entered
-        return Seen(entered, left, changed)
+        return ViewDelta(entered, left, changed)
 
     def end(self) -> None:
         """The tick has ended: viewers that see everything again have it now."""
-        self._touched, self._changed_places = set(), []
+        self._touched, self._changed_positions = set(), []
         due, self._due = self._due, set()
         for session in due:
-            if self._looks[session].view is None:
-                del self._looks[session]
+            if self._viewers[session].view is None:
+                del self._viewers[session]
 
     def check_invariants(self) -> None:
         """Viewers have only entries that exist or whose removal is pending."""
         self.grid.check_invariants()
         self._update_centers()
-        views = {session: look.view for session, look in self._looks.items() if look.view is not None}
-        centers = {one: grid.place_of(one) for grid in self._centers.values() for one in grid.keys()}  # noqa: SIM118
+        views = {session: look.view for session, look in self._viewers.items() if look.view is not None}
+        centers = {key: grid.position_of(key) for grid in self._centers.values() for key in grid.keys()}  # noqa: SIM118
         assert centers == {session: view[:2] for session, view in views.items()}
-        assert all(map(len, self._centers.values())) and self._due <= self._looks.keys()
-        for session, look in self._looks.items():
+        assert all(map(len, self._centers.values())) and self._due <= self._viewers.keys()
+        for session, look in self._viewers.items():
             assert look.had is None or look.had <= self.grid.keys() | self._touched
             if session not in self._due and not self._touched:
                 assert look.view is not None and look.had == self.grid.within(look.view)

@@ -66,11 +66,11 @@ class TickUpdates:
         if self._room_states.claim_after_tick(room):
             self._queue[room.object] = None
 
-    def run(self, guard: CrashGuard, has_time: Callable[[], bool]) -> None:
+    def run(self, guard: CrashGuard, has_time_left: Callable[[], bool]) -> None:
         """Send the queued updates, as long as there is time."""
         if self.is_held:
             return
-        while self._queue and has_time():
+        while self._queue and has_time_left():
             oid, _ = self._queue.popitem(last=False)
             self._room_states.publish_tick(oid)
             self._turn.end_if_large()
@@ -108,7 +108,7 @@ class Publishing:
         self._begun_at = 0.0
         self._took_s = 0.0
 
-    def run(self, guard: CrashGuard, has_time: Callable[[], bool]) -> None:
+    def run(self, guard: CrashGuard, has_time_left: Callable[[], bool]) -> None:
         """Send what has changed, as long as there is time."""
         # A round in the middle of the ticks would make what the later ones change wait for the next slot.
         if self._tick_updates.is_held or not (self._is_busy or self._has_changes):
@@ -116,8 +116,8 @@ class Publishing:
         started = self.clock()
         if not (self._is_busy or self._begin_round()):
             return
-        self._values.publish(has_time)
-        self._room_states.publish_fast(has_time)
+        self._values.publish(has_time_left)
+        self._room_states.publish_fast(has_time_left)
         self._took_s += self.clock() - started
 
     def _begin_round(self) -> bool:

@@ -24,7 +24,7 @@ from partition.group.rooms.room import NOT_CONNECTED, Room, Viewer
 from partition.group.rooms.room_registry import RoomRegistry
 from partition.group.sync.fast_fields import Changes, FastFields, present
 from partition.group.sync.following import move_followers
-from partition.group.sync.full_state import Whole, Wholes
+from partition.group.sync.full_state import FullState, FullStates
 from partition.group.sync.rewind import recorded
 from partition.group.sync.updates import Updates
 from partition.group.sync.visibility import Audience, Connections
@@ -90,21 +90,22 @@ class RoomStates:
 
     def refresh(self, room: Room, newcomers: Set[int] = frozenset()) -> None:
         """Send the whole to all clients."""
-        wholes: Wholes = {}
+        full_states: FullStates = {}
         for viewer in room.viewers.values():
             if viewer.session not in newcomers:
-                self.send_whole(room, viewer, wholes)
+                self.send_full_state(room, viewer, full_states)
 
-    def send_whole(self, room: Room, viewer: Viewer, wholes: Wholes) -> None:
-        """Send a client all that it sees of its room.
+    def send_full_state(self, room: Room, viewer: Viewer, full_states: FullStates) -> None:
+        """Send a client everything that it may see of its room.
 
-        `wholes`: what was sent to others at this moment, so that it is read and packed once for all of them.
+        `full_states` caches each room's state, so that it is read and packed once for all simultaneous
+        recipients.
         """
         if viewer.binding == NOT_CONNECTED:
             return
-        whole = wholes.get(room.oid)
-        if whole is None:
-            whole = wholes[room.oid] = self._whole(room)
+        state = full_states.get(room.oid)
+        if state is None:
+            state = full_states[room.oid] = self._full_state(room)
         # also if nothing is shared: a client waits for it, and learns its key, which needs no join
         key = room.key(viewer.user, viewer.name)
         head: Message = {"msg": "room.shared", "room": room.name, "key": key, "seq": room.history.last}
@@ -118,23 +119,23 @@ class RoomStates:
         if viewer.acked:
             head["ack"] = viewer.acked
         gateway, connection = viewer.binding
-        self._turn.output(gateway, [connection], OutputKind.EVENT, whole.message(head, room, viewer, key))
+        self._turn.output(gateway, [connection], OutputKind.EVENT, state.message(head, room, viewer, key))
 
-    def _whole(self, room: Room) -> Whole:
+    def _full_state(self, room: Room) -> FullState:
         kind, live = self._kind_of(room), self._live(room)
         if kind is None:
-            return Whole(Audience(()), {})
-        whole = Whole(Audience(kind.shared), shared_state(kind, self._store.image(room.object)))
+            return FullState(Audience(()), {})
+        state = FullState(Audience(kind.shared), shared_state(kind, self._store.image(room.object)))
         if kind.fast and live is not None:
             move_followers(self.rooms, room, live)  # after a failover they have their stored views
-            whole.fast = room.fast
-            if whole.fast is None:
-                whole.fast = FastFields(kind, live, *self._present(room, kind, live))
+            state.fast = room.fast
+            if state.fast is None:
+                state.fast = FastFields(kind, live, *self._present(room, kind, live))
                 if sum(map(len, room.connections().values())) == 1:
-                    room.fast = whole.fast  # the others, if there are any, get everything with the next tick
+                    room.fast = state.fast  # the others, if there are any, get everything with the next tick
             if room.object in self._store.changed_fast:
-                whole.changed = self._present(room, kind, live)[0]
-        return whole
+                state.changed = self._present(room, kind, live)[0]
+        return state
 
     def size_of(self, room: Room) -> int:
         """About how large the whole is."""
@@ -185,10 +186,10 @@ class RoomStates:
         for name in [name for name, room in self.rooms.moved_views.items() if not room.kind]:
             del self.rooms.moved_views[name]
 
-    def publish_fast(self, has_time: Callable[[], bool]) -> None:
+    def publish_fast(self, has_time_left: Callable[[], bool]) -> None:
         """Send the changes of the queued rooms, unless their ticks do that, as long as there is time."""
         changed, moved = self._store.changed_fast, self.rooms.moved_views
-        while self._queue and has_time():
+        while self._queue and has_time_left():
             room = self.rooms.of_object(self._queue.popleft())
             if room is None or not (room.object in changed or room.name in moved):
                 continue
@@ -266,8 +267,8 @@ class RoomStates:
             self._turn.output(gateway, targets, kind, body)
 
     def _kind_of(self, room: Room) -> Kind | None:
-        found = self._dispatcher.plugins.rooms.get(room.kind)
-        return found.kind if found is not None else None
+        room_kind = self._dispatcher.plugins.rooms.get(room.kind)
+        return room_kind.kind if room_kind is not None else None
 
     def _live(self, room: Room) -> Object | None:
         """The live object. Reading it finds out whether `Kind.differs`."""
@@ -305,5 +306,5 @@ def _rate(hz: float) -> float:
 
 def shared_form(kind: Kind) -> object:
     """What decides how an object looks to clients; None if they see nothing of it."""
-    fields = [(one.name, one.shared, one.type.members) for one in (*kind.shared, *kind.fast)]
+    fields = [(field.name, field.shared, field.type.members) for field in (*kind.shared, *kind.fast)]
     return (kind.schema, fields) if fields else None

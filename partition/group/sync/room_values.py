@@ -64,9 +64,9 @@ class RoomValues:
         changed = self._rooms.changed_values
         self._queue.extend([changed.pop(name) for name in sorted(changed) if is_due(changed[name])])
 
-    def publish(self, has_time: Callable[[], bool]) -> None:
+    def publish(self, has_time_left: Callable[[], bool]) -> None:
         """Send the changes of each room, as long as there is time."""
-        while self._queue and has_time():
+        while self._queue and has_time_left():
             room = self._queue.popleft()
             if room.volatile is not None:
                 self._publish(room)

@@ -18,7 +18,7 @@ from partition.group.rooms.room import NOT_CONNECTED, Room, Viewer
 from partition.group.sessions.initial_state_rates import InitialStateRates
 from partition.group.sessions.reply_cache import RequestSource
 from partition.group.sessions.user_states import UserStates
-from partition.group.sync.full_state import Wholes
+from partition.group.sync.full_state import FullStates
 from partition.group.sync.room_states import RoomStates
 from partition.group.turn import TurnBuilder
 from partition.objects.shared_change import SharedChange, combined
@@ -67,7 +67,7 @@ class SharedState:
         self._outdated: dict[int, None] = {}
         """Rooms and users whose clients have what other plugins shared, by object."""
         self._send_all = self._send  # the same object each time, as `postpone` demands
-        outcomes.when_shared(self._changed)
+        outcomes.on_shared_change(self._changed)
 
     # --- what waits for the next output ---
 
@@ -78,7 +78,7 @@ class SharedState:
             self._changes.setdefault(change.image.oid, []).append(change)
         self._turn.postpone(self._send_all, 0)
 
-    def welcome(
+    def send_initial_state(
         self,
         room: Room,
         viewer: Viewer,
@@ -98,7 +98,9 @@ class SharedState:
     def _send(self) -> None:
         changes, self._changes = self._changes, {}
         newcomers, self._newcomers = self._newcomers, []
-        whole = {(one.room.oid, one.session) for one in newcomers if not one.has_state}
+        needs_state = {
+            (newcomer.room.oid, newcomer.session) for newcomer in newcomers if not newcomer.has_state
+        }
         for oid, several in changes.items():
             change = combined(several)
             kind, room = self._dispatcher.plugins.kinds.of_image(change.image), self._rooms.of_object(oid)
@@ -107,27 +109,27 @@ class SharedState:
             elif kind is not None and not issubclass(kind.cls, RoomObject):
                 self.user_states.publish(kind, change)
             elif kind is not None and room is not None:
-                left_out = {session for number, session in whole if number == room.oid}
+                left_out = {session for number, session in needs_state if number == room.oid}
                 self._room_states.publish(room, kind, change, left_out)
-        wholes: Wholes = {}
-        for one in newcomers:
-            place = one.room.oid, one.session
-            self._welcome(one, wholes, send_state=place in whole)
-            whole.discard(place)
+        full_states: FullStates = {}
+        for newcomer in newcomers:
+            key = newcomer.room.oid, newcomer.session
+            self._send_initial_state(newcomer, full_states, send_state=key in needs_state)
+            needs_state.discard(key)
 
-    def _welcome(self, one: _Newcomer, wholes: Wholes, *, send_state: bool) -> None:
-        room, viewer, before = one.room, one.room.viewers.get(one.session), self._turn.size
+    def _send_initial_state(self, newcomer: _Newcomer, full_states: FullStates, *, send_state: bool) -> None:
+        room, viewer, before = newcomer.room, newcomer.room.viewers.get(newcomer.session), self._turn.size
         if viewer is not None and room.kind and send_state:
-            self._room_states.send_whole(room, viewer, wholes)
-        if one.reply is not None:
-            (gateway, connection, sequence), body = one.reply
+            self._room_states.send_full_state(room, viewer, full_states)
+        if newcomer.reply is not None:
+            (gateway, connection, sequence), body = newcomer.reply
             self._turn.output(gateway, [connection], OutputKind.REPLY, body, sequence)
         if viewer is None or viewer.binding == NOT_CONNECTED:
             return
         gateway, connection = viewer.binding
-        for event in one.events:
+        for event in newcomer.events:
             self._turn.output(gateway, [connection], OutputKind.EVENT, event)
-        resumed = one.resumed or bool(room.kind)
+        resumed = newcomer.resumed or bool(room.kind)
         if room.volatile is not None or (resumed and room.loaded):
             volatile = self._rooms.volatile(room)
             for values in volatile.snapshot(viewer.session, self._turn.now, resumed=resumed):

@@ -8,17 +8,17 @@ from typing import Any
 from connserver.protocol.model import Message, Value
 from partition.group.rooms.room import Viewer
 from partition.group.sync.grid import Point, View, is_inside
-from partition.group.sync.interest import Seen, Sight
+from partition.group.sync.interest import InterestTracker, ViewDelta
 from partition.group.sync.visibility import Part, Parts
 
 
-class Places:
+class SpatialField:
     """The entries of one field with places, for those clients that do not see all of them."""
 
     def __init__(self, field: str, at: tuple[str, str]) -> None:
         self.field = field
         self._at = at
-        self._sight: Sight[str] | None = None
+        self._interest: InterestTracker[str] | None = None
         """None until a viewer has a view."""
         self.used = False
         """Whether a client may have only some of the entries."""
@@ -26,63 +26,65 @@ class Places:
     def begin(self, entries: Value, viewers: Iterable[Viewer]) -> None:
         """Some of the viewers have a view, and all of them have all entries."""
         assert isinstance(entries, dict)
-        self._sight, self.used = Sight(), True
+        self._interest, self.used = InterestTracker(), True
         for key, entry in entries.items():
-            self._sight.put(key, self._place(entry))
+            self._interest.put(key, self._position(entry))
         for viewer in viewers:
             self.look(viewer)
 
     def look(self, viewer: Viewer) -> None:
         """A viewer may have another view."""
-        assert self._sight is not None
-        self._sight.set_view(viewer.session, viewer.view)
+        assert self._interest is not None
+        self._interest.set_view(viewer.session, viewer.view)
 
     def leave(self, session: int) -> None:
         """A viewer has left."""
-        if self._sight is not None:
-            self._sight.forget(session)
+        if self._interest is not None:
+            self._interest.forget(session)
 
     def add_parts(self, entries: Any, parts: Parts, own: dict[int, list[Part]]) -> None:
         """Add to `own` the part of a change for each session that sees only some of the entries.
 
         `parts` has the change of the whole field, and gets those parts. Sessions that see the same share one.
         """
-        sight, field = self._sight, self.field
-        assert sight is not None
+        interest, field = self._interest, self.field
+        assert interest is not None
         change: Any = parts.get((field, ""))
-        if change is None and sight.is_idle:
+        if change is None and interest.is_idle:
             return
-        changed, removed = self._apply(change, entries, sight) if change else ({}, {})
-        sight.begin()
-        for session in sight.due():
-            seen = sight.look(session)
+        changed, removed = self._apply(change, entries, interest) if change else ({}, {})
+        interest.begin()
+        for session in interest.due():
+            seen = interest.look(session)
             if seen.entered or seen.left or seen.changed:
                 keys = frozenset(seen.entered), frozenset(seen.left), frozenset(seen.changed), seen.had_all
                 part = field, keys
                 if part not in parts:
                     parts[part] = self._difference(seen, entries, changed, removed)
                 own.setdefault(session, []).append(part)
-        sight.end()
-        if not sight.has_views:
-            self._sight, self.used = None, False
+        interest.end()
+        if not interest.has_views:
+            self._interest, self.used = None, False
 
-    def _apply(self, change: Any, entries: Any, sight: Sight[str]) -> tuple[Message, dict[str, list[Value]]]:
+    def _apply(
+        self, change: Any, entries: Any, interest: InterestTracker[str]
+    ) -> tuple[Message, dict[str, list[Value]]]:
         """Move the entries of a change. Returns their new values, and the paths removed within each."""
         changed = change["set"][self.field] if "set" in change else {}
         removed: dict[str, list[Value]] = {}
         for path in change.get("gone", ()):
             if len(path) == 2:
-                sight.drop(path[1])
+                interest.drop(path[1])
             elif len(path) > 2:
                 removed.setdefault(path[1], []).append(path)
         x, y = self._at
         for key in (*changed, *removed):
             entry = entries[key]
-            sight.put(key, (entry[x], entry[y]))
+            interest.put(key, (entry[x], entry[y]))
         return changed, removed
 
     def _difference(
-        self, seen: Seen[str], entries: Message, changed: Message, removed: dict[str, list[Value]]
+        self, seen: ViewDelta[str], entries: Message, changed: Message, removed: dict[str, list[Value]]
     ) -> Message:
         field, values = self.field, {}
         # what the client has of an entry is replaced if that is unknown
@@ -105,16 +107,16 @@ class Places:
 
         `entries`: those of the last tick. `present`: the present ones if they are others, else None.
         """
-        assert isinstance(entries, dict) and self._sight is not None
-        self._sight.set_view(session, view, fresh=True)
+        assert isinstance(entries, dict) and self._interest is not None
+        self._interest.set_view(session, view, fresh=True)
         if isinstance(present, dict):
             entries = present
-            near = {key for key, entry in entries.items() if is_inside(self._place(entry), view)}
-            self._sight.has_now(session, near)
+            near = {key for key, entry in entries.items() if is_inside(self._position(entry), view)}
+            self._interest.set_known(session, near)
         else:
-            near = self._sight.all_for(session) or set()
+            near = self._interest.snapshot_for(session) or set()
         return {key: entries[key] for key in sorted(near)}
 
-    def _place(self, entry: Any) -> Point:
+    def _position(self, entry: Any) -> Point:
         x, y = self._at
         return entry[x], entry[y]

@@ -12,7 +12,7 @@ from __future__ import annotations
 from connserver.protocol.ids import named_id
 from partition.callbacks.effects import Caller, SetView
 from partition.group.messaging.call_routing import CallRouter
-from partition.group.messaging.operations import Look, LookAround
+from partition.group.messaging.operations import SetRoomView, SetUserView
 from partition.group.outcomes import Outcomes
 from partition.group.rooms.room import Room
 from partition.group.rooms.room_registry import RoomRegistry
@@ -32,15 +32,15 @@ class Views:
         self._store = outcomes.dispatcher.store
         self._router = router
         outcomes.handle(SetView, self._set)
-        router.handle(LookAround, self._set_in_sessions)
-        router.handle(Look, self._set_in_room)
+        router.handle(SetUserView, self._set_in_sessions)
+        router.handle(SetRoomView, self._set_in_room)
 
     def _set(self, effect: SetView, caller: Caller, request: PendingRequest | None) -> None:
         room = self._rooms.of_object(effect.room)
         source = room.name if room is not None and self._set_directly(room, effect) else ""
         if effect.follow is None:
             self._router.send_volatile(
-                effect.user, LookAround(effect.session, effect.view, effect.user, source)
+                effect.user, SetUserView(effect.session, effect.view, effect.user, source)
             )
 
     def _set_directly(self, room: Room, effect: SetView) -> bool:
@@ -56,9 +56,9 @@ class Views:
                 self._rooms.set_follow(room, viewer, follow)
         return bool(viewers)
 
-    def _set_in_sessions(self, look: LookAround) -> None:
-        user, view, source = look.user, look.view, look.source
-        if not user and (named := self._sessions.get(look.session)) is not None:
+    def _set_in_sessions(self, request: SetUserView) -> None:
+        user, view, source = request.user, request.view, request.source
+        if not user and (named := self._sessions.get(request.session)) is not None:
             user = named.user  # from release 4ef248e
         for session in self._sessions.of_user(user):
             if session.view != view:
@@ -69,15 +69,15 @@ class Views:
             for room in session.rooms:
                 if room != source or may_have_crossed:
                     self._router.send_volatile(
-                        named_id("room", room), Look(room, session.oid, view, room == source)
+                        named_id("room", room), SetRoomView(room, session.oid, view, room == source)
                     )
 
-    def _set_in_room(self, look: Look) -> None:
-        room = self._rooms.get(look.room)
-        viewer = room.viewers.get(look.session) if room is not None else None
+    def _set_in_room(self, request: SetRoomView) -> None:
+        room = self._rooms.get(request.room)
+        viewer = room.viewers.get(request.session) if room is not None else None
         if room is None or viewer is None or viewer.follow is not None:
             return
         # The room may have set newer views while this one was on its way back.
-        view = viewer.last_set.view if look.is_echo and viewer.last_set is not None else look.view
+        view = viewer.last_set.view if request.is_echo and viewer.last_set is not None else request.view
         if viewer.view != view:
             self._rooms.set_view(room, viewer, view)

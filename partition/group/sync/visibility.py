@@ -35,9 +35,9 @@ class Audience:
     def __init__(self, fields: Iterable[Field], apart: Iterable[str] = ()) -> None:
         """`apart`: the names of fields that are not part of what all see."""
         self._limited: dict[str, Shared] = {
-            one.name: one.shared
-            for one in fields
-            if one.shared is not None and (one.shared.roles or one.shared.owner or one.name in apart)
+            field.name: field.shared
+            for field in fields
+            if field.shared is not None and (field.shared.roles or field.shared.owner or field.name in apart)
         }
 
     @property
@@ -50,17 +50,17 @@ class Audience:
         if not self._limited:
             return {COMMON: change} if change else {}
         parts: dict[Part, dict[str, Any]] = {}
-        found: Any = change
-        for path in found.get("gone", ()):
+        delta: Any = change
+        for path in delta.get("gone", ()):
             parts.setdefault(self._part_at(path), {}).setdefault("gone", []).append(path)
-        for name, value in found.get("set", {}).items():
+        for name, value in delta.get("set", {}).items():
             field = self._limited.get(name)
             if field is None or not field.owner:
                 parts.setdefault(self._part_at([name]), {}).setdefault("set", {})[name] = value
                 continue
             for key, entry in value.items():
                 parts.setdefault((name, key), {})["set"] = {name: {key: entry}}
-        for splice in found.get("splice", ()):
+        for splice in delta.get("splice", ()):
             parts.setdefault(self._part_at(splice[0]), {}).setdefault("splice", []).append(splice)
         return parts
 
@@ -132,7 +132,7 @@ class Audience:
         """Whether all viewers see all of a field."""
         return field not in self._limited
 
-    def whole(self, state: Message, viewer: Viewer, key: str) -> Message:
+    def visible_state(self, state: Message, viewer: Viewer, key: str) -> Message:
         """All that a viewer sees of a state. `key`: of its user."""
         if not self._limited:
             return state

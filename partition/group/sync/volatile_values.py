@@ -1,11 +1,11 @@
-"""The volatile values of one room: the latest value of each sender and key, and which members receive it.
+"""The volatile values of one room: the latest value for each sender and key, and who receives it.
 
-A value may have a position; it is then *placed*. A session with a view receives placed values only while they
-are within it, and a removal when they leave it (`sight`). A tick sends only what has changed, packed once for
-all members that receive the same.
+A value with a position is *placed*. A session with a view receives a placed value only while it is inside the
+view, and a removal when it leaves (see `interest`). Each tick sends only the changes, packed once for all
+members that receive the same ones.
 
-Nothing here is in the log. After a failover a room begins without values; `restarted` makes the first message
-say that it is complete (`all: true`), so that clients drop what they had.
+Volatile values are not logged. After a failover a room starts without any; `restarted` marks the first
+message as complete (`all: true`), so that clients drop their old values.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from connserver.limits import ROOM_OWN_VALUES, ROOM_STATE_BYTES, ROOM_VALUES_PER
 from connserver.protocol.model import Value, pack
 from connserver.protocol.packing import array_header
 from partition.group.sync.grid import Point, View
-from partition.group.sync.interest import Sight
+from partition.group.sync.interest import InterestTracker
 
 ROOM_OWNER = 0
 """The owner of values that no member has set: they belong to the room and stay until they are removed."""
@@ -100,7 +100,7 @@ class VolatileValues:
         self._changes: dict[int, Change] = {}
         self._removed: dict[Name, int] = {}
         """The numbers of values that were removed since the last tick."""
-        self._sight: Sight[int] = Sight()
+        self._interest: InterestTracker[int] = InterestTracker()
         self._head: tuple[float, bool, bytes] = (-1.0, False, b"")
         """The last message head: (time, `all`, bytes)."""
 
@@ -129,17 +129,17 @@ class VolatileValues:
             change.sent_to_all |= former is not None and former.at is None
             change.value, change.removed = current, False
         if at is not None:
-            self._sight.put(number, at)
+            self._interest.put(number, at)
         elif former is not None:
-            self._sight.drop(number)
+            self._interest.drop(number)
 
     def _take_name(self, owner: int, name: Name, former: RoomValue | None) -> int:
         """Make a name the owner's, new or taken from another; drops the owner's oldest value at the limit."""
         if former is not None:
             self._disown(former)
         owned = self._by_owner.setdefault(owner, {})
-        most = ROOM_VALUES_PER_MEMBER if owner != ROOM_OWNER else ROOM_OWN_VALUES
-        if len(owned) >= most:
+        limit = ROOM_VALUES_PER_MEMBER if owner != ROOM_OWNER else ROOM_OWN_VALUES
+        if len(owned) >= limit:
             self._remove(self._values[next(iter(owned.values()))])
             owned = self._by_owner.setdefault(owner, {})
         # a value that was removed and set again within one tick keeps its number, so that it has one change
@@ -157,7 +157,7 @@ class VolatileValues:
         number = value.number
         self._disown(value)
         del self._values[number], self._by_name[value.sender, value.key]
-        self._sight.drop(number)
+        self._interest.drop(number)
         change = self._changes.get(number)
         if change is None:
             change = self._changes[number] = Change(value, value.at is None, value.at is not None)
@@ -169,7 +169,7 @@ class VolatileValues:
 
     def leave(self, session: int) -> None:
         """Remove a session's view and its values."""
-        self._sight.forget(session)
+        self._interest.forget(session)
         for number in list(self._by_owner.get(session, {}).values()):
             self._remove(self._values[number])
 
@@ -178,7 +178,7 @@ class VolatileValues:
 
         `fresh`: the member's client has none of the room's values.
         """
-        self._sight.set_view(session, view, fresh=fresh)
+        self._interest.set_view(session, view, fresh=fresh)
 
     # --- messages ---
 
@@ -188,11 +188,11 @@ class VolatileValues:
         No messages if there are no values; but after a resume (`resumed`) the client may have values that
         were removed since, and is sent an empty message.
         """
-        inside = self._sight.all_for(session)
+        inside = self._interest.snapshot_for(session)
         items = [
-            one.pack()
-            for number, one in self._values.items()
-            if inside is None or one.at is None or number in inside
+            value.pack()
+            for number, value in self._values.items()
+            if inside is None or value.at is None or number in inside
         ]
         if not items and not (resumed and self._used):
             return []
@@ -200,16 +200,16 @@ class VolatileValues:
 
     def publish(self, now: float) -> list[Delivery]:
         """The changes since the last tick, grouped by the members that receive the same."""
-        self._sight.begin()
+        self._interest.begin()
         tick = self._group_changes()
         for_all = [change.pack() for change in self._changes.values()]
         complete, self._restarted = self._restarted, False
         deliveries: list[Delivery] = []
         equal: dict[tuple[bool, bytes], tuple[list[int], list[bytes]]] = {}
         concerns_all = complete or tick.common or tick.newly_placed
-        for session in self._sight.sessions() if concerns_all else self._sight.due():
-            if session not in self._sight:  # it sees everything again
-                missing = self._sight.look(session).entered - self._changes.keys()
+        for session in self._interest.sessions() if concerns_all else self._interest.due():
+            if session not in self._interest:  # it sees everything again
+                missing = self._interest.look(session).entered - self._changes.keys()
                 deliveries.append(([session], self._messages(self._pack(missing), now, complete=False)))
                 continue
             everything, own = self._changes_for(session, tick)
@@ -221,7 +221,7 @@ class VolatileValues:
             items = own if everything else [*tick.common, *own]
             deliveries.append((sessions, self._messages(items, now, complete=complete or everything)))
         self._changes, self._removed = {}, {}
-        self._sight.end()
+        self._interest.end()
         return deliveries
 
     def _group_changes(self) -> _Tick:
@@ -242,9 +242,9 @@ class VolatileValues:
         Everything is sent if its client has values that it no longer receives and this is shorter than
         removing them one by one.
         """
-        seen = self._sight.look(session)
-        inside = self._sight.has(session)
-        others = len(inside) + len(self._values) - len(self._sight.grid)
+        seen = self._interest.look(session)
+        inside = self._interest.has(session)
+        others = len(inside) + len(self._values) - len(self._interest.grid)
         if seen.had_all or len(seen.left) > others + 1:
             return True, [*self._all_unplaced(tick), *self._pack(inside)]
         items = [self._pack_removal(number, tick) for number in sorted(seen.left - tick.unplaced)]
@@ -256,11 +256,11 @@ class VolatileValues:
     def _pack(self, numbers: set[int]) -> list[bytes]:
         """Items for these values; always in the same order, so that equal sets give equal messages."""
         values = self._values
-        return [(one := values[number]).packed or one.pack() for number in sorted(numbers)]
+        return [(value := values[number]).packed or value.pack() for number in sorted(numbers)]
 
     def _all_unplaced(self, tick: _Tick) -> list[bytes]:
         if tick.all_unplaced is None:
-            tick.all_unplaced = [one.pack() for one in self._values.values() if one.at is None]
+            tick.all_unplaced = [value.pack() for value in self._values.values() if value.at is None]
         return tick.all_unplaced
 
     def _pack_removal(self, number: int, tick: _Tick) -> bytes:
@@ -299,9 +299,9 @@ class VolatileValues:
     def check_invariants(self) -> None:
         """The indexes agree, and viewers have only values that exist or whose removal is pending."""
         assert {n for owned in self._by_owner.values() for n in owned.values()} == set(self._values)
-        for number, one in self._values.items():
-            assert self._by_owner[one.owner][one.sender, one.key] == number == one.number
-            assert self._by_name[one.sender, one.key] == number
+        for number, value in self._values.items():
+            assert self._by_owner[value.owner][value.sender, value.key] == number == value.number
+            assert self._by_name[value.sender, value.key] == number
         assert len(self._by_name) == len(self._values)
-        assert len(self._sight.grid) == sum(1 for one in self._values.values() if one.at is not None)
-        self._sight.check_invariants()
+        assert len(self._interest.grid) == sum(1 for value in self._values.values() if value.at is not None)
+        self._interest.check_invariants()

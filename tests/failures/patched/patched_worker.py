@@ -9,7 +9,7 @@ from typing import Any
 from connserver.runtime.process import ProcessOptions
 from partition import worker
 from partition.archive import rounds
-from partition.group.sessions.reply_cache import KeptReplies
+from partition.group.sessions.reply_cache import ReplyCache
 from partition.group.turn import Turn
 from partition.role_rules import Action
 from partition.serving.commit_queue import CommitQueue
@@ -31,7 +31,7 @@ def async_acks() -> None:
 
 def no_dedup() -> None:
     """Forget all requests, so that repeated ones run again."""
-    KeptReplies.__contains__ = KeptReplies.is_expired = lambda *_: False  # type: ignore[method-assign]
+    ReplyCache.__contains__ = ReplyCache.is_expired = lambda *_: False  # type: ignore[method-assign]
 
 
 def local_reads() -> None:

@@ -19,7 +19,7 @@ from partition.group.rooms.room_registry import HISTORY, RoomRegistry
 from partition.group.scheduling.timers import Timers
 from partition.group.sessions.missed_outputs import MissedOutputs
 from partition.group.sessions.replies import ReplySender
-from partition.group.sessions.reply_cache import EVENT, REPLY, KeptReplies
+from partition.group.sessions.reply_cache import EVENT, REPLY, ReplyCache
 from partition.group.sessions.session_registry import SessionRegistry
 from partition.serving.commit_queue import CommitQueue
 from partition.serving.inbound_streams import InboundStreams
@@ -80,19 +80,19 @@ def _() -> list[Patch]:
 @mutation("session_no_dedup", "a request that ran is run again", WHOLE)
 def _() -> list[Patch]:
     return [
-        (KeptReplies, "__contains__", lambda self, key: False),
-        (KeptReplies, "is_expired", lambda self, key: False),
+        (ReplyCache, "__contains__", lambda self, key: False),
+        (ReplyCache, "is_expired", lambda self, key: False),
     ]
 
 
 @mutation("reply_not_logged", "a reply is kept in memory only", WHOLE)
 def _() -> list[Patch]:
-    return forgetting(KeptReplies, "_write", REPLY)
+    return forgetting(ReplyCache, "_write", REPLY)
 
 
 @mutation("reply_in_a_later_entry", "a reply is kept, but not in the entry of its effects", WHOLE)
 def _() -> list[Patch]:
-    original = KeptReplies._write
+    original = ReplyCache._write
 
     def write(self: Any, key: Any, reply: Any) -> None:
         process = self._objects.__dict__
@@ -101,7 +101,7 @@ def _() -> list[Patch]:
             original(*late)
         process["_mutant_late"] = (self, key, reply)
 
-    return [(KeptReplies, "_write", write)]
+    return [(ReplyCache, "_write", write)]
 
 
 @mutation("in_progress_not_logged", "a request that waits for another group is not noted", WHOLE)

@@ -34,7 +34,7 @@ from tests.simulation.whole.processes import Process
 from tests.simulation.whole.seats import GatewaySeat, Seat
 from tests.simulation.whole.settings import GROUPS, PLUGIN, Settings
 from tests.simulation.whole.wires import Frames, Wires
-from tests.simulation.workers import KeptReplies
+from tests.simulation.workers import ReplyCache
 from tests.simulation.world import World
 
 WHOLE_TIMING = ReplicaTiming(
@@ -75,7 +75,7 @@ class WholeWorld(World):
         self, seed: int, trace: bool = False, groups: int = GROUPS, plugins: tuple[Path, ...] = (PLUGIN,)
     ) -> None:
         self._pids = 100
-        super().__init__(seed, groups, KeptReplies, trace)
+        super().__init__(seed, groups, ReplyCache, trace)
         self.operated = False
         self.wires = Wires(self)
         self.settings = Settings(self.random, groups, plugins)

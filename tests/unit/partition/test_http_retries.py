@@ -8,7 +8,7 @@ import pytest
 
 from connserver import Context, HttpRequest, HttpResponse, Object, Plugin, Refused, Reply, Result, RoomObject
 from connserver.protocol.ids import named_id, parse_oid
-from partition.group.http.requests import KEY_S
+from partition.group.http.requests import PLUGIN_KEY_RETENTION_S
 from partition.testing import TestWorld
 
 
@@ -221,7 +221,7 @@ def test_an_operators_retry_completes_the_request(shop: Shop) -> None:
 def test_a_key_does_not_expire_while_its_call_is_parked(shop: Shop) -> None:
     shop.faults["then"] = "bug"
     assert shop.pay("/then") == 500
-    shop.world.advance(KEY_S + 7200)
+    shop.world.advance(PLUGIN_KEY_RETENTION_S + 7200)
     shop.faults.clear()
     assert (shop.pay("/then"), shop.totals(), shop.parked()) == (200, (5, 5, 1), [])
 

@@ -13,8 +13,8 @@ from connserver import Context, HttpRequest, HttpResponse, Object, Plugin, Ref, 
 from connserver.cluster.messages import HttpCall, RequestKind
 from connserver.errors import PluginLoadError
 from connserver.protocol.records import pack_record
-from partition.group.http.answers import PLACES
-from partition.group.http.requests import KEY_S
+from partition.group.http.answers import SLOT_IDS
+from partition.group.http.requests import PLUGIN_KEY_RETENTION_S
 from partition.testing import HttpAnswer, TestWorld
 
 SECRET = b"sesame"
@@ -108,7 +108,7 @@ def test_repeated_and_reordered_payments_count_once() -> None:
         assert answer.status == 201 and answer == answers.setdefault(number, answer)
     assert {player.user: world.fields(player)["coins"] for player in players} == bought
     assert [till["payments"] for till in world.all("till").values()] == [6]
-    world.advance(KEY_S - 10)
+    world.advance(PLUGIN_KEY_RETENTION_S - 10)
     assert pay(world, "ann", "p3").json() == answers[3].json()
     world.advance(7200)  # then the answers are deleted, and the key is as new
     assert not any(list(group.store.images("cs.http")) for group in world._cluster.groups)
@@ -139,10 +139,12 @@ def test_a_request_without_a_key_runs_once_although_the_gateway_repeats_it() -> 
 
 
 def test_keys_with_the_same_hash_harm_only_each_other(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("partition.group.http.answers.FIRST_NAMED_LOCAL", PLACES)  # all have the same places
+    monkeypatch.setattr("partition.group.http.answers.FIRST_NAMED_LOCAL", SLOT_IDS)  # all keys collide
     world = TestWorld([shop()], partitions=1)
     world.login("ann")
-    assert [pay(world, "ann", f"p{number}").status for number in range(PLACES + 2)] == [201] * (PLACES + 2)
+    assert [pay(world, "ann", f"p{number}").status for number in range(SLOT_IDS + 2)] == [201] * (
+        SLOT_IDS + 2
+    )
     world.check()
 
 

@@ -15,7 +15,7 @@ from connserver.plugin import Result
 from connserver.protocol.ids import named_id
 from connserver.protocol.model import pack
 from partition.callbacks.assembly import assemble
-from partition.group.messaging.call_routing import HOPS_PER_TURN
+from partition.group.messaging.call_routing import MAX_HOPS_PER_TURN
 from partition.group.messaging.operations import Send
 from partition.objects.store import Store
 from partition.serving.backup import Backup
@@ -54,7 +54,7 @@ def test_the_callback_after_background_work_has_a_time_limit(tmp_path: Path) -> 
 
 def test_a_new_primary_carries_out_parcels_of_its_group_to_itself(tmp_path: Path) -> None:
     first = PrimaryHarness(tmp_path)
-    for _ in range(HOPS_PER_TURN + 2):
+    for _ in range(MAX_HOPS_PER_TURN + 2):
         first.group.router.send(named_id("room", "hall"), Send("hall", "x", {}))
     first.worker.when_active(first.group.router.deliver_local)
     first.loop.run()

@@ -8,8 +8,8 @@ from connserver import Context, HttpRequest, Object, Plugin
 from connserver.limits import KEPT_REPLIES
 from partition.group.http import budgets as http_budgets
 from partition.group.http.answers import StoredAnswer
-from partition.group.http.requests import HEADER_S
-from partition.group.sessions.pending_requests import REPEATED_S
+from partition.group.http.requests import HEADER_KEY_RETENTION_S
+from partition.group.sessions.pending_requests import UNKEYED_RETENTION_S
 from partition.group.sessions.reply_cache import CACHE_BYTES
 from partition.objects.memory import RESERVE_SHARE, MemoryLimit
 from partition.testing import Client, HttpAnswer, TestWorld
@@ -83,7 +83,7 @@ def test_a_user_has_a_budget_that_survives_a_failover(world: TestWorld, method: 
         fail_over(world)
     assert post(world, path, "new", user="bob").status == 200
     assert post(world, path, user=ann).status == 200, "requests without a key have their own budget"
-    world.advance(HEADER_S / 10)
+    world.advance(HEADER_KEY_RETENTION_S / 10)
     assert post(world, path, "new", user=ann).status == 200
 
 
@@ -91,7 +91,7 @@ def test_calls_without_a_key_count_only_if_they_are_stored(world: TestWorld) -> 
     for path in ("/call/game.read", "/call/game.count"):
         assert {post(world, path, user="ann").status for _ in range(USER_ANSWERS)} == {200}
     assert post(world, "/call/game.count", user="ann").status == 429
-    world.advance(REPEATED_S + 1)
+    world.advance(UNKEYED_RETENTION_S + 1)
     assert len([*world._cluster.groups[0].store.images(StoredAnswer.KIND)]) <= 1, "at most the budget is left"
     assert post(world, "/call/game.count", user="ann").status == 200
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 
 from connserver import Context, Object, Plugin, transient
 from connserver.limits import CALLBACK_SENDS_BYTES
-from partition.group.messaging.call_routing import HOPS_PER_TURN
-from partition.group.scheduling.timers import SLACK
+from partition.group.messaging.call_routing import MAX_HOPS_PER_TURN
+from partition.group.scheduling.timers import MAX_STALE_ENTRIES
 from partition.group.turn import TURN_BYTES
 from partition.testing import Client, TestWorld
 
@@ -74,8 +74,8 @@ def test_calls_of_one_callback_stay_in_order_when_the_turn_is_full() -> None:
     world = TestWorld([plugin], partitions=1)
     ann = world.login("ann")
     ann.call("room.join", room="hall")
-    count = HOPS_PER_TURN + 200
-    size = 2 * TURN_BYTES // HOPS_PER_TURN - 2_000
+    count = MAX_HOPS_PER_TURN + 200
+    size = 2 * TURN_BYTES // MAX_HOPS_PER_TURN - 2_000
     assert ann.call("meet.flood", count=count, size=size)["status"] == 0
     assert numbers(ann) == list(range(count))
 
@@ -136,6 +136,6 @@ def test_a_timer_is_held_while_its_callback_takes_other_arguments() -> None:
 def test_replacing_a_timer_often_does_not_grow_the_queue() -> None:
     world = TestWorld([plugin], partitions=1)
     ann = world.login("ann")
-    for _ in range(SLACK + 100):
+    for _ in range(MAX_STALE_ENTRIES + 100):
         ann.call("meet.move")
-    assert len(world._cluster.groups[0].timers._queue) < SLACK
+    assert len(world._cluster.groups[0].timers._queue) < MAX_STALE_ENTRIES

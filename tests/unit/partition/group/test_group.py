@@ -15,7 +15,7 @@ from connserver.protocol.names import forms_of
 from partition.callbacks import dispatch
 from partition.callbacks.assembly import assemble
 from partition.callbacks.plugin_table import PluginTable
-from partition.group.messaging.call_routing import HOPS_PER_TURN
+from partition.group.messaging.call_routing import MAX_HOPS_PER_TURN
 from partition.group.messaging.operations import Send
 from partition.group.sessions.builtins import BUILTINS
 from tests.support.user_names import user_in
@@ -495,7 +495,7 @@ def test_members_in_other_groups_resume_after_events_of_a_room_were_lost() -> No
 def test_a_full_turn_keeps_the_order_of_calls(tmp_path: Path) -> None:
     group = PrimaryHarness(tmp_path).group
     group.request(7, 1, int(RequestKind.LOGIN), 1, pack({"user": "ann", "next": "digest"}), 1e3)
-    for _ in range(HOPS_PER_TURN):  # other calls in this turn
+    for _ in range(MAX_HOPS_PER_TURN):  # other calls in this turn
         group.router.send(named_id("room", "noise"), Send("noise", "x", {}))
     group.request(7, 1, int(RequestKind.CALL), 2, pack({"msg": "room.join", "room": "hall"}), 1e3)
     group.end_turn()

@@ -15,7 +15,7 @@ from connserver.protocol.ids import named_id
 from connserver.protocol.shared_changes import apply
 from partition.callbacks.assembly import assemble
 from partition.callbacks.context_objects import room_object_id
-from partition.group.sync import sight
+from partition.group.sync import interest
 from tests.unit.partition.shards import Shards, as_gateway
 
 plugin = Plugin("order", "1.0")
@@ -163,8 +163,8 @@ def test_the_whole_state_comes_first_in_any_order_of_events(
     seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     if seed % 2:  # as in a large room
-        monkeypatch.setattr(sight, "MAX_SCANNED_CHANGES", 0)
-        monkeypatch.setattr(sight, "MAX_SCANNED_PAIRS", 0)
+        monkeypatch.setattr(interest, "MAX_SCANNED_CHANGES", 0)
+        monkeypatch.setattr(interest, "MAX_SCANNED_PAIRS", 0)
     scenario = Scenario(seed)
     for _ in range(150):
         if scenario.random.random() < 0.4:

@@ -198,5 +198,5 @@ class Forbidding:
         self.asked.append((key, method))
         return not self.forbids
 
-    def begins(self, key: int) -> None:
+    def enter(self, key: int) -> None:
         self.began.append(key)

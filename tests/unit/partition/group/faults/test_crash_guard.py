@@ -23,7 +23,7 @@ class Notes:
         assert self.names.setdefault(key, f"{method} {plugin} {version}") == f"{method} {plugin} {version}"
         return method not in self.forbidden
 
-    def begins(self, key: int) -> None:
+    def enter(self, key: int) -> None:
         self.present = key
 
     @property

@@ -4,8 +4,8 @@ from pathlib import Path
 
 from connserver.cluster.activity_page import WorkerCrash
 from connserver.protocol.ids import local_of, partition_of
-from partition.group.faults.quarantine import GOOD_RUNS, GOOD_S
-from partition.group.faults.suspects import SUSPECT, SUSPECTS, Suspects, count_crashes, key_of
+from partition.group.faults.quarantine import CLEAR_AFTER_RUNS, CLEAR_AFTER_S
+from partition.group.faults.suspects import MAX_SUSPECTS, SUSPECT, Suspects, count_crashes, key_of
 from partition.group.system_objects import SystemObjects
 from partition.group.turn import TurnBuilder
 from partition.objects.store import Store
@@ -45,12 +45,12 @@ def test_every_replica_stores_the_same_counts() -> None:
 
 def test_a_new_suspect_replaces_the_oldest() -> None:
     store = Store()
-    for number in range(1, SUSPECTS + 1):
+    for number in range(1, MAX_SUSPECTS + 1):
         count_crashes(store, FIRST, [[1, 1, number]], number)
     count_crashes(store, FIRST, [[1, 1, 1]], 100)
     count_crashes(store, FIRST, [[1, 1, 101]], 101)
     suspects = Suspects(store)
-    assert len(list(store.images(SUSPECT))) == SUSPECTS and suspects.any
+    assert len(list(store.images(SUSPECT))) == MAX_SUSPECTS and suspects.any
     assert suspects.get(1, 1, 2) is None
     for number in (1, 3, 101):
         assert suspects.get(1, 1, number) is not None
@@ -76,13 +76,13 @@ def test_a_crash_reported_later_counts_once_for_each_worker_process() -> None:
 
 def test_a_suspect_reported_later_replaces_the_oldest() -> None:
     store = Store()
-    for number in range(1, SUSPECTS + 1):
+    for number in range(1, MAX_SUSPECTS + 1):
         count_crashes(store, FIRST, [[1, 1, number]], number)
     suspects = Suspects(store)
     assert suspects.count_reported(
         WorkerCrash(0, (1, 1, 101), 1), FIRST, 101, SystemObjects(store, TurnBuilder())
     )
-    assert len(list(store.images(SUSPECT))) == SUSPECTS
+    assert len(list(store.images(SUSPECT))) == MAX_SUSPECTS
     assert suspects.get(1, 1, 1) is None and suspects.get(1, 1, 101) is not None
 
 
@@ -98,17 +98,17 @@ def test_a_timed_callback_is_cleared_after_enough_runs_without_a_crash(tmp_path:
         for _ in range(times):
             if not primary.quarantine.allows(tick, "turn", "game", "1.0"):
                 return False
-            primary.quarantine.begins(tick)
-            primary.quarantine.begins(0)
+            primary.quarantine.enter(tick)
+            primary.quarantine.enter(0)
         return True
 
     die(1)
-    assert run(GOOD_RUNS + 1) and primary.quarantine.any, "it may kill each time after as many runs"
-    primary.group.turn.now += GOOD_S
+    assert run(CLEAR_AFTER_RUNS + 1) and primary.quarantine.any, "it may kill each time after as many runs"
+    primary.group.turn.now += CLEAR_AFTER_S
     assert run(1) and not primary.quarantine.any
     assert not list(primary.group.store.images(SUSPECT))
     die(2)
-    primary.group.turn.now += GOOD_S
-    assert run(GOOD_RUNS)
+    primary.group.turn.now += CLEAR_AFTER_S
+    assert run(CLEAR_AFTER_RUNS)
     die(3)
     assert not run(1)

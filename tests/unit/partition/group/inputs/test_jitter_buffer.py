@@ -10,7 +10,7 @@ import pytest
 
 from connserver import Context, Member, Plugin, RoomObject, every, method, shared, transient
 from connserver.errors import PluginLoadError
-from partition.group.inputs.runs import BUFFERED_INPUTS
+from partition.group.inputs.runs import MAX_BUFFERED_INPUTS
 from partition.testing import TestWorld
 
 
@@ -94,7 +94,7 @@ def test_sending_more_gains_nothing_even_with_calls_or_a_second_tab() -> None:
             client.input("track.step", room="track")
             client.call("track.step", room="track")
         (room,) = track.world._cluster.groups[0].rooms.all()
-        assert all(len(buffer.inputs) <= BUFFERED_INPUTS for buffer in room.jitter_buffers.values())
+        assert all(len(buffer.inputs) <= MAX_BUFFERED_INPUTS for buffer in room.jitter_buffers.values())
         track.world.advance(1 / 30)
     assert 148 <= track.seen[-1] <= 153
     track.world.advance(2)

@@ -9,7 +9,7 @@ import pytest
 from connserver import Context, Member, Object, Plugin, Refused, RoomObject, method, shared
 from connserver.errors import PluginLoadError
 from connserver.protocol.ids import named_id
-from partition.group.rooms.downtime import RETURN_S
+from partition.group.rooms.downtime import RECONNECT_GRACE_S
 from partition.testing import TestWorld
 
 QUESTION_S = 10
@@ -110,10 +110,10 @@ def test_rooms_wait_for_members_that_are_still_away_but_not_for_ever() -> None:
     resume, cluster._resume = cluster._resume, lambda client: resume(client) if client is not bob else None  # type: ignore[method-assign]
     world.restart(seconds=0.5)
     ends = ann.shared("quiz")["ends"]
-    world.advance(RETURN_S / 2)
-    assert ann.shared("quiz")["ends"] == pytest.approx(ends + RETURN_S / 2, abs=0.5)
-    world.advance(RETURN_S * 2)
-    assert ann.shared("quiz")["ends"] == pytest.approx(ends + RETURN_S, abs=0.5)
+    world.advance(RECONNECT_GRACE_S / 2)
+    assert ann.shared("quiz")["ends"] == pytest.approx(ends + RECONNECT_GRACE_S / 2, abs=0.5)
+    world.advance(RECONNECT_GRACE_S * 2)
+    assert ann.shared("quiz")["ends"] == pytest.approx(ends + RECONNECT_GRACE_S, abs=0.5)
 
 
 def test_without_deadlines_nothing_is_stored_for_them() -> None:

@@ -30,7 +30,7 @@ from connserver.protocol.model import check_message
 from partition.callbacks.deadline import HandlerTimeout
 from partition.callbacks.input_arguments import InputArguments
 from partition.group.inputs.budgets import InputBudgets
-from partition.group.inputs.queue import INPUTS_PER_MEMBER
+from partition.group.inputs.queue import MAX_INPUTS_PER_MEMBER
 from partition.group.inputs.requests import input_methods
 from partition.testing import TestWorld
 
@@ -323,7 +323,7 @@ def test_inputs_obey_the_rate_of_their_method(race: Setup) -> None:
 
 def test_a_burst_loses_nothing(race: Setup) -> None:
     race.drive(*[("ann", 1, "")] * 100)
-    assert len(race.room.inputs.steps) <= INPUTS_PER_MEMBER
+    assert len(race.room.inputs.steps) <= MAX_INPUTS_PER_MEMBER
     race.tick()
     assert race.ann.shared("race")["cars"]["ann"] == 100
 
@@ -334,8 +334,8 @@ def test_under_overload_the_oldest_inputs_of_a_member_are_dropped_and_acknowledg
     race.drive(*[("ann", by, "") for by in range(100)])
     assert ran == []
     race.tick()
-    assert ran == ["bob7", *(f"ann{by}" for by in range(100 - INPUTS_PER_MEMBER, 100)), "tick"]
-    assert race.acked(race.ann) == 100 and race.group.input_runs.dropped == 100 - INPUTS_PER_MEMBER
+    assert ran == ["bob7", *(f"ann{by}" for by in range(100 - MAX_INPUTS_PER_MEMBER, 100)), "tick"]
+    assert race.acked(race.ann) == 100 and race.group.input_runs.dropped == 100 - MAX_INPUTS_PER_MEMBER
 
 
 def test_calls_without_an_id_get_their_replies_in_one_output_before_later_ones(race: Setup) -> None:

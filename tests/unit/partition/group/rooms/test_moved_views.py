@@ -11,7 +11,7 @@ from connserver.cluster.messages import RequestKind
 from connserver.protocol.ids import named_id
 from connserver.protocol.model import pack
 from connserver.protocol.records import pack_record
-from partition.group.messaging.operations import LookAround
+from partition.group.messaging.operations import SetUserView
 from partition.testing import TestWorld
 from partition.testing.client import Client
 
@@ -201,7 +201,7 @@ def test_views_that_cross_between_the_groups_end_the_same_everywhere(world: Test
 
 def test_a_view_from_a_worker_of_the_previous_release_is_applied(world: TestWorld) -> None:
     ann = player(world, "ann")
-    look = LookAround(int(ann.token.partition(".")[0], 16), (500.0, 0.0, 16.0))
+    look = SetUserView(int(ann.token.partition(".")[0], 16), (500.0, 0.0, 16.0))
     world._cluster.groups[ann.group].outbox_message(1 - ann.group, 0, pack_record(look), world.now)
     assert sees(world, ann) == {"town"}
 

@@ -244,7 +244,7 @@ def test_a_large_room_is_closed_in_portions(
     clients = [world.login(f"user{number}") for number in range(4)]
     for client in clients:
         client.join(name)
-    monkeypatch.setattr("partition.group.rooms.members.ENDED_BYTES", 0)
+    monkeypatch.setattr("partition.group.rooms.members.CLEANUP_BYTES_PER_TICK", 0)
     group = next(group for group in world._cluster.groups if group.rooms.get(name))
     world.crash_after("tick")
     group.close_room(name, world.now)

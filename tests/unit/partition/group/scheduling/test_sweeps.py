@@ -67,7 +67,9 @@ def test_each_player_gets_it_once_whatever_crashes(monkeypatch: pytest.MonkeyPat
 @pytest.mark.parametrize("done", range(0, 12, 2))
 def test_each_player_gets_it_once_if_the_group_is_divided(monkeypatch: pytest.MonkeyPatch, done: int) -> None:
     run = sweeps.Sweeps.run
-    monkeypatch.setattr(sweeps.Sweeps, "run", lambda self, guard, has_time: run(self, guard, lambda: False))
+    monkeypatch.setattr(
+        sweeps.Sweeps, "run", lambda self, guard, has_time_left: run(self, guard, lambda: False)
+    )
     world = TestWorld([plugin], partitions=1)
     clients = [world.login(f"u{number}") for number in range(12)]
     clients[0].call("game.gift", gold=5)

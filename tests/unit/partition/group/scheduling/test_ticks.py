@@ -173,7 +173,7 @@ def test_volatile_values_are_sent_less_often_if_that_takes_long(
     group, told = PrimaryHarness(tmp_path).group, []
     passed = 0.0
 
-    def publish(has_time: object) -> None:
+    def publish(has_time_left: object) -> None:
         nonlocal passed
         passed += took
         told.append(group.now)

@@ -35,15 +35,15 @@ def test_every_later_primary_knows_which_outputs_were_dropped(store: Store) -> N
         assert one.has_missed(70, 8) and not one.has_missed(70, 9)
         assert one.has_missed(71, 1 << 40) and not one.has_missed(72, 0)
     second = over(store)
-    second.gateway_is_back(71)
+    second.mark_present(71)
     assert second.has_missed(71, 5), "its clients have not been told"
-    second.clients_resume(71)
-    second.clients_resume(72)
+    second.clear_missed(71)
+    second.clear_missed(72)
     assert not over(store).has_missed(71, 5) and over(store).has_missed(70, 8)
 
 
 def test_the_number_of_remembered_gateways_is_limited(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(missed_outputs, "GATEWAYS", 2)
+    monkeypatch.setattr(missed_outputs, "MAX_GATEWAYS", 2)
     known = over(store)
     for boot in (1, 2, 1, 3):
         known.dropped(boot, ALL_OUTPUTS)

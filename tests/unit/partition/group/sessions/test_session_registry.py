@@ -9,9 +9,9 @@ from connserver.cluster.messages import Image, OutputKind
 from connserver.limits import KEPT_REPLIES, ROOM_NAMES_BYTES, ROOMS_PER_SESSION
 from connserver.protocol.ids import named_id
 from connserver.protocol.model import unpack
-from partition.group.sessions.reply_cache import KEPT_EVENTS
+from partition.group.sessions.reply_cache import MAX_DIRECT_EVENTS
 from partition.group.sessions.session import Session
-from partition.group.sessions.session_registry import TOKENS_KEPT, SessionRegistry
+from partition.group.sessions.session_registry import MAX_RESUME_TOKENS, SessionRegistry
 from partition.objects.store import Store
 from tests.unit.partition.worlds import Kept
 
@@ -147,15 +147,15 @@ def test_an_ended_session_is_deleted_with_its_replies_and_events(
 
 def test_direct_events_are_numbered_sent_and_kept(kept: Kept, sessions: SessionRegistry) -> None:
     session = opened(sessions)
-    for _ in range(KEPT_EVENTS + 5):
+    for _ in range(MAX_DIRECT_EVENTS + 5):
         sessions.send_event(session, {"msg": "tick"})
     turn = kept.turn.finish()
-    assert turn.outputs[0].targets == [[1]] * (KEPT_EVENTS + 5)
+    assert turn.outputs[0].targets == [[1]] * (MAX_DIRECT_EVENTS + 5)
     assert set(turn.outputs[0].kinds) == {OutputKind.EVENT}
     lost, bodies = session.events.since(2)
     assert lost == 3
-    assert [unpack(body)["n"] for body in bodies] == list(range(6, KEPT_EVENTS + 6))
-    assert session.events.since(KEPT_EVENTS + 5) == (0, [])
+    assert [unpack(body)["n"] for body in bodies] == list(range(6, MAX_DIRECT_EVENTS + 6))
+    assert session.events.since(MAX_DIRECT_EVENTS + 5) == (0, [])
 
 
 def test_a_late_resume_leaves_the_clients_token_valid(
@@ -167,9 +167,9 @@ def test_a_late_resume_leaves_the_clients_token_valid(
     assert sessions.resume(session.oid, "first", "late", (33, 1)) is not None
     assert sessions.resume(session.oid, "newest", "next", HERE) is not None
     assert sessions.resume(session.oid, "first", "x", HERE) is None
-    for number in range(2 * TOKENS_KEPT):
+    for number in range(2 * MAX_RESUME_TOKENS):
         assert sessions.resume(session.oid, "newest", f"{number}", HERE) is not None
-    assert len(session.tokens) == TOKENS_KEPT
+    assert len(session.tokens) == MAX_RESUME_TOKENS
     sessions.check_invariants()
 
 
@@ -199,7 +199,7 @@ def test_replies_that_the_client_lacks_are_kept_longest(kept: Kept, sessions: Se
     for number in range(1, 5 * KEPT_REPLIES):
         session.replies.keep(number, b"%d" % number, durable=number != 9)
         if number == 10:
-            session.replies.say_open(frozenset({3, 9, 10}))
+            session.replies.set_pending_ids(frozenset({3, 9, 10}))
     for known in (sessions, sessions_of(kept.reopen())):
         found = known.get(session.oid)
         assert found is not None and found.replies[3] == b"3" and found.replies[10] == b"10"
@@ -209,7 +209,7 @@ def test_replies_that_the_client_lacks_are_kept_longest(kept: Kept, sessions: Se
         for number in range(5 * KEPT_REPLIES, 7 * KEPT_REPLIES):
             found.replies.keep(number, b"x", durable=True)
         assert found.replies[3] == b"3"
-    session.replies.say_open(frozenset())
+    session.replies.set_pending_ids(frozenset())
     for number in range(7 * KEPT_REPLIES, 9 * KEPT_REPLIES):
         session.replies.keep(number, b"x", durable=True)
     assert session.replies.is_expired(3)
@@ -218,7 +218,7 @@ def test_replies_that_the_client_lacks_are_kept_longest(kept: Kept, sessions: Se
 def test_open_replies_do_not_make_a_session_grow(sessions: SessionRegistry) -> None:
     session = opened(sessions)
     session.replies.keep(1, None, durable=True)
-    session.replies.say_open(frozenset(range(1, 3 * KEPT_REPLIES)))
+    session.replies.set_pending_ids(frozenset(range(1, 3 * KEPT_REPLIES)))
     for number in range(2, 3 * KEPT_REPLIES):
         session.replies.keep(number, b"x", durable=True)
         sessions.check_invariants()

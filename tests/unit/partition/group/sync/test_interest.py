@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from partition.group.sync.interest import Sight
+from partition.group.sync.interest import InterestTracker
 
 
-def looked_at(sight: Sight[int]) -> list[int]:
+def looked_at(sight: InterestTracker[int]) -> list[int]:
     """The viewers that a tick looks at."""
     sight.begin()
     due = list(sight.due())
@@ -17,7 +17,7 @@ def looked_at(sight: Sight[int]) -> list[int]:
 
 
 def test_only_viewers_near_a_change_are_looked_at() -> None:
-    sight = Sight[int]()
+    sight = InterestTracker[int]()
     for number in range(100):
         sight.put(number, (number * 100.0, 0.0))
         sight.set_view(number, (number * 100.0, 0.0, 300.0 if number == 50 else 10.0))
@@ -34,7 +34,7 @@ def test_only_viewers_near_a_change_are_looked_at() -> None:
 
 
 def test_a_view_that_moves_to_an_empty_area_loses_its_entries() -> None:
-    sight = Sight[int]()
+    sight = InterestTracker[int]()
     sight.put(1, (0.0, 0.0))
     sight.set_view(7, (0.0, 0.0, 10.0))
     looked_at(sight)

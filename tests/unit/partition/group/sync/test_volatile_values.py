@@ -37,7 +37,7 @@ def told(published: list[Delivery], session: int, room: VolatileValues) -> list[
     """The messages for one member, in order."""
     found: list[bytes] = []
     for sessions, messages in published:
-        mine = session not in room._sight if sessions is None else session in sessions
+        mine = session not in room._interest if sessions is None else session in sessions
         found += messages if mine else []
     return found
 
