@@ -23,6 +23,7 @@ from gateway.binding import LOGINS, Binding, Pending
 from gateway.connection import replies
 from gateway.connection.before_login import Rules
 from gateway.connection.client_protocol import ClientProtocol
+from gateway.connection.client_writer import ClientWriter
 from gateway.connection.delivery import Broadcast
 from gateway.connection.effects import AssignGroup, CloseConnection, Forward
 from gateway.connection.states import ConnectionState
@@ -58,12 +59,13 @@ class Counts:
 
 
 class Distribution:
-    """Delivers outputs. `clients`, by connection number, and `links`, by group, are those of the gateway."""
+    """Delivers outputs. `clients` and `writers` are keyed by connection number, and `links` by group."""
 
     def __init__(
         self,
         loop: asyncio.AbstractEventLoop,
         clients: dict[int, ClientProtocol],
+        writers: dict[int, ClientWriter],
         links: list[WorkerLink],
         counts: Counts,
         rules: Rules,
@@ -71,6 +73,7 @@ class Distribution:
     ) -> None:
         self._loop = loop
         self._clients = clients
+        self._writers = writers
         self._links = links
         self._counts = counts
         self._rules = rules
@@ -135,8 +138,7 @@ class Distribution:
     def _reply(self, number: int, answer: int, body: bytes) -> None:
         # Any worker may answer: a request for a room in another group is answered by that group's worker.
         client = self._clients.get(number)
-        binding = client.binding if client is not None else None
-        if client is None or binding is None or binding.group < 0:
+        if client is None or (binding := client.binding) is None or binding.group < 0:
             return
         link = self._links[binding.group]
         request = link.answered(binding, answer)
@@ -147,14 +149,15 @@ class Distribution:
         kind, is_login = request[0], False
         if kind != _CALL:
             if kind == _HTTP:
-                client.replied(unpack(body))
+                if client.http is not None:
+                    client.http.replied(unpack(body))
                 return
             is_login = kind in LOGINS
         machine = client.machine
         reply = unpack_checked(body)
         if is_login and "resume" in reply:
             reply["resume"] = self._rules.secrets.token(number, str(reply["resume"]))
-        client.send(reply)
+        client.writer.send(reply)
         if is_login or machine.state is _LOGGING_IN:
             self._login_answered(link, client, binding, kind, reply)
         if machine.backlog or machine.is_draining:
@@ -168,7 +171,7 @@ class Distribution:
         if kind in LOGINS:
             refused = reply.get("status") != 0
             if reply.get("code") == NEW_USER_LIMIT:
-                client.report_limit(NEW_USER_LIMIT)
+                client.address.report_limit(NEW_USER_LIMIT)
         else:
             refused = reply.get("error") == "unauthorized"
             self._drop_implicit(link, binding)
@@ -196,7 +199,7 @@ class Distribution:
 
     def _event(self, link: WorkerLink, targets: list[int], body: bytes) -> None:
         broadcast = Broadcast(body)
-        clients = self._clients
+        writers = self._writers
         if len(targets) == 1:
             message = broadcast.message
             if not self._is_new(link, targets[0], message):
@@ -204,18 +207,18 @@ class Distribution:
             if "inputs" in message and message.get("msg") == "room.shared":
                 self._prepare_updates(link, targets[0], str(message.get("room")))
         for number in targets:
-            client = clients.get(number)
-            if client is not None:
-                client.send_broadcast(broadcast)
+            writer = writers.get(number)
+            if writer is not None:
+                writer.send_broadcast(broadcast)
         self._counts.payloads += len(targets)
 
     def _prepare_updates(self, link: WorkerLink, number: int, room: str) -> None:
         """A client gets the whole state of a real-time room, from a worker at `Level.INPUTS`."""
-        client = self._clients.get(number)
-        if client is None:
+        writer = self._writers.get(number)
+        if writer is None:
             return
-        if client.compact is not None:
-            client.compact.restart(room)
+        if writer.compact is not None:
+            writer.compact.restart(room)
         else:
             link.add_hint(number, RequestKind.PLAIN_UPDATES, pack({"room": room}))
             self._inputs.flush(link.group)
@@ -236,21 +239,21 @@ class Distribution:
         update, plain = read_update(body), None
         acks = update.acks.get(boot, _NO_ACKS)
         for number in targets:
-            client = self._clients.get(number)
-            if client is not None:
-                plain = client.send_update(update, acks.get(number, 0), plain)
+            writer = self._writers.get(number)
+            if writer is not None:
+                plain = writer.send_update(update, acks.get(number, 0), plain)
         self._counts.payloads += len(targets)
 
     def _volatile(self, targets: list[int], body: bytes) -> None:
         broadcast = Broadcast(body)
         for number in targets:
-            client = self._clients.get(number)
-            if client is None:
+            writer = self._writers.get(number)
+            if writer is None:
                 continue
-            if client.is_blocked:
-                client.keep_volatile(broadcast)
+            if writer.is_blocked:
+                writer.keep_volatile(broadcast)
             else:
-                client.send_broadcast(broadcast)
+                writer.send_broadcast(broadcast)
         self._counts.payloads += len(targets)
 
     def _close(self, link: WorkerLink, number: int, closing: Closing) -> None:
@@ -266,14 +269,15 @@ class Distribution:
             return
         for kind, body, _ in requests:
             if kind == _HTTP:
-                client.refuse(error)
+                if client.http is not None:
+                    client.http.refuse(error)
                 continue
             message: Any = unpack(body)
             if kind in LOGINS:
                 client.perform(client.machine.login_refused(self._loop.time()))
                 message = message.get("message")
             if kind == RequestKind.REJECTED:
-                client.send(message)
+                client.writer.send(message)
             elif isinstance(message, dict):
-                client.send(replies.error_reply(message, error))
+                client.writer.send(replies.error_reply(message, error))
         client.process_soon()

@@ -105,7 +105,7 @@ class HttpService:
         try:
             step(client, *given)
         except Exception:
-            client.failed("an HTTP request")
+            client.connection.failed("an HTTP request")
 
     # --- static files ---
 
@@ -181,7 +181,7 @@ class HttpService:
             try:
                 call = replace(self._call(exchange), address=client.address_of(exchange.headers))
                 if "authorization" in call.headers:
-                    client.check_http_login()
+                    client.check_login()
             except ClientError as error:
                 client.refuse(error)
                 return
@@ -223,7 +223,11 @@ class HttpService:
                 call = replace(call, refusal=error.reason)
         groups = gateway.rules.groups
         user = call.login.get("user")
-        home = home_of_connection(client.number, groups) if user is None else home_of_user(user, groups)
+        home = (
+            home_of_connection(client.connection.number, groups)
+            if user is None
+            else home_of_user(user, groups)
+        )
         self._send(client, exchange, call, home)
 
     def _send(self, client: HttpClient, exchange: Exchange, call: HttpCall, group: int) -> None:
@@ -231,7 +235,7 @@ class HttpService:
             call = replace(call, number=next(self._numbers))
         exchange.call = call
         exchange.hops += 1
-        self._gateway.ask(client, group, pack_record(call))
+        self._gateway.ask(client.connection, group, pack_record(call))
 
     def replied(self, client: HttpClient, reply: Message) -> None:
         """A worker has answered, or says which group does."""
@@ -239,9 +243,9 @@ class HttpService:
         if exchange is None or exchange.call is None:
             return
         call, elsewhere = exchange.call, reply.get("elsewhere")
-        self._gateway.answered(client)
+        self._gateway.answered(client.connection)
         if "authorization" in call.headers:
-            client.count_http_login(reply)
+            client.count_login(reply)
         if isinstance(elsewhere, int) and exchange.hops < HOPS:
             groups = self._gateway.rules.groups
             if reply.get("other_name"):

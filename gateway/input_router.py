@@ -31,7 +31,7 @@ from gateway.receipts import PendingReceipts
 from gateway.worker_link import WorkerLink
 
 if TYPE_CHECKING:
-    from gateway.connection.http_client import HttpClient
+    from gateway.connection.client_protocol import ClientProtocol
 
 MAX_CACHED_ROOMS: Final = 16_384
 """The cache of routes starts over at this size, because clients can invent room names."""
@@ -99,7 +99,7 @@ class InputRouter:
         link = self._routes[room] = self._links[self._rules.groups.of(named_id("room", room))]
         return link
 
-    def take(self, client: HttpClient, binding: Binding, now: float) -> bool:
+    def take(self, client: ClientProtocol, binding: Binding, now: float) -> bool:
         """Forward the inputs at the front of a logged-in client's backlog; whether that has emptied it.
 
         This is the hot path. It stops at anything unusual, and leaves that to the connection's machine.
@@ -145,7 +145,7 @@ class InputRouter:
             self.dropped += 1
 
     def _convert(
-        self, client: HttpClient, binding: Binding, form: FrameFormat, payload: bytes, now: float
+        self, client: ClientProtocol, binding: Binding, form: FrameFormat, payload: bytes, now: float
     ) -> bool:
         """Forward a call as an input, if it can travel as one."""
         pending, receipts = binding.pending, binding.receipts

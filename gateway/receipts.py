@@ -19,7 +19,8 @@ from gateway.connection.delivery import Broadcast
 from gateway.input_schedule import InputSchedule
 
 if TYPE_CHECKING:
-    from gateway.connection.http_client import HttpClient
+    from gateway.connection.client_protocol import ClientProtocol
+    from gateway.connection.client_writer import ClientWriter
 
 HOLD_S: Final = 0.04
 """How long a success reply waits at a busy gateway, to share a write with the client's next update. That
@@ -38,8 +39,8 @@ class PendingReceipts:
         self.sent = 0
         self._loop = loop
         self._schedule = schedule
-        self._waiting: dict[int, tuple[HttpClient, Binding]] = {}
-        self._holding: list[HttpClient] = []
+        self._waiting: dict[int, tuple[ClientProtocol, Binding]] = {}
+        self._holding: list[ClientWriter] = []
         self._expiry_timer: asyncio.Handle | None = None
 
     def close(self) -> None:
@@ -47,7 +48,7 @@ class PendingReceipts:
         if self._expiry_timer is not None:
             self._expiry_timer.cancel()
 
-    def expect(self, client: HttpClient, binding: Binding, group: int, method: str, now: float) -> None:
+    def expect(self, client: ClientProtocol, binding: Binding, group: int, method: str, now: float) -> None:
         """A call of this client was forwarded to this group as an input."""
         if not binding.receipts:
             binding.receipts_group, binding.receipt_at = group, now
@@ -61,9 +62,12 @@ class PendingReceipts:
         now, holds = self._loop.time(), self._schedule.is_busy
         for number, receipt in zip(targets, _decode_receipts(body), strict=True):
             waiting = self._waiting.get(number)
-            if waiting is not None and waiting[1].receipts_group == group:
-                waiting[1].receipt_at = now
-                self._reply(*waiting, receipt, holds)
+            if waiting is None:
+                continue
+            client, binding = waiting
+            if binding.receipts_group == group:
+                binding.receipt_at = now
+                self._reply(client, binding, receipt, holds)
 
     def link_lost(self, group: int) -> None:
         """Answer the calls whose receipts would have come from this group."""
@@ -78,32 +82,31 @@ class PendingReceipts:
                 self.give_up(client, binding)
         self._expiry_timer = self._loop.call_later(TIMEOUT_S, self._expire) if self._waiting else None
 
-    def give_up(self, client: HttpClient, binding: Binding) -> None:
+    def give_up(self, client: ClientProtocol, binding: Binding) -> None:
         """Answer all calls of this client that wait for a receipt."""
         while binding.receipts:
             self._reply(client, binding, binding.receipts[0], False)
 
-    def _reply(self, client: HttpClient, binding: Binding, receipt: str | Message, holds: bool) -> None:
+    def _reply(self, client: ClientProtocol, binding: Binding, receipt: str | Message, holds: bool) -> None:
         del binding.receipts[0]
         if not binding.receipts:
             del self._waiting[binding.number]
         self.sent += 1
         if not isinstance(receipt, str):
-            client.send(receipt)
+            client.writer.send(receipt)
         elif not holds:
-            client.send_broadcast(_success(receipt))
-        elif client.hold(_success(receipt)):
+            client.writer.send_broadcast(_success(receipt))
+        elif client.writer.hold(_success(receipt)):
             if not self._holding:
                 self._loop.call_later(HOLD_S, self._release)
-            self._holding.append(client)
-        machine = client.machine
-        if machine.backlog or machine.is_draining:
+            self._holding.append(client.writer)
+        if client.machine.backlog or client.machine.is_draining:
             client.process_soon()
 
     def _release(self) -> None:
-        clients, self._holding = self._holding, []
-        for client in clients:
-            client.release()
+        writers, self._holding = self._holding, []
+        for writer in writers:
+            writer.release()
 
 
 @lru_cache(1_024)

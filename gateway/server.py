@@ -42,12 +42,11 @@ from gateway.certificate import Certificate
 from gateway.connection.before_login import Rules
 from gateway.connection.client_protocol import ELSEWHERE, ClientProtocol
 from gateway.connection.client_writer import ClientWriter
-from gateway.connection.connection_deadlines import REPLY_TIMEOUT_S
+from gateway.connection.connection_machine import REPLY_TIMEOUT_S
 from gateway.connection.deadlines import Deadlines
 from gateway.connection.effects import CloseConnection
 from gateway.connection.forwarded import TrustedProxies
 from gateway.connection.framer import ListenerSettings
-from gateway.connection.http_client import HttpClient
 from gateway.connection.states import Availability
 from gateway.connection_problems import ConnectionProblems
 from gateway.distribution import Counts, Distribution
@@ -135,6 +134,8 @@ class Gateway:
         self._timer: asyncio.Handle | None = None
         self.deadlines: Deadlines[int] = Deadlines(loop.time(), self._wake_at)
         self.clients: dict[int, ClientProtocol] = {}
+        self.writers: dict[int, ClientWriter] = {}
+        """The writers of `clients`. With these, a broadcast touches only one object per recipient."""
         self.counts = Counts()
         self.connection_problems = ConnectionProblems()
         self.on_status: Callable[[str], None] = lambda waiting: None
@@ -153,7 +154,7 @@ class Gateway:
         self._links = [WorkerLink(group, options.name, boot, digest, loop.time()) for group in config.groups]
         self.inputs = InputRouter(loop, self._links, self.rules, self._flush_link)
         self._distribution = Distribution(
-            loop, self.clients, self._links, self.counts, self.rules, self.inputs
+            loop, self.clients, self.writers, self._links, self.counts, self.rules, self.inputs
         )
         self._worker_links = WorkerLinks(loop, options, boot, self._links, self._distribution, self)
         self.http = HttpService(self, config, options.node)
@@ -191,7 +192,7 @@ class Gateway:
             return _OVERLOADED
         return _AVAILABLE if link.state is _LINK_OPEN else _UNAVAILABLE
 
-    def assign_group(self, client: HttpClient, group: int) -> None:
+    def assign_group(self, client: ClientProtocol, group: int) -> None:
         """Forward the client's next requests to this group."""
         binding = client.binding
         if binding is None:
@@ -203,7 +204,7 @@ class Gateway:
             self._links[binding.group].remove_binding(binding, self.loop.time(), gone=False)
         self._links[group].add_binding(binding)
 
-    def forward(self, client: HttpClient, items: list[tuple[int, bytes]]) -> None:
+    def forward(self, client: ClientProtocol, items: list[tuple[int, bytes]]) -> None:
         """Forward requests, as (kind, body), to the client's group."""
         binding = client.binding
         assert binding is not None
@@ -215,12 +216,12 @@ class Gateway:
     def _flush_link(self, group: int) -> None:
         self._worker_links.flush_soon(group)
 
-    def ask(self, client: HttpClient, group: int, body: bytes) -> None:
+    def ask(self, client: ClientProtocol, group: int, body: bytes) -> None:
         """Send an HTTP request to the worker of this group."""
         self.assign_group(client, group)
         self.forward(client, [(int(RequestKind.HTTP), body)])
 
-    def answered(self, client: HttpClient) -> None:
+    def answered(self, client: ClientProtocol) -> None:
         """An HTTP request has its answer. Workers need not be told when its connection is closed."""
         binding = client.binding
         if binding is not None and binding.group >= 0:
@@ -249,19 +250,20 @@ class Gateway:
         )
         self._distribution.expired(binding, requests, error)
 
-    def flush_soon(self, client: ClientWriter) -> None:
-        """Call the client's `flush` at the end of the loop turn."""
+    def flush_soon(self, writer: ClientWriter) -> None:
+        """Call `writer.flush` at the end of the loop turn."""
         if not self._to_flush:
-            self.loop.call_soon(self._flush_clients)
-        self._to_flush.append(client)
+            self.loop.call_soon(self._flush_writers)
+        self._to_flush.append(writer)
 
-    def _flush_clients(self) -> None:
-        clients, self._to_flush = self._to_flush, []
-        for client in clients:
+    def _flush_writers(self) -> None:
+        writers, self._to_flush = self._to_flush, []
+        for writer in writers:
             try:
-                client.flush()
+                writer.flush()
             except Exception:
-                client.failed("what is sent to a client")
+                if (client := self.clients.get(writer.number)) is not None:
+                    client.failed("what is sent to a client")
 
     def _wake_at(self, when: float) -> None:
         if self._timer is not None:

@@ -2,19 +2,31 @@
 
 An error while handling one client's bytes closes that connection and no other. Reads are paused while the
 client has unprocessed messages here, so that at most one read is kept.
+
+The socket of a client that streams inputs is polled once per tick. It stays registered with the event loop,
+but with a receive low-water mark of WAKE_BYTES. Inputs stay below the mark and are read by `poll`. The client
+pads anything urgent to exceed it, so that arrives through the transport as usual, as does end of file.
 """
 
 from __future__ import annotations
 
 import asyncio
+import os
+import traceback
+import weakref
 from math import inf
 from typing import TYPE_CHECKING, Final, cast
 
 from connserver import telemetry
 from connserver.protocol.close_codes import CloseCode
+from connserver.system import set_receive_low_water
 from connserver.util.addresses import is_loopback
 from gateway.admission import CountedClient
+from gateway.binding import Binding
 from gateway.connection import replies
+from gateway.connection.client_address import ClientAddress
+from gateway.connection.client_reader import ClientReader
+from gateway.connection.client_writer import ClientWriter
 from gateway.connection.connection_machine import ConnectionMachine
 from gateway.connection.deadlines import STEP_S
 from gateway.connection.effects import (
@@ -35,11 +47,12 @@ from gateway.connection.effects import (
     Write,
 )
 from gateway.connection.framer import Framer
+from gateway.connection.http_client import HttpClient
 from gateway.connection.input_frames import WAKE_BYTES
-from gateway.connection.polled_client import PolledClient
 from gateway.connection.states import ConnectionState
 
 if TYPE_CHECKING:
+    from gateway.input_schedule import Cycle
     from gateway.server import Gateway
 
 CLOSE_TIMEOUT_S: Final = 5.0
@@ -59,19 +72,44 @@ log = telemetry.get_logger(__name__)
 limited_log = telemetry.RateLimited(log, per_s=1.0, burst=20)
 
 
-class ClientProtocol(PolledClient):
-    """One client connection."""
+class ClientProtocol(asyncio.Protocol):
+    """One client connection. It decides when the socket is read and when received messages are processed.
+
+    `binding` is set once a request has been forwarded to a worker, and `http` once the client has sent an
+    HTTP request. `received_at` is the time of the last read.
+    """
 
     __slots__ = (
+        "__weakref__",
         "_abort_at",
+        "_cycle",
+        "_descriptor",
         "_eof_received",
+        "_framer",
+        "_gateway",
         "_next_check",
+        "_reader",
         "_reading",
         "_timer",
+        "_transport",
+        "address",
+        "binding",
+        "http",
+        "machine",
+        "number",
+        "received_at",
+        "writer",
     )
 
     def __init__(self, gateway: Gateway) -> None:
-        super().__init__(gateway)
+        self._gateway = gateway
+        self.number = 0
+        self.binding: Binding | None = None
+        self.http: HttpClient | None = None
+        self.received_at = 0.0
+        self._cycle: Cycle | None = None
+        """The cycle that polls the socket, if any."""
+        self._descriptor = -1
         self._reading = True
         self._timer: asyncio.Handle | None = None
         self._abort_at = inf
@@ -83,11 +121,11 @@ class ClientProtocol(PolledClient):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Count the connection, and create its machine and framer."""
         gateway = self._gateway
-        self._transport = cast(asyncio.Transport, transport)
+        transport = self._transport = cast(asyncio.Transport, transport)
         self.number = gateway.next_number()
         peer = transport.get_extra_info("peername")
         address = peer[0] if peer else "gone"
-        self._counted = CountedClient(
+        counted = CountedClient(
             gateway.connection_counts,
             gateway.settings.trusted_proxies,
             address,
@@ -95,22 +133,26 @@ class ClientProtocol(PolledClient):
             proxy_protocol=gateway.settings.proxy_protocol,
         )
         now = gateway.loop.time()
-        self.machine = ConnectionMachine(self.number, gateway.rules, now)
-        self.machine.address = self._counted.address()
-        own = transport.get_extra_info("sockname")
-        self._framer = Framer(
+        local_address = transport.get_extra_info("sockname")
+        framer = self._framer = Framer(
             gateway.settings,
-            client="" if self._counted.has_header else address,
-            local=bool(own) and is_loopback(own[0]),
+            client="" if counted.has_header else address,
+            local=bool(local_address) and is_loopback(local_address[0]),
             problem=gateway.problem,
         )
-        if not self._admitted(self._counted.admit()):
+        machine = self.machine = ConnectionMachine(self.number, gateway.rules, now)
+        # A weak reference avoids a cycle, so a closed connection is freed without the garbage collector.
+        owner = weakref.proxy(self)
+        self.address = ClientAddress(gateway, transport, machine, counted)
+        self.writer = ClientWriter(gateway, owner, transport, machine, framer, now)
+        self._reader = ClientReader(gateway, owner, transport, machine, framer, self.writer, self.address)
+        if not self.address.admit():
             return
         if gateway.refuses_clients:
             self.machine.refuse(ELSEWHERE)
         self._transport.set_write_buffer_limits(high=0)
-        self._sent_at = now
         gateway.clients[self.number] = self
+        gateway.writers[self.number] = self.writer
         self._check_at(now + min(gateway.rules.limits.login_ms, gateway.rules.keepalive_ms) / 1000)
 
     def data_received(self, data: bytes) -> None:
@@ -125,7 +167,7 @@ class ClientProtocol(PolledClient):
         if self.machine.is_closed:
             return False
         try:
-            self._receive_end()
+            self._reader.receive_eof()
             self.process()
         except Exception:
             self.failed("the end of a client's bytes")
@@ -133,18 +175,19 @@ class ClientProtocol(PolledClient):
 
     def pause_writing(self) -> None:
         """The client reads more slowly than it is sent to."""
-        self.is_blocked = True
+        self.writer.is_blocked = True
 
     def resume_writing(self) -> None:
         """The kernel has taken everything: send the volatile values that were held back, and process requests
         again."""
-        self.is_blocked = self._window is not None and self._window.is_full
-        if self.machine.is_closed or self.is_blocked:
+        self.writer.is_blocked = self.writer.window is not None and self.writer.window.is_full
+        if self.machine.is_closed or self.writer.is_blocked:
             return
         try:
-            self._continue_answer()
-            for message in self.latest.take():
-                self.send(message)
+            if self.http is not None:
+                self.http.continue_answer()
+            for message in self.writer.latest.take():
+                self.writer.send(message)
             if self.machine.backlog or not self._reading:
                 self.process()
         except Exception:
@@ -153,22 +196,25 @@ class ClientProtocol(PolledClient):
     def connection_lost(self, exc: Exception | None) -> None:
         gateway = self._gateway
         gateway.clients.pop(self.number, None)
+        gateway.writers.pop(self.number, None)
         self.stop_polling()
-        self._counted.release()
+        self.address.release()
         self.machine.closed()
-        self._drop_exchange()
+        if self.http is not None:
+            self.http.drop_exchange()
+            self.http = None
         self._cancel_timer()
         gateway.disconnected(self)
 
     # --- receiving --------------------------------------------------------------------------------------
 
     def _received(self, data: bytes, now: float) -> None:
-        machine, gateway = self.machine, self._gateway
+        machine = self.machine
         if machine.ignores_input:
             self.stop_polling()
             return
         self.received_at = now
-        self._receive(data, now)
+        self._reader.receive(data, now)
         had_only_inputs = self._process(now)
         if machine.uses_padding:
             # After a long read, a TLS record may be incomplete without the framer knowing.
@@ -178,11 +224,80 @@ class ClientProtocol(PolledClient):
                     self._poll_with(self.binding.cycle)
             else:
                 self.stop_polling()
-        since = self._framer.pending_since
-        if since is not None:
-            finish_by = min(since + gateway.rules.limits.message_ms / 1000, now + machine.waiting_s)
+        if self._framer.pending_since is not None:
+            since = self._framer.pending_since
+            finish_by = min(since + self._gateway.rules.limits.message_ms / 1000, now + machine.waiting_s)
             if finish_by + STEP_S < self._next_check:
                 self._check_at(finish_by)
+
+    # --- polling ----------------------------------------------------------------------------------------
+    # Invariant: a polled connection is logged in and not paused. It has no backlog and no partial message,
+    # whose remainder would be too short to wake the gateway.
+
+    def _poll_with(self, cycle: Cycle | None) -> None:
+        """Let this cycle poll the socket from now on, or none."""
+        if cycle is None:
+            self.stop_polling()
+            return
+        if self._cycle is not None:
+            del self._cycle.sockets[self]
+        else:
+            sock = self._transport.get_extra_info("socket")
+            if sock is None or not set_receive_low_water(sock, WAKE_BYTES):
+                self.machine.uses_padding = False
+                return
+            self._descriptor = sock.fileno()
+        self._cycle = cycle
+        cycle.sockets[self] = None
+
+    def stop_polling(self) -> None:
+        """Let every byte wake the gateway again, including those that have already arrived."""
+        if self._cycle is None:
+            return
+        del self._cycle.sockets[self]
+        self._cycle = None
+        if not self._transport.is_closing():
+            set_receive_low_water(self._transport.get_extra_info("socket"), 1)
+
+    def poll(self, now: float) -> None:
+        """Read and process what has arrived."""
+        # The connection can have been paused or closed since this round began, and a new connection can
+        # already have its descriptor.
+        if self._cycle is None or self._transport.is_closing():
+            return
+        try:
+            data = os.read(self._descriptor, WAKE_BYTES)
+        except BlockingIOError:
+            return
+        except OSError:
+            self._transport.abort()
+            return
+        try:
+            machine, binding = self.machine, self.binding
+            if not data or binding is None or machine.ignores_input:
+                self.stop_polling()  # the transport reads the end of a stream again, and reports it
+                return
+            writer = self.writer
+            if (
+                not writer.is_direct
+                or writer.is_blocked
+                or (payloads := self._framer.messages(data, now)) is None
+            ):
+                self._received(data, now)
+                return
+            # A shortcut for nearly all reads: the invariant makes most steps of `_received` unnecessary.
+            self.received_at = now
+            machine.allowance.bytes -= len(data)
+            machine.backlog += payloads
+            if not (
+                self._gateway.inputs.take(self, binding, now)
+                and binding.cycle is self._cycle
+                and machine.allowance.bytes >= 0
+                and self._framer.pending_since is None
+            ):
+                self._received(b"", now)
+        except Exception:
+            self.failed("bytes from a client")
 
     # --- processing -------------------------------------------------------------------------------------
 
@@ -193,8 +308,8 @@ class ClientProtocol(PolledClient):
             return
         try:
             now = self._gateway.loop.time()
-            if self._unfed and not (self.machine.backlog or self.machine.is_answering):
-                self._feed_rest(now)
+            if self._reader.buffered and not (self.machine.backlog or self.machine.is_answering):
+                self._reader.feed_buffered(now)
             self._process(now)
         except Exception:
             self.failed("a client's messages")
@@ -207,7 +322,10 @@ class ClientProtocol(PolledClient):
     def _process(self, now: float) -> bool:
         """Process the backlog. True if it consisted of inputs, and nothing else is left to do."""
         machine, gateway, binding = self.machine, self._gateway, self.binding
-        if self.is_blocked and self._unsent > gateway.rules.limits.unsent_bytes // UNREAD_SHARE:
+        if (
+            self.writer.is_blocked
+            and self.writer.unsent_bytes > gateway.rules.limits.unsent_bytes // UNREAD_SHARE
+        ):
             self._set_reading(False, now)
             return False
         if self._timer is not None:
@@ -222,7 +340,7 @@ class ClientProtocol(PolledClient):
             and gateway.inputs.take(self, binding, now)
             and machine.allowance.bytes >= 0
             and self._reading
-            and not (self._unfed or machine.ignores_input)
+            and not (self._reader.buffered or machine.ignores_input)
         ):
             return True
         in_flight = len(binding.pending) + len(binding.receipts) if binding is not None else 0
@@ -240,9 +358,12 @@ class ClientProtocol(PolledClient):
         ):
             # the next check may be many minutes away, as it was set for a keepalive
             self._check_at(now + machine.waiting_s)
-        if self._unfed and not (machine.backlog or machine.is_answering):
-            self.process_soon()
-        reading = self._timer is None and not machine.backlog and not self._unfed
+        if self._reader.buffered:
+            if not (machine.backlog or machine.is_answering):
+                self.process_soon()
+            reading = False
+        else:
+            reading = self._timer is None and not machine.backlog
         if reading != self._reading:
             self._set_reading(reading, now)
         return False
@@ -272,7 +393,7 @@ class ClientProtocol(PolledClient):
                     self._gateway.inputs.forward(self.binding, effect.frame, effect.payload)
                 case SendMessages():
                     for message in effect.messages:
-                        self.send(message)
+                        self.writer.send(message)
                 case AssignGroup():
                     self._gateway.assign_group(self, effect.group)
                 case Pause():
@@ -280,43 +401,38 @@ class ClientProtocol(PolledClient):
                 case ContinueSoon():
                     self.process_soon()
                 case Answer():
-                    self._answer(effect)
+                    if self.http is None:
+                        self.http = HttpClient(self._gateway, self, self._framer)
+                    self.http.answer(effect)
                 case Deliver():
-                    self._begin_delivery(effect)
+                    self.writer.begin_delivery(effect)
                 case Write():
-                    self.flush()
-                    self._write(effect.data)
+                    self.writer.flush()
+                    self.writer.write(effect.data)
                 case CloseConnection():
                     self.close(effect)
-                case SendKeepalive() if not self.is_blocked:
-                    self.send(replies.KEEPALIVE)
+                case SendKeepalive() if not self.writer.is_blocked:
+                    self.writer.send(replies.KEEPALIVE)
                 case SendPing() if not self._transport.get_write_buffer_size():
-                    self.flush()
-                    self._write(self._framer.ping())
+                    self.writer.flush()
+                    self.writer.write(self._framer.ping())
                 case AddressLimited():
-                    self.report_limit(effect.setting)
+                    self.address.report_limit(effect.setting)
                 case TimeOutRequests():
                     self._gateway.time_out_requests(self)
 
-    # --- sending ----------------------------------------------------------------------------------------
+    # --- closing ----------------------------------------------------------------------------------------
 
     def close(self, effect: CloseConnection) -> None:
         """Send what is queued and the reason, shut down the sending side, then wait for the client to
         close."""
         self.stop_polling()
-        self._end_exchange(effect.reason)
+        if self.http is not None:
+            self.http.end_exchange(effect.reason)
         self.machine.closed()
         if self.binding is not None and self.binding.receipts:
             self._gateway.inputs.receipts.give_up(self, self.binding)
-        if effect.send_goodbye and not self._framer.is_websocket:
-            self.send(replies.goodbye(effect.code, effect.reason))
-        self.flush()
-        self.machine.encoding = None  # events that arrive for this client from now on are dropped
-        self._choose_frames()
-        self._write(self._framer.close(effect.code, effect.reason))
-        if self._tls is not None:
-            self._tls.close()
-            self._write_raw(self._tls.outgoing)
+        self.writer.close(effect)
         self._cancel_timer()
         self._gateway.disconnected(self)
         now = self._gateway.loop.time()
@@ -347,6 +463,15 @@ class ClientProtocol(PolledClient):
             self.failed("a client that must connect again")
 
     def abort(self) -> None:
+        """Close the connection immediately, and discard unsent data."""
+        self._transport.abort()
+
+    def failed(self, what: str) -> None:
+        """Close this connection after an internal error, and log the traceback. `what` was being handled."""
+        limited_log.error(
+            "client.failed", connection=self.number, what=what, traceback=traceback.format_exc()
+        )
+        self._gateway.counts.failed += 1
         self._transport.abort()
 
     # --- deadlines and timers ---------------------------------------------------------------------------
@@ -367,7 +492,7 @@ class ClientProtocol(PolledClient):
             now,
             unfinished=self._framer.pending_since if self._reading else None,
             oldest=binding.oldest_since if binding is not None else inf,
-            sent=self._sent_at,
+            sent=self.writer.sent_at,
             received=self.received_at if self._reading and self._framer.is_websocket else None,
             refusal=self._framer.unfinished,
         )
@@ -389,5 +514,5 @@ class ClientProtocol(PolledClient):
         self.machine.bound()
         if self.binding is not None:
             self.binding.bound_at = self._gateway.loop.time()
-        self._choose_frames()
+        self.writer.choose_frames()
         self._framer.message_limit = self._gateway.rules.limits.message_bytes

@@ -8,14 +8,15 @@ once if nothing is queued. How much a client can leave unread is limited.
 from __future__ import annotations
 
 import asyncio
-import traceback
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Protocol
 
 from connserver import telemetry
 from connserver.cluster.messages.updates import StateUpdate
 from connserver.protocol.close_codes import CloseCode
 from connserver.protocol.encodings import Encoding, encode
 from connserver.protocol.model import Message
+from gateway.connection import replies
+from gateway.connection.before_login import Rules
 from gateway.connection.compact import MAX_OVERHEAD_BYTES, CompactTables
 from gateway.connection.connection_machine import ConnectionMachine
 from gateway.connection.delivery import BURST_BYTES, Broadcast, LatestChanges, PlainUpdate
@@ -27,7 +28,7 @@ from gateway.connection.websocket import frame
 from gateway.connection.window import READ, Window, numbered
 
 if TYPE_CHECKING:
-    from gateway.server import Gateway
+    from gateway.distribution import Counts
 
 TOO_SLOW: Final = CloseConnection(
     CloseCode.OVERLOADED,
@@ -41,9 +42,33 @@ _JSON, _MSGPACK = Encoding.JSON, Encoding.MSGPACK
 limited_log = telemetry.RateLimited(telemetry.get_logger(__name__), per_s=1.0, burst=20)
 
 
-class ClientWriter(asyncio.Protocol):
-    """Sends to one client. `is_blocked`: it reads more slowly than it is sent to, so the kernel has not taken
-    everything that was written, or its `_window` is full."""
+class WriterHost(Protocol):
+    """What a writer needs from the gateway."""
+
+    loop: asyncio.AbstractEventLoop
+    rules: Rules
+    counts: Counts
+
+    def flush_soon(self, writer: ClientWriter) -> None:
+        """Call `writer.flush` at the end of the event loop iteration."""
+
+
+class WriterOwner(Protocol):
+    """What a writer needs from its connection."""
+
+    def close(self, effect: CloseConnection) -> None:
+        """Close the connection gracefully."""
+
+    def resume_writing(self) -> None:
+        """Continue what was suspended while the writer was blocked."""
+
+
+class ClientWriter:
+    """Encodes, queues and writes the messages for one client.
+
+    `is_blocked` signals backpressure: the kernel has not accepted everything that was written, or the
+    client's flow control `window` is full. `sent_at` is the time of the last write.
+    """
 
     __slots__ = (
         "_burst_bytes",
@@ -51,25 +76,35 @@ class ClientWriter(asyncio.Protocol):
         "_gateway",
         "_is_held",
         "_last_number",
+        "_machine",
+        "_owner",
         "_queue",
-        "_sent_at",
         "_shared_frames",
         "_tls",
         "_transport",
-        "_window",
         "compact",
         "is_blocked",
+        "is_direct",
         "latest",
-        "machine",
         "number",
+        "sent_at",
+        "window",
     )
 
-    _transport: asyncio.Transport
-    _framer: Framer
-    machine: ConnectionMachine
-
-    def __init__(self, gateway: Gateway) -> None:
+    def __init__(
+        self,
+        gateway: WriterHost,
+        owner: WriterOwner,
+        transport: asyncio.Transport,
+        machine: ConnectionMachine,
+        framer: Framer,
+        now: float,
+    ) -> None:
         self._gateway = gateway
+        self._owner = owner
+        self._transport = transport
+        self._machine = machine
+        self._framer = framer
         self._tls: TlsChannel | None = None
         self._queue: list[bytes] | None = None
         """What is written at the end of the turn."""
@@ -78,22 +113,24 @@ class ClientWriter(asyncio.Protocol):
         self._shared_frames: Encoding | None = None
         """Set if the client gets messages for many in the same WebSocket frames as others. Sending them uses
         only this object of the client: those of many clients are never all in the processor's caches."""
-        self._sent_at = 0.0
+        self.sent_at = now
         self._burst_bytes = 0
         self._last_number = -1
         """Of the messages sent; -1 if they have no numbers."""
-        self._window: Window | None = None
+        self.window: Window | None = None
         self.compact: CompactTables | None = None
         """The client reads compact updates, and has these names."""
-        self.number = 0
+        self.number = machine.number
         self.is_blocked = False
+        self.is_direct = True
+        """Whether the connection uses neither TLS nor a window."""
         self.latest = LatestChanges()
 
     def send(self, message: Message) -> None:
         """Queue a message for the end of the turn."""
-        encoding = self.machine.encoding
+        encoding = self._machine.encoding
         if encoding is not None:
-            shown = with_names(message) if self.machine.reads_names_only else message
+            shown = with_names(message) if self._machine.reads_names_only else message
             self.send_encoded(encode(encoding, shown))
 
     def send_broadcast(self, broadcast: Broadcast) -> None:
@@ -103,9 +140,9 @@ class ClientWriter(asyncio.Protocol):
         if self._shared_frames is not None:
             self._write_soon(broadcast.frame(self._shared_frames))
             return
-        encoding = self.machine.encoding
+        encoding = self._machine.encoding
         if encoding is not None:
-            if self.machine.reads_names_only:
+            if self._machine.reads_names_only:
                 broadcast = broadcast.with_names
             self.send_encoded(broadcast.encoded(encoding))
 
@@ -120,7 +157,7 @@ class ClientWriter(asyncio.Protocol):
             if encoding is not None:
                 self._write_now(frame(_MSGPACK, self.compact.payload(update, ack)))
                 return plain
-            if self.machine.encoding is not None and not self._would_split(update):
+            if self._machine.encoding is not None and not self._would_split(update):
                 self.send_encoded(self.compact.payload(update, ack))
                 return plain
         if plain is None:
@@ -131,33 +168,33 @@ class ClientWriter(asyncio.Protocol):
             self._write_now(
                 frame(encoding, plain.payload(encoding, ack)) if ack else plain.shared_frame(encoding)
             )
-        elif ack and self.machine.encoding is not None:
-            self.send_encoded(plain.payload(self.machine.encoding, ack))
+        elif ack and self._machine.encoding is not None:
+            self.send_encoded(plain.payload(self._machine.encoding, ack))
         else:
             self.send_broadcast(plain)
         return plain
 
     def _would_split(self, update: StateUpdate) -> bool:
         """Whether the window could split the compact form. Parts for a JSON client must be text."""
-        if self._window is None or self.machine.encoding is _MSGPACK:
+        if self.window is None or self._machine.encoding is _MSGPACK:
             return False
         size = len(update.compact) + len(update.names) + len(update.room.encode())
-        return self._window.splits(size + MAX_OVERHEAD_BYTES)
+        return self.window.splits(size + MAX_OVERHEAD_BYTES)
 
     def keep_volatile(self, broadcast: Broadcast, ack: int = 0) -> None:
         """Keep volatile values for a client that is blocked. It gets the latest ones once it reads again."""
-        if self.machine.encoding is not None and not self.latest.keep(broadcast, ack):
+        if self._machine.encoding is not None and not self.latest.keep(broadcast, ack):
             self._too_slow()
 
     def send_encoded(self, payload: bytes) -> None:
         """Queue an encoded message for the end of the turn."""
-        if self._last_number >= 0 and self.machine.encoding is not None:
+        if self._last_number >= 0 and self._machine.encoding is not None:
             self._last_number += 1
-            payload = numbered(payload, self._last_number, self.machine.encoding)
-        self._write_soon(self._framed([payload] if self._window is None else self._window.frames([payload])))
+            payload = numbered(payload, self._last_number, self._machine.encoding)
+        self._write_soon(self._framed([payload] if self.window is None else self.window.frames([payload])))
 
     def _framed(self, payloads: list[bytes]) -> bytes:
-        if self.compact is None or self.machine.encoding is _MSGPACK or not self._framer.takes_frames:
+        if self.compact is None or self._machine.encoding is _MSGPACK or not self._framer.takes_frames:
             return self._framer.send(payloads)
         return b"".join([frame(_JSON if payload[0] < 0x80 else _MSGPACK, payload) for payload in payloads])
 
@@ -168,7 +205,7 @@ class ClientWriter(asyncio.Protocol):
         elif not self._transport.is_closing():
             if self._queue is not None:
                 data, self._queue, self._is_held = b"".join([*self._queue, data]), None, False
-            self._sent_at = self._gateway.loop.time()
+            self.sent_at = self._gateway.loop.time()
             self._transport.write(data)
             if self.is_blocked:
                 self._burst_bytes = len(data)
@@ -202,77 +239,86 @@ class ClientWriter(asyncio.Protocol):
         """Write everything that is queued."""
         queue, self._queue, self._is_held = self._queue, None, False
         was_blocked, held = self.is_blocked, 0
-        if self._window is not None:
-            held = self._window.held_bytes
+        if self.window is not None:
+            held = self.window.held_bytes
             self.is_blocked = was_blocked or held > 0
         if queue is None or self._transport.is_closing():
             return
         data = queue[0] if len(queue) == 1 else b"".join(queue)
-        self._write(data)
-        if self.is_blocked and not self.machine.is_closed:
+        self.write(data)
+        if self.is_blocked and not self._machine.is_closed:
             if not was_blocked:
                 # a client that had read everything is not slow just because this turn has much for it
                 self._burst_bytes = min(len(data) + held, BURST_BYTES)
-            if self._unsent + held > self._gateway.rules.limits.unsent_bytes + self._burst_bytes:
+            if self.unsent_bytes + held > self._gateway.rules.limits.unsent_bytes + self._burst_bytes:
                 self._too_slow()
 
-    def _begin_delivery(self, asked: Deliver) -> None:
+    def begin_delivery(self, asked: Deliver) -> None:
         """The client has said in its `hello` how it wants its messages."""
-        is_packed = self.machine.encoding is Encoding.MSGPACK
+        is_packed = self._machine.encoding is Encoding.MSGPACK
         self._last_number = 0 if asked.numbers else -1
-        has_json_frames = self.machine.encoding is _JSON and self._framer.has_frames
+        has_json_frames = self._machine.encoding is _JSON and self._framer.has_frames
         is_compact = asked.short if is_packed else asked.compact and has_json_frames
         self.compact = CompactTables() if is_compact else None
-        if asked.unread_bytes > 0 and self._framer.has_frames and self._window is None:
-            self._window = Window(asked.unread_bytes, is_text=not is_packed)
+        if asked.unread_bytes > 0 and self._framer.has_frames and self.window is None:
+            self.window = Window(asked.unread_bytes, is_text=not is_packed)
+            self.is_direct = False
 
-    def _choose_frames(self) -> None:
+    def start_tls(self, tls: TlsChannel) -> None:
+        """Encrypt everything that is written from now on."""
+        self._tls = tls
+        self.is_direct = False
+
+    def close(self, effect: CloseConnection) -> None:
+        """Write the queue and the reason for closing. Later messages are dropped."""
+        if effect.send_goodbye and not self._framer.is_websocket:
+            self.send(replies.goodbye(effect.code, effect.reason))
+        self.flush()
+        self._machine.encoding = None  # without an encoding, nothing is queued
+        self.choose_frames()
+        self.write(self._framer.close(effect.code, effect.reason))
+        if self._tls is not None:
+            self._tls.close()
+            self.write_raw(self._tls.outgoing)
+
+    def choose_frames(self) -> None:
         """Decide whether the client gets shared frames: it has logged in, or its connection is closing."""
-        has_own = self._last_number >= 0 or self._window is not None
-        has_own = has_own or self.machine.reads_names_only or not self._framer.takes_frames
-        self._shared_frames = None if has_own else self.machine.encoding
+        has_own = self._last_number >= 0 or self.window is not None
+        has_own = has_own or self._machine.reads_names_only or not self._framer.takes_frames
+        self._shared_frames = None if has_own else self._machine.encoding
 
-    def _has_read(self, payloads: list[bytes]) -> list[bytes]:
+    def take_acks(self, payloads: list[bytes]) -> list[bytes]:
         """These frames without those that say how much a client with a window has read."""
-        assert self._window is not None
+        assert self.window is not None
         messages = [payload for payload in payloads if payload != READ]
         if len(messages) < len(payloads):
             for _ in range(len(payloads) - len(messages)):
-                self._window.answered()
-            self._write_soon(self._framed(self._window.frames([])))
+                self.window.answered()
+            self._write_soon(self._framed(self.window.frames([])))
             self.flush()
-            if not (self._window.is_full or self._transport.get_write_buffer_size()):
-                self.resume_writing()
+            if not (self.window.is_full or self._transport.get_write_buffer_size()):
+                self._owner.resume_writing()
         return messages
 
     def _too_slow(self) -> None:
-        limited_log.info("client.too_slow", connection=self.number, unsent=self._unsent)
+        limited_log.info("client.too_slow", connection=self.number, unsent=self.unsent_bytes)
         self._gateway.counts.too_slow += 1
-        self.close(TOO_SLOW)
-
-    def close(self, effect: CloseConnection) -> None:
-        """Send what is queued and the reason, then close the connection."""
-        raise NotImplementedError
+        self._owner.close(TOO_SLOW)
 
     @property
-    def _unsent(self) -> int:
+    def unsent_bytes(self) -> int:
+        """The number of bytes in the queue and in the transport's buffer."""
         return self._transport.get_write_buffer_size() + sum(map(len, self._queue or ()))
 
-    def _write(self, data: bytes) -> None:
+    def write(self, data: bytes) -> None:
+        """Write framed bytes immediately, ahead of the queue."""
         if self._tls is not None:
             self._tls.send(data)
             data = self._tls.outgoing
-        self._write_raw(data)
+        self.write_raw(data)
 
-    def _write_raw(self, data: bytes) -> None:
+    def write_raw(self, data: bytes) -> None:
+        """Write bytes immediately, without encrypting them."""
         if data and not self._transport.is_closing():
-            self._sent_at = self._gateway.loop.time()
+            self.sent_at = self._gateway.loop.time()
             self._transport.write(data)
-
-    def failed(self, what: str) -> None:
-        """Close this connection after an internal error, and log the traceback. `what` was being handled."""
-        limited_log.error(
-            "client.failed", connection=self.number, what=what, traceback=traceback.format_exc()
-        )
-        self._gateway.counts.failed += 1
-        self._transport.abort()

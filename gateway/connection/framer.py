@@ -89,7 +89,7 @@ _STREAM, _WEBSOCKET = _Stage.STREAM, _Stage.WEBSOCKET  # looked up once: nearly 
 class Framer:
     """Frames the bytes of one connection.
 
-    `secure`: these are decrypted bytes, so neither TLS nor a PROXY header is expected. `client`: the address
+    `client`: the address
     from which they come, if it is no proxy's. Then a PROXY header can be missing, and must name this address:
     some load balancers send one and keep the client's address on the connection. `local`: see
     `origins.Pages`. `problem`: why /healthz must fail, or "". Until `message_limit` is set, messages may have
@@ -116,17 +116,16 @@ class Framer:
         self,
         settings: ListenerSettings,
         *,
-        secure: bool = False,
         client: str = "",
         local: bool = False,
         problem: str = "",
     ) -> None:
         self._settings = settings
-        self._accepts_tls = settings.tls and not secure
+        self._accepts_tls = settings.tls
         self.problem = problem
         self._client = client
-        has_header = settings.proxy_protocol and not secure
-        self._is_local = local and not (secure or (has_header and not client))
+        has_header = settings.proxy_protocol
+        self._is_local = local and not (has_header and not client)
         self._lacks_header = False  # this can only be a health check
         self._stage = _Stage.PROXY if has_header else _Stage.STREAM
         self._stream = ByteStream(settings.limits.login_message_bytes)
@@ -135,6 +134,16 @@ class Framer:
         self._exchange: Exchange | None = None  # the request whose body is being received
         self._is_answered = False  # a client of unknown encoding was sent something
         self.pending_since: float | None = None
+
+    def start_tls(self, problem: str) -> None:
+        """Start over after a `StartTls` event. The bytes that follow are decrypted, so they may begin with
+        neither a TLS handshake nor a PROXY header."""
+        self._accepts_tls = self._is_local = False
+        self._client = ""
+        self._stage = _Stage.STREAM
+        self._stream = ByteStream(self._settings.limits.login_message_bytes)
+        self.pending_since = None
+        self.problem = problem
 
     @property
     def encoding(self) -> Encoding | None:

@@ -12,15 +12,19 @@ from typing import TYPE_CHECKING, Final
 
 from connserver import telemetry
 from connserver.errors import ClientError
+from connserver.limits import LOGIN_LIMIT, NEW_USER_LIMIT
 from connserver.plugin.http_answers import HttpAnswer, answer_of
 from connserver.protocol.model import Message
 from connserver.runtime.web_files.content import CHUNK_BYTES, Body, MemoryContent
-from gateway.binding import Binding
-from gateway.connection.client_reader import ClientReader
 from gateway.connection.effects import Answer, CloseConnection
 from gateway.connection.exchange import Exchange
+from gateway.connection.forwarded import clients
+from gateway.connection.framer import Framer
 
 if TYPE_CHECKING:
+    from websockets.datastructures import Headers
+
+    from gateway.connection.client_protocol import ClientProtocol
     from gateway.server import Gateway
 
 ANSWERED: Final = CloseConnection(0, "HTTP request answered", send_goodbye=False)
@@ -28,26 +32,52 @@ ANSWERED: Final = CloseConnection(0, "HTTP request answered", send_goodbye=False
 limited_log = telemetry.RateLimited(telemetry.get_logger(__name__), per_s=1.0, burst=20)
 
 
-class HttpClient(ClientReader):
-    """Answers the HTTP requests of one client. `exchange`: the present one. `_chunks`: the rest of its
-    answer's body; None if there is none, or while a thread reads from it.
+class HttpClient:
+    """Answers the HTTP requests of one connection. `exchange` is the current request, if any."""
 
-    `binding` is set once a request of the client has been forwarded to a worker.
-    """
+    __slots__ = (
+        "_address",
+        "_chunks",
+        "_framer",
+        "_gateway",
+        "_machine",
+        "_writer",
+        "connection",
+        "exchange",
+    )
 
-    __slots__ = ("_chunks", "binding", "exchange")
-
-    def __init__(self, gateway: Gateway) -> None:
-        super().__init__(gateway)
-        self.binding: Binding | None = None
+    def __init__(self, gateway: Gateway, connection: ClientProtocol, framer: Framer) -> None:
+        self._gateway = gateway
+        self._framer = framer
+        self._machine = connection.machine
+        self._writer = connection.writer
+        self._address = connection.address
+        self.connection = connection
         self.exchange: Exchange | None = None
         self._chunks: Iterator[bytes] | None = None
+        """The rest of the response body; None if there is none, or while a thread reads from it."""
 
-    def process(self) -> None:
-        """Continue with the received messages, after a reply or a pause."""
-        raise NotImplementedError
+    def address_of(self, headers: Headers) -> str:
+        """The address of the client that sent a request with these headers."""
+        return self._address.resolve(clients(headers))
 
-    def _answer(self, asked: Answer) -> None:
+    def check_login(self) -> None:
+        """Raise a ClientError if the address of an HTTP request with credentials may not try any now."""
+        rules = self._gateway.rules
+        if (limited := rules.logins.refusal(self._machine.address, rules.wall())) is not None:
+            self._address.report_limit(LOGIN_LIMIT)
+            raise limited
+
+    def count_login(self, reply: Message) -> None:
+        """Count an HTTP request as a login if its credentials were wrong. Servers send many right ones."""
+        rules = self._gateway.rules
+        if reply.get("error") == "unauthorized":
+            rules.logins.count(self._machine.address, rules.wall())
+        elif reply.get("code") == NEW_USER_LIMIT:
+            self._address.report_limit(NEW_USER_LIMIT)
+
+    def answer(self, asked: Answer) -> None:
+        """Start answering a request."""
         self.exchange = asked.exchange
         match asked.refusal:
             case None:
@@ -71,19 +101,19 @@ class HttpClient(ClientReader):
         exchange = self.exchange
         if exchange is None or exchange.is_answered:
             return
-        more = {"connection": "close"} if self.machine.is_draining else {}
+        more = {"connection": "close"} if self._machine.is_draining else {}
         data = exchange.begin_answer(status, {**headers, **more}, len(body))
         if isinstance(body.content, MemoryContent) and 0 < exchange.unsent_bytes <= CHUNK_BYTES:
             data += exchange.part(b"".join(body))
         self._chunks = iter(body) if exchange.unsent_bytes else None
-        self._write(data)
-        self._continue_answer()
+        self._writer.write(data)
+        self.continue_answer()
 
-    def _continue_answer(self) -> None:
+    def continue_answer(self) -> None:
         """Request the next chunk, or finish. Both wait until the kernel has taken everything: a connection
         that is closing has only a few seconds left, too few for a slow client to read a chunk."""
         exchange = self.exchange
-        if exchange is None or not exchange.is_answered or self.is_blocked:
+        if exchange is None or not exchange.is_answered or self._writer.is_blocked:
             return
         if not exchange.unsent_bytes:
             self._finish_answer(exchange)
@@ -95,24 +125,26 @@ class HttpClient(ClientReader):
         if self.exchange is not exchange:
             return
         try:
-            self._write(exchange.part(done.result()))
+            self._writer.write(exchange.part(done.result()))
             self._chunks = chunks
-            self._continue_answer()
+            self.continue_answer()
         except OSError as error:
             # The status has been sent, so only a short body can tell the client that the download failed.
-            limited_log.warning("http.download_aborted", connection=self.number, reason=error.strerror)
-            self._transport.abort()
+            limited_log.warning(
+                "http.download_aborted", connection=self._machine.number, reason=error.strerror
+            )
+            self.connection.abort()
         except Exception:
-            self.failed("the body of an HTTP response")
+            self.connection.failed("the body of an HTTP response")
 
     def _finish_answer(self, exchange: Exchange) -> None:
-        self._drop_exchange()
-        self.machine.answered(self._gateway.loop.time())
+        self.drop_exchange()
+        self._machine.answered(self._gateway.loop.time())
         self._framer.problem = self._gateway.problem
         if not exchange.end_answer():
-            self.machine.backlog.clear()
-            self.machine.drain(ANSWERED)
-        self.process_soon()
+            self._machine.backlog.clear()
+            self._machine.drain(ANSWERED)
+        self.connection.process_soon()
 
     def replied(self, reply: Message) -> None:
         """A worker has replied to the present request. An answer that cannot be sent ends only this
@@ -120,18 +152,14 @@ class HttpClient(ClientReader):
         try:
             self._gateway.http.replied(self, reply)
         except Exception:
-            self.failed("the answer to an HTTP request")
+            self.connection.failed("the answer to an HTTP request")
 
-    def _end_exchange(self, reason: str) -> None:
+    def end_exchange(self, reason: str) -> None:
         """The connection is about to be closed."""
         if self.exchange is not None:
             self.refuse(ClientError("unavailable", reason or "the connection was closed"))
-            self._drop_exchange()
+            self.drop_exchange()
 
-    def _drop_exchange(self) -> None:
+    def drop_exchange(self) -> None:
         """Forget the present request, and release its file."""
         self.exchange = self._chunks = None
-
-    def process_soon(self) -> None:
-        """Call `process` in the next loop turn, unless it is scheduled already."""
-        raise NotImplementedError

@@ -19,7 +19,7 @@ from gateway.authentication import Anonymous
 from gateway.binding import Binding
 from gateway.connection.before_login import Rules
 from gateway.connection.client_protocol import ClientProtocol
-from gateway.connection.connection_deadlines import REPLY_TIMEOUT_S
+from gateway.connection.connection_machine import REPLY_TIMEOUT_S
 from gateway.connection.deadlines import STEP_S, Deadlines
 from gateway.connection.framer import ListenerSettings
 from gateway.distribution import Counts
@@ -91,13 +91,6 @@ def connected(gateway: Any, wire: Wire) -> ClientProtocol:
     return client
 
 
-def flush(client: ClientProtocol) -> None:
-    try:
-        client.flush()
-    except Exception:
-        client.failed("what is sent to a client")
-
-
 def played(loop: Any) -> Any:
     """Return a fake gateway with what a connection uses. It flushes at the end of the loop iteration."""
     numbers = itertools.count(1)
@@ -109,12 +102,13 @@ def played(loop: Any) -> Any:
         connection_counts=ConnectionCounts(LIMITS),
         deadlines=Deadlines(loop.time(), lambda when: None),
         clients={},
+        writers={},
         counts=Counts(),
         inputs=SimpleNamespace(methods={}),
         problem="",
         refuses_clients=False,
         next_number=lambda: next(numbers),
-        flush_soon=lambda client: loop.call_soon(flush, client),
+        flush_soon=lambda writer: loop.call_soon(writer.flush),
         worker_availability=lambda binding: None,
         disconnected=lambda client: None,
     )

@@ -76,7 +76,7 @@ class Server:
 
     def answer(self) -> tuple[int, dict[str, str], bytes]:
         """Return the status, headers and body of the next response."""
-        self.wait(lambda: self.wire.written and self.client.exchange is None)
+        self.wait(lambda: self.wire.written and not is_answering(self.client))
         self.reader.receive_data(self.wire.written)
         self.wire.written = b""
         response = self.reader.next_event()
@@ -90,8 +90,14 @@ class Server:
         return response.status_code, {name.decode(): value.decode() for name, value in response.headers}, body
 
     def reply(self, **fields: Any) -> None:
-        self.client.replied({"msg": "http", "status": 0, **fields})
+        assert self.client.http is not None
+        self.client.http.replied({"msg": "http", "status": 0, **fields})
         self.turn()
+
+
+def is_answering(client: ClientProtocol) -> bool:
+    """Whether the connection has an HTTP request whose response is not complete."""
+    return client.http is not None and client.http.exchange is not None
 
 
 def site(folder: Path) -> ClusterConfig:

@@ -38,12 +38,13 @@ SESSION = "00000000000001"
 
 
 class Listener:
-    """Stands for a client connection, and records what is sent to it."""
+    """Stands for a client connection and its writer, and records what is sent to it."""
 
     def __init__(self, number: int, link: WorkerLink | None) -> None:
         self.number = number
         self.machine = ConnectionMachine(number, RULES, 0.0)
         self.machine.detected(Encoding.JSON)
+        self.writer = self
         self.latest = LatestChanges()
         self.is_blocked = False
         self.sent: list[Message] = []
@@ -91,7 +92,9 @@ class World:
         self.clients = {number: Listener(number, link) for number, link in homes.items()}
         loop: Any = SimpleNamespace(time=lambda: 0.0)
         inputs = InputRouter(loop, self.links, RULES, lambda group: None)
-        self.distribution = Distribution(loop, self.clients, self.links, Counts(), RULES, inputs)  # type: ignore[arg-type]
+        self.distribution = Distribution(
+            loop, self.clients, self.clients, self.links, Counts(), RULES, inputs
+        )  # type: ignore[arg-type]
 
     def client(self, number: int) -> tuple[Listener, Binding]:
         client = self.clients[number]

@@ -61,7 +61,7 @@ def answer(gateway: Any, peer: str, said: bytes) -> bytes:
     wire = Wire(peer)
     client = connected(gateway, wire)
     client.data_received(said)
-    client.flush()
+    client.writer.flush()
     return wire.written
 
 

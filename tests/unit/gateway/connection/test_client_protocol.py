@@ -7,6 +7,7 @@ import socket
 import ssl
 import struct
 import subprocess
+import weakref
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from pathlib import Path
@@ -21,7 +22,7 @@ from connserver.protocol.model import Value, pack
 from connserver.transport.driver import new_loop
 from gateway.admission import REFUSED_CONNECTIONS, ConnectionCounts
 from gateway.connection.client_protocol import ClientProtocol
-from gateway.connection.connection_deadlines import REPLY_TIMEOUT_S
+from gateway.connection.connection_machine import REPLY_TIMEOUT_S
 from gateway.connection.deadlines import STEP_S
 from gateway.connection.delivery import BURST_BYTES, Broadcast
 from gateway.connection.effects import CloseConnection
@@ -53,6 +54,15 @@ def test_a_client_over_its_rate_has_a_single_pause_timer() -> None:
     assert [call.when() for call in clock.calls if call.when() > 0] == [pytest.approx(0.1)]
 
 
+def test_a_lost_connection_is_freed_without_the_garbage_collector() -> None:
+    client = connected(played(Clock()), Wire())
+    client.data_received(PING)
+    client.connection_lost(None)
+    reference = weakref.ref(client)
+    del client
+    assert reference() is None
+
+
 def header(address: str) -> bytes:
     return b"PROXY TCP4 %s 10.0.0.1 5000 9000\r\n" % address.encode()
 
@@ -69,7 +79,7 @@ def answer(gateway: Any, said: bytes) -> bytes:
     wire = Wire()
     client = connected(gateway, wire)
     client.data_received(said)
-    client.flush()
+    client.writer.flush()
     return wire.written
 
 
@@ -103,7 +113,7 @@ def test_a_proxied_client_is_counted_when_its_header_arrives() -> None:
     client = connected(gateway, wire)
     other.connection_lost(None)
     client.data_received(header("10.1.1.1") + PING)
-    client.flush()
+    client.writer.flush()
     assert b'"status":0' in wire.written
 
 
@@ -116,7 +126,7 @@ def test_a_message_that_is_answered_here_leaves_the_connection_open(
     world = Waiting(30_000)
     world.gateway.worker_availability = lambda binding: worker
     world.client.data_received(PING)
-    world.client.flush()
+    world.client.writer.flush()
     assert reply in world.wire.written and world.wire.is_open and not world.binding.pending
 
 
@@ -140,12 +150,12 @@ def test_a_client_gets_signs_of_life_until_its_request_is_answered() -> None:
     world.client.data_received(b'{"msg":"a"}\n')
     for _ in range(20):
         world.until(world.clock.now + 1.25)
-        world.client.flush()
+        world.client.writer.flush()
         assert world.wire.written.endswith(b'{"msg":"keepalive"}\n')
         world.wire.written = b""
     world.binding.pending.clear()
     world.until(world.clock.now + 20)
-    world.client.flush()
+    world.client.writer.flush()
     assert world.wire.written == b""
 
 
@@ -159,8 +169,8 @@ def test_a_websocket_that_answers_no_ping_has_vanished(is_busy: bool) -> None:
     for second in range(1, 200):
         world.until(float(second))
         if is_busy:
-            world.client.send({"msg": "event"})
-        world.client.flush()
+            world.client.writer.send({"msg": "event"})
+        world.client.writer.flush()
         if PING_FRAME in world.wire.written:
             world.client.data_received(PONG_FRAME)
         assert (b'"keepalive"' in world.wire.written) is (PING_FRAME in world.wire.written and not is_busy)
@@ -176,7 +186,7 @@ def test_time_in_which_the_gateway_does_not_read_is_no_silence() -> None:
     world.until(31.0)
     assert PING_FRAME in world.wire.written
     world.client.pause_writing()  # the client reads slowly, so the gateway does not read its pong either
-    world.client._queue = [bytes(LIMITS.unsent_bytes)]
+    world.client.writer._queue = [bytes(LIMITS.unsent_bytes)]
     world.client.process()
     world.until(300.0)
     world.client.resume_writing()
@@ -203,7 +213,7 @@ def test_a_client_with_too_many_kept_values_is_disconnected() -> None:
     for key in ("first", "second", "third"):
         assert not client.machine.is_closed or key == "third"
         changes: list[Value] = [{"from": "ann", "key": key, "value": "x" * (BURST_BYTES // 2)}]
-        client.keep_volatile(Broadcast(pack({"msg": "room.state", "room": "a", "changes": changes})))
+        client.writer.keep_volatile(Broadcast(pack({"msg": "room.state", "room": "a", "changes": changes})))
     assert b'"code":1013' in wire.written and b"room.state" not in wire.written
     assert client.machine.is_closed and gateway.counts == Counts(too_slow=1)
 
@@ -231,10 +241,10 @@ async def _events_after_the_end() -> tuple[bytes, Any]:
     gateway = played(loop)
     _, client = await loop.create_connection(lambda: ClientProtocol(gateway), sock=ours)
     client.data_received(b'{"msg":"hello"}\n')
-    client.send_broadcast(Broadcast(pack({"msg": "first"})))
+    client.writer.send_broadcast(Broadcast(pack({"msg": "first"})))
     client.close(CloseConnection(4003, "kicked", send_goodbye=True))
-    client.send_broadcast(Broadcast(pack({"msg": "late"})))
-    client.send({"msg": "later"})
+    client.writer.send_broadcast(Broadcast(pack({"msg": "late"})))
+    client.writer.send({"msg": "later"})
     read = b""
     while data := await loop.run_in_executor(None, theirs.recv, 65_536):
         read += data
@@ -251,17 +261,17 @@ def test_a_websocket_gets_events_in_shared_frames_until_it_closes() -> None:
     client.bound()
     wire.written = b""
     event, long = Broadcast(pack({"msg": "event"})), Broadcast(pack({"msg": "x" * 200}))
-    client.send_broadcast(event)
-    client.send({"msg": "reply"})
-    client.send_broadcast(long)
-    client.flush()
+    client.writer.send_broadcast(event)
+    client.writer.send({"msg": "reply"})
+    client.writer.send_broadcast(long)
+    client.writer.flush()
     frames = b'\x81\x0f{"msg":"event"}\x81\x0f{"msg":"reply"}\x81\x7e\x00\xd2{"msg":"' + b"x" * 200 + b'"}'
     assert wire.written == frames
     wire.written = b""
     client.process_soon()  # so the client's messages wait, and it is closed later
     client.data_received(b"\x83\x80" + bytes(4))  # an invalid frame, which is answered with a close frame
-    client.send_broadcast(event)
-    client.flush()
+    client.writer.send_broadcast(event)
+    client.writer.flush()
     assert not client.machine.is_closed
     assert wire.written.startswith(b"\x88") and b"event" not in wire.written
 
@@ -310,7 +320,7 @@ def test_a_client_that_reads_everything_is_never_too_slow() -> None:
         await reader.readline()
         (client,) = gateway.clients.values()
         for _ in range(40):  # a room's values, as three members can make them
-            client.send_broadcast(Broadcast(pack({"msg": "room.state", "x": "x" * 48_000})))
+            client.writer.send_broadcast(Broadcast(pack({"msg": "room.state", "x": "x" * 48_000})))
         await reader.readexactly(40 * 48_000)
         writer.close()
 

@@ -42,7 +42,13 @@ class Gateway:
         self.link: Any = SimpleNamespace(group=0, boot=7, add_hint=lambda *hint: self.hints.append(hint))
         self.parts.inputs.flush = lambda group: None
         self.distribution = Distribution(
-            self.parts.loop, self.parts.clients, [], self.parts.counts, self.parts.rules, self.parts.inputs
+            self.parts.loop,
+            self.parts.clients,
+            self.parts.writers,
+            [],
+            self.parts.counts,
+            self.parts.rules,
+            self.parts.inputs,
         )
         self.forms: dict[str, CompactForm] = {}
 
@@ -296,8 +302,8 @@ def test_an_update_that_the_window_splits_is_sent_as_json() -> None:
 def test_an_update_is_written_at_once_behind_the_held_replies() -> None:
     gateway, reply = Gateway(), {"msg": "go", "status": 0}
     reader = Reader(gateway)
-    assert reader.protocol.hold(Broadcast(pack(reply)))
+    assert reader.protocol.writer.hold(Broadcast(pack(reply)))
     message = gateway.update([reader], pawns(1))
     assert reader.wire.written
-    reader.protocol.release()
+    reader.protocol.writer.release()
     assert reader.read() == [reply, message]

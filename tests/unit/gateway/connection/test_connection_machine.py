@@ -16,11 +16,12 @@ from connserver.protocol.ids import even_groups
 from connserver.protocol.model import Message, unpack
 from gateway.authentication import Anonymous, Authenticator
 from gateway.connection.before_login import Rules
-from gateway.connection.connection_deadlines import LEAVING_S, REPLY_TIMEOUT_S
 from gateway.connection.connection_machine import (
     FRAMES_PER_TURN,
     HALF_CLOSED,
+    LEAVING_S,
     LOGIN_ATTEMPTS,
+    REPLY_TIMEOUT_S,
     SHORTEST_PAUSE_S,
     UNDECIDED_S,
     ConnectionMachine,

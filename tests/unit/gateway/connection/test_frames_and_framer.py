@@ -53,7 +53,9 @@ def joined(events: list[FrameEvent]) -> list[Any]:
 
 
 def run(*pieces: bytes, settings: ListenerSettings = SETTINGS, secure: bool = False) -> list[Any]:
-    connection = Framer(settings, secure=secure)
+    connection = Framer(settings)
+    if secure:
+        connection.start_tls("")
     events: list[FrameEvent] = []
     for piece in pieces:
         events += connection.feed(piece, 0.0)

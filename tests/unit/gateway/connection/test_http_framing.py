@@ -11,11 +11,11 @@ import pytest
 
 from connserver.runtime.web_files import variants
 from connserver.runtime.web_files.content import CHUNK_BYTES
-from gateway.connection.connection_deadlines import HTTP_IDLE_S
+from gateway.connection.connection_machine import HTTP_IDLE_S
 from gateway.file_threads import MAX_READS
 from gateway.server import STOPPING
 from tests.support.gateway_connection import Wire, connected
-from tests.support.gateway_http import Server, site
+from tests.support.gateway_http import Server, is_answering, site
 
 HOST = b" HTTP/1.1\r\nHost: a\r\n"
 SONG = b"GET /song.ogg" + HOST + b"\r\n"
@@ -181,7 +181,7 @@ def test_many_downloads_take_turns(tmp_path: Path, monkeypatch: pytest.MonkeyPat
     assert len(started) == MAX_READS
     for arguments in started:
         server.gateway.http.threads._run(*arguments)
-    server.wait(lambda: not any(client.exchange for client in clients))
+    server.wait(lambda: not any(is_answering(client) for client in clients))
     assert {body_of(wire.written) for wire in wires} == {(tmp_path / "song.ogg").read_bytes()}
 
 
@@ -204,7 +204,7 @@ def test_a_download_survives_a_replaced_file(tmp_path: Path) -> None:
     song = (tmp_path / "song.ogg").read_bytes()
     (tmp_path / "game.js").replace(tmp_path / "song.ogg")
     server.client.resume_writing()
-    server.wait(lambda: server.client.exchange is None)
+    server.wait(lambda: not is_answering(server.client))
     assert body_of(server.wire.written) == song
 
 
@@ -214,7 +214,7 @@ def test_a_download_is_aborted_if_its_file_is_overwritten(tmp_path: Path) -> Non
     while file.stat().st_mtime_ns == before.st_mtime_ns:  # until the file system's clock ticks
         file.write_bytes(bytes(before.st_size))
     server.client.resume_writing()
-    server.wait(lambda: not server.wire.is_open or server.client.exchange is None)
+    server.wait(lambda: not server.wire.is_open or not is_answering(server.client))
     assert not server.wire.is_open and not body_of(server.wire.written)
     assert not server.gateway.counts.failed
 

@@ -12,7 +12,7 @@ import pytest
 from connserver.config import ClusterConfig, GatewayConfig
 from connserver.errors import ClientError
 from connserver.limits import Limits
-from gateway.connection.connection_deadlines import HTTP_IDLE_S
+from gateway.connection.connection_machine import HTTP_IDLE_S
 from tests.support.gateway_http import Server, site
 
 
@@ -153,7 +153,8 @@ def test_what_a_plugin_answers_cannot_harm_the_gateway() -> None:
 def test_without_a_worker_the_answer_says_when_to_come_again() -> None:
     server = Server()
     server.send("POST", "/pay", b"x")
-    server.client.refuse(ClientError("unavailable", "partition group 0 has no worker now"))
+    assert server.client.http is not None
+    server.client.http.refuse(ClientError("unavailable", "partition group 0 has no worker now"))
     server.turn()
     status, headers, _ = server.answer()
     assert (status, headers["retry-after"]) == (503, "1")

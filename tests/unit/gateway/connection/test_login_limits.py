@@ -34,7 +34,7 @@ class LimitedServer(Server):
         wire = Wire(address)
         client = connected(self.gateway, wire)
         client.data_received(json.dumps(message).encode() + b"\n")
-        client.flush()
+        client.writer.flush()
         return dict(json.loads(wire.written or b"{}"))
 
     def guess(self, **headers: str) -> int:
