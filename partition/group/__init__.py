@@ -1,19 +1,24 @@
-"""One partition group as a state machine: requests, calls of other groups and time in; turns out.
+"""One partition group as a state machine: requests, outbox messages and time go in; turns come out.
 
-Begin with `group` and `turn`. `sessions` and `rooms` are the built-in objects, `calls`, `call_routing` and
-`outbox` carry `ctx.call`, `ticks` and `timers` do timed work, `suspects` and `quarantine` stop
-requests that crash workers.
+Start with `group` and `turn`. `core` holds the services that all subpackages share.
 
-How each request and call takes effect exactly once:
+* `sessions`, `rooms`: the built-in objects.
+* `messaging`: operations between groups, including `ctx.call`.
+* `inputs`, `sync`: the real-time path, from a player's input to state updates.
+* `scheduling`: timers and periodic tasks.
+* `http`, `administration`: requests from HTTP clients and from operators.
+* `faults`: quarantine for code that crashes or hangs workers.
 
-* A request is identified by (session, client id), or without an integer id by (session, gateway boot,
-  connection, sequence), which another gateway cannot repeat. Its reply is stored in the log entry that
-  holds its effects, so a repeated request is answered and not run again (`sessions.kept_replies`).
-* Calls to another group are numbered without gaps, in the source's log entry. The target accepts only the
-  next number and stores that number in the entry with the effects; the source deletes the call after that
-  entry has committed (`outbox`).
-* Joining a room, the replay of its history and the subscription are one log entry (`rooms.joins`).
-* A request that was running in two crashes of a worker is not run again (`suspects`).
-* A resume that its client may have given up runs only after the gateway has said that the client still waits.
-  Else it would take the session from the client's next connection (`sessions.connections`).
+Requests and calls take effect exactly once:
+
+* A request is identified by (session, client id) or, without an integer id, by (session, gateway boot,
+  connection, sequence), which no other gateway can repeat. Its reply is stored in the same log entry as its
+  effects, so a duplicate is answered without running again (`sessions.reply_cache`).
+* Messages to another group are numbered without gaps in the source's log entry. The target accepts only the
+  next number, and stores it in the entry with the effects. The source deletes the message after that entry
+  has committed (`messaging.outbox`).
+* A join, the replay of the room's history and the subscription are one log entry (`rooms.joins`).
+* A request that was running during two worker crashes is not run again (`faults.suspects`).
+* A resume that the client may have abandoned runs only after the gateway confirms that the client is still
+  waiting. Otherwise it would take the session from the client's newer connection (`sessions.connections`).
 """

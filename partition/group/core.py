@@ -23,7 +23,7 @@ from partition.objects.store import Store
 
 
 class Core:
-    """Holds the object store, the registries of sessions, rooms and timers, and the means to produce a turn.
+    """Holds the object store, the registries of sessions, rooms and timers, and the current turn.
 
     `history` generates the IDs of actions. If it is None, the causes of changes are not recorded.
     """

@@ -1,7 +1,7 @@
-"""The last numbered events of a room, or the last direct events of a session, for replay after a resume.
+"""The most recent events of a room, or direct events of a session, for replay after a resume.
 
-Invariant: the numbers have no gaps, also across a failover. The events are stored in consecutive objects and
-read when they are first needed, so that a failover does not wait for those of all rooms and sessions.
+Invariant: event numbers have no gaps, even across a failover. Events are stored in consecutive objects and
+loaded lazily, so that a failover does not have to read them for every room and session.
 """
 
 from __future__ import annotations
@@ -13,10 +13,10 @@ from partition.group.system_objects import Fields, SystemObjects
 
 
 class EventLog:
-    """The last `size` events, numbered from 1, stored as objects of `kind` from the id `first` on.
+    """A ring buffer of the last `size` events, numbered from 1 and stored as `kind` from the id `first` on.
 
-    `number`: the stored field that has the event's number; `extra`: further fields of each object.
-    `is_new`: nothing is stored yet, so nothing has to be read.
+    `number` names the stored field for the event's number, and `extra` holds constant fields to store with
+    each event. `is_new` means that nothing is stored yet, so there is nothing to load.
     """
 
     __slots__ = ("_events", "_extra", "_last", "_number", "_objects", "_size", "_unread", "first", "kind")
@@ -79,7 +79,7 @@ class EventLog:
         self._objects.write(self.first + number % self._size, self.kind, fields)
 
     def since(self, number: int) -> tuple[int, list[bytes]]:
-        """The events after `number`: (how many are no longer available, the others in order)."""
+        """Return the events after `number` as (count no longer available, the remaining events in order)."""
         last = self.last
         events = last_within([body for n, body in self._events.items() if n > number], REPLAY_BYTES)
         return max(0, last - number - len(events)), events
@@ -92,12 +92,12 @@ class EventLog:
             self._objects.delete_block(self.first + 1, self._last, self.kind)
 
     def check_invariants(self) -> None:
-        """The numbers in memory have no gaps and end at the last."""
+        """Assert that the numbers in memory are consecutive and end at `last`."""
         assert list(self._events) == list(range(self._last - len(self._events) + 1, self._last + 1))
 
 
 def last_within(bodies: list[bytes], limit: int) -> list[bytes]:
-    """The last events that have at most `limit` bytes together."""
+    """Return the longest suffix of `bodies` that fits in `limit` bytes."""
     size = 0
     for count, body in enumerate(reversed(bodies)):
         size += len(body)

@@ -1,7 +1,7 @@
-"""One partition group as a state machine: requests, parcels and ticks in; turns out.
+"""One partition group as a state machine: requests, outbox messages and ticks go in; turns come out.
 
-It finds a request's session, answers a repeated request from the stored replies, runs a built-in method or a
-plugin's, and applies the outcome. It has no sockets, files or clocks: times (Unix seconds) are passed in.
+`Group` builds the subsystems and routes each event to the one that handles it. It has no sockets, files or
+clocks; times are passed in as Unix seconds.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ from partition.group.sync.state_sync import StateSync
 from partition.group.turn import Turn
 from partition.objects.store import Store
 
-# looked up once for the message path: members of an Enum are slow to reach in Python 3.11
+# Cached for the hot path, because Enum members are slow to look up in Python 3.11.
 _CALL, _REPLY = int(RequestKind.CALL), OutputKind.REPLY
 
 DEFAULT_LIMITS = Limits()
@@ -54,9 +54,10 @@ IDLE_ROOM_S = 600.0
 
 
 class Group:
-    """Everything that a primary worker executes. Its parts are attributes, described in their modules.
+    """Everything that a primary worker executes. Each subsystem is an attribute, documented in its own
+    module.
 
-    `history`: for the ids of actions; None if the causes of changes are not recorded.
+    `history` generates the ids of actions. If it is None, the causes of changes are not recorded.
     """
 
     def __init__(
@@ -136,9 +137,9 @@ class Group:
         """The objects that index stored state. They load first, because the other objects consult them."""
 
     def load(self, on_progress: Callable[[], None] = lambda: None) -> None:
-        """Load sessions, rooms, parcels and timers from the objects in the store.
+        """Load sessions, rooms, outbox messages and timers from the store.
 
-        `on_progress` is called meanwhile, so that a worker with a large group is not taken for hanging.
+        `on_progress` is called periodically, so that a worker loading a large group is not mistaken for hung.
         """
         self.system_objects.on_progress = on_progress
         rooms, sessions = self.room_services, self.session_services
@@ -156,20 +157,20 @@ class Group:
 
     @property
     def now(self) -> float:
-        """The time of everything that happens, in Unix seconds."""
+        """The current time of the group, in Unix seconds."""
         return self.turn.now
 
     @property
     def plugins(self) -> PluginTable:
-        """The plugins of the next call."""
+        """The plugins that the next call will use."""
         return self.dispatcher.plugins
 
     def set_time(self, now: float) -> None:
-        """Set the time at which everything that follows happens."""
+        """Set the time for all following events."""
         self.turn.now = now
 
     def end_turn(self) -> Turn:
-        """End the turn; returns what has to be committed and sent."""
+        """End the turn, and return what must be committed and sent."""
         self.inputs.send_receipts()
         self.sync.tick_updates.release()
         if self.turn.has_changes:
@@ -189,9 +190,9 @@ class Group:
         self.router.deliver_local()
 
     def use(self, plugins: PluginTable) -> None:
-        """Use these plugins from the next call on; PluginLoadError if they cannot be used."""
+        """Switch to these plugins from the next call on. Raises PluginLoadError if they are unusable."""
         former = self.dispatcher.plugins
-        self.run_inputs()  # their arguments were bound to the former code
+        self.run_inputs()  # their arguments were bound to the old code
         self.dispatcher.use(plugins)
         self.transients.convert()
         self.send_interval_s = 1 / plugins.max_send_hz
@@ -203,14 +204,14 @@ class Group:
         self._end_orphans()
 
     def set_level(self, level: int) -> None:
-        """Follow the cluster's feature level."""
+        """Adopt the cluster's feature level."""
         if self.dispatcher.level < Level.INPUTS <= level:
             self.sync.shared.inputs_enabled(self.plugins)
         self.dispatcher.level = level
         self.inputs.refresh()
 
     def run_inputs(self) -> None:
-        """Run the inputs that wait for their ticks now."""
+        """Run all queued inputs now, without waiting for their ticks."""
         self.input_runs.run_all()
 
     def _end_orphans(self) -> None:
@@ -222,7 +223,7 @@ class Group:
     def request(
         self, gateway: int, connection: int, kind: int, sequence: int, body: bytes, now: float
     ) -> None:
-        """Carry out one item of a gateway's stream; `kind` is a RequestKind."""
+        """Execute one item of a gateway's stream. `kind` is a RequestKind."""
         self.turn.now = now
         if kind == _CALL:
             self.client_calls.receive(gateway, connection, sequence, body)
@@ -248,25 +249,25 @@ class Group:
     def outbox_message(
         self, source: int, number: int, body: bytes, now: float, quarantined: ClientError | None = None
     ) -> None:
-        """Carry out a call of another group. `quarantined`: the error to return instead of running it."""
+        """Execute a message from another group. If `quarantined` is set, fail with that error instead."""
         self.set_time(now)
         self.router.receive(source, number, body, quarantined)
 
     def gateway_connected(self, gateway: int) -> None:
-        """A gateway has a connection to this worker."""
+        """Handle a gateway's new connection to this worker."""
         self.sync.room_states.gateway_connected(gateway)
         self.room_services.downtime.gateway_connected(gateway)
         self.inputs.gateway_connected(gateway)
 
     def gateway_lost(self, gateway: int, now: float) -> None:
-        """A gateway is taken for crashed: its sessions wait for a resume, and outputs for it are dropped."""
+        """Handle a gateway that is presumed dead: disconnect its sessions and drop its outputs."""
         self.set_time(now)
         self.session_services.missed_outputs.dropped(gateway, ALL_OUTPUTS)
         self.inputs.gateway_lost(gateway)
         self.session_services.connections.gateway_lost(gateway)
 
     def gateway_missed_outputs(self, gateway: int, now: float) -> None:
-        """A gateway is back for which outputs were dropped: let its clients resume."""
+        """Handle the return of a gateway whose outputs were dropped: make its clients resume."""
         self.set_time(now)
         self.session_services.missed_outputs.mark_present(gateway)
         self.session_services.connections.gateway_missed_outputs(gateway)
@@ -275,7 +276,9 @@ class Group:
         self.session_services.missed_outputs.clear_missed(gateway)
 
     def change_roles(self, name: str, add: Iterable[str], remove: Iterable[str]) -> None:
-        """Change the roles that operators give to a user; ValueError if that is refused."""
+        """Change the roles that operators have granted to a user. Raises ValueError if the change is
+        invalid.
+        """
         self.session_services.roles.change(name, add, remove)
         for session in self.sessions.of_user(named_id("user", name)):
             if session.binding is not None:
@@ -290,18 +293,18 @@ class Group:
         return count
 
     def close_room(self, name: str, now: float) -> None:
-        """Take all members out of a room of this group, and delete it."""
+        """Remove all members from a room of this group, and delete it."""
         self.set_time(now)
         self.room_services.members.close(name)
         self.router.deliver_local()
 
     def outbox_acked(self, target: int, upto: int, round_: int = 0) -> None:
-        """Another group, which is in this round, has committed the parcels from here up to this number."""
+        """Record that `target`, which is in round `round_`, has committed our messages through `upto`."""
         self.rounds.enter(round_)
         self.outbox.confirmed(target, upto)
 
     def wake_archivers(self) -> None:
-        """Let the archivers of the other groups connect. That of group 0 is first, and wakes the rest."""
+        """Make the other groups' archivers connect. Group 0's archiver connects first and wakes the rest."""
         firsts = self.router.groups.firsts
         for first in firsts[1:] if self.group == 0 else firsts[:1]:
             self.router.send(object_id(first, 0), Wake())
@@ -316,18 +319,18 @@ class Group:
         self.router.deliver_local()
 
     def background_done(self, work: Background, caller: Caller, result: Result, now: float) -> None:
-        """Call the `then` of background work with its result, or answer the client with that."""
+        """Pass the result of background work to its `then` callback, or to the waiting client."""
         self.set_time(now)
         self._background.finish(work, caller, result)
         self.router.deliver_local()
 
     def undo(self, arguments: dict[str, Any]) -> None:
-        """Begin an operator's undo; ValueError if the arguments are wrong."""
+        """Start an operator's undo. Raises ValueError if the arguments are invalid."""
         self.undos.begin(arguments)
         self.router.deliver_local()
 
     def output(self, gateway: int, connection: int, kind: OutputKind, body: bytes, answer: int) -> None:
-        """Send a reply that was made outside the group, in order with the others."""
+        """Send a reply that was produced outside the group, in order with the group's own outputs."""
         self.turn.output(gateway, [connection], kind, body, answer)
 
     def apply(self, outcome: Outcome, now: float) -> None:
@@ -337,6 +340,6 @@ class Group:
         self.router.deliver_local()
 
     def check_invariants(self) -> None:
-        """All parts are consistent; called by tests."""
+        """Assert that all subsystems are consistent. Used by tests."""
         for part in (self.store, *self._registries):
             part.check_invariants()

@@ -19,11 +19,11 @@ from partition.group.turn import TurnBuilder
 E = TypeVar("E", bound=CallEffect)
 
 EffectHandler = Callable[[E, Caller, PendingRequest | None], None]
-"""Carries out an effect: (the effect, who has caused it, the request whose reply it can defer)."""
+"""Executes an effect. Arguments: the effect, its caller, and the request whose reply it may defer."""
 
 
 class Outcomes:
-    """Carries out what callbacks return and request. Each kind of effect has one handler in the group."""
+    """Applies the results and effects of callbacks. Each effect type has exactly one handler per group."""
 
     def __init__(
         self, dispatcher: Dispatcher, replies: ReplySender, transients: Transients, turn: TurnBuilder
@@ -39,33 +39,33 @@ class Outcomes:
 
     @property
     def plugins(self) -> PluginTable:
-        """The plugins of the next call."""
+        """The plugins that the next call will use."""
         return self.dispatcher.plugins
 
     @property
     def now(self) -> float:
-        """The time of everything that happens, in Unix seconds."""
+        """The current time of the group, in Unix seconds."""
         return self._turn.now
 
     def handle(self, effect: type[E], handler: EffectHandler[E]) -> None:
-        """Register what carries out a kind of effect."""
+        """Register the handler for an effect type."""
         assert effect not in self._handlers, effect
         self._handlers[effect] = handler
 
     def on_deleted(self, listener: Callable[[int], None]) -> None:
-        """Call this with the id of each object that a plugin or an operator deletes."""
+        """Register a listener for the id of each object that a plugin or an operator deletes."""
         self._deleted.append(listener)
 
     def on_shared_change(self, listener: Callable[[], None]) -> None:
-        """Call this after changes of objects that clients see."""
+        """Register the listener for changes to objects that clients see."""
         self._shared = listener
 
     def on_http_outcome(self, handler: Callable[[Outcome, Caller, PendingRequest], None]) -> None:
-        """Register what replies to an HTTP request and then applies the effects of the outcome."""
+        """Register the handler that replies to an HTTP request and then applies the outcome's effects."""
         self._http = handler
 
     def apply(self, outcome: Outcome, caller: Caller, request: PendingRequest | None = None) -> None:
-        """Apply an outcome. `request`: the request that has caused it, if its reply is still to come."""
+        """Apply an outcome. `request` is the request that caused it, if that has no reply yet."""
         self.apply_images(outcome)
         if outcome.payer:
             self._notify_payment(outcome.payer)
@@ -77,7 +77,7 @@ class Outcomes:
             self._http(outcome, caller, request)
         else:
             if outcome.deferred:
-                # a request that waits for a thread runs again after a crash, as if it had not come before
+                # Work on a thread is lost in a crash, so the request must then be able to run again.
                 waits = any(isinstance(effect, Background) and effect.deferred for effect in outcome.effects)
                 self.replies.mark_pending(request, durable=not waits)
             else:
@@ -95,7 +95,7 @@ class Outcomes:
             self.apply(self.dispatcher.hook(method, user, caller, self.now), caller)
 
     def apply_images(self, outcome: Outcome) -> None:
-        """Add the changed objects to the turn, and send what clients see of them.
+        """Add the changed objects to the turn, and publish their shared fields.
 
         If anything of the outcome is durable, the transient fields of its partition are saved with it.
         """
@@ -117,7 +117,7 @@ class Outcomes:
             self._notify_deleted_users(outcome.caller, temporary=outcome.is_temporary_user)
 
     def _notify_deleted_users(self, cause: Caller | None, *, temporary: bool) -> None:
-        """Let plugins delete what else belongs to the users that were deleted.
+        """Run the `on_delete` handlers, so that plugins can remove their other data about deleted users.
 
         Their changes continue the action of `cause`, so that an erasure finds them in the history.
         """
@@ -133,7 +133,7 @@ class Outcomes:
         self._transients.save(partition_of(oid))
 
     def apply_effects(self, outcome: Outcome, caller: Caller, request: PendingRequest | None = None) -> None:
-        """Carry out what a callback has requested."""
+        """Execute the effects that a callback has requested."""
         caller = outcome.caller or caller
         for effect in outcome.effects:
             self._handlers[type(effect)](effect, caller, request)

@@ -1,4 +1,4 @@
-"""The round that the group is in; see `partition.objects.rounds`."""
+"""The group's current round (snapshot epoch); see `partition.objects.rounds`."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from partition.objects.rounds import ROUND, ROUND_LOCAL
 
 
 class Rounds:
-    """`present`: the group's round, which belongs to everything that is executed from now on."""
+    """Tracks `present`, the round to which everything executed from now on belongs."""
 
     def __init__(self, objects: SystemObjects, first_partition: int) -> None:
         self.present = 0
@@ -16,20 +16,20 @@ class Rounds:
         self._oid = object_id(first_partition, ROUND_LOCAL)
 
     def load(self) -> None:
-        """Load the round of the former primary."""
+        """Load the round that the previous primary stored."""
         stored = self._objects.read(self._oid, ROUND)
         self.present = 0 if stored is None else stored["round"]
 
     def enter(self, number: int) -> None:
-        """Another group or the archive is in this round: be in it, too, from this turn on.
+        """Advance to a round that another group or the archive has reached, starting with this turn.
 
-        It is stored at once, because the archive waits for it, and nothing else may change here.
+        The round is stored immediately, because the archive waits for it and the group may otherwise be idle.
         """
         if number > self.present:
             self.present = number
             self._objects.write(self._oid, ROUND, {"round": number})
 
     def check_invariants(self) -> None:
-        """The round is stored."""
+        """Assert that the round is stored."""
         stored = self._objects.read(self._oid, ROUND)
         assert self.present == (0 if stored is None else stored["round"])

@@ -1,7 +1,7 @@
-"""System objects: sessions, kept replies, rooms, parcels, cursors, timers and so on; kinds `cs.…`.
+"""System objects (kinds `cs.…`): sessions, cached replies, rooms, outbox messages, cursors, timers and so on.
 
-Everything that must survive a crash is such an object: it is written here, becomes an image of the turn, and
-`of_kind` finds it when the group is loaded. Plugins never see these objects.
+All server state that must survive a crash is a system object. Writing one adds an image to the turn, and
+loading the group reads it back. Plugins never see these objects.
 """
 
 from __future__ import annotations
@@ -22,15 +22,16 @@ from partition.objects.store import Store
 from partition.objects.stored_form import DamagedObject, read_fields, readable
 
 PROGRESS_OBJECTS = 1_024
-"""`on_progress` is called after so many objects: a few milliseconds of work."""
+"""The number of objects between calls to `on_progress`: a few milliseconds of work."""
 
 Fields = dict[str, Any]
 
 
 class StoredRecord(Record, omit_defaults=True):
-    """The stored form of a kind of system objects, for those that are read and written with types.
+    """Base class for typed system objects.
 
-    Names of fields must stay, and what is added needs a default, which must stay, too.
+    Field names are stored, so they must not change. A new field needs a default, which must not change
+    either.
     """
 
     KIND: ClassVar[str]
@@ -45,7 +46,7 @@ def _reader(record: type[StoredRecord]) -> Callable[[bytes], Any]:
 
 
 def _read(image: Image, record: type[R]) -> R | None:
-    """The record in an image; None if it is damaged."""
+    """Decode an image, or return None if it is damaged."""
     try:
         assert image.data is not None
         decoded: R = _reader(record)(image.data)
@@ -59,7 +60,7 @@ def _read(image: Image, record: type[R]) -> R | None:
 
 
 class SystemObjects:
-    """Writes system objects to the store and to the turn. `on_progress` is called while many are read."""
+    """Writes system objects to both the store and the turn. Long reads call `on_progress` periodically."""
 
     def __init__(self, store: Store, turn: TurnBuilder) -> None:
         self.turn = turn
@@ -79,11 +80,11 @@ class SystemObjects:
         self._put(Image(oid, kind, 1, None))
 
     def place(self, image: Image) -> None:
-        """Create or replace an object that exists elsewhere."""
+        """Create or replace an object from an image that is already packed."""
         self._put(image)
 
     def fixed(self, partition: int) -> list[Image]:
-        """The objects of a partition whose ids have a fixed use: those of a whole group."""
+        """Return a partition's objects with reserved ids, which belong to the group as a whole."""
         return self._store.fixed(partition)
 
     def allocate(self, partition: int, count: int = 1, align: int = 1) -> ObjectId:
@@ -134,7 +135,7 @@ class SystemObjects:
         return _read(image, record) if image is not None and image.kind == record.KIND else None
 
     def all(self, record: type[R]) -> Iterator[tuple[int, R]]:
-        """All objects with these records as (id, record), in the order of their ids, without damaged ones."""
+        """Yield (id, record) for all undamaged objects of a record type, in id order."""
         for count, image in enumerate(self._store.images(record.KIND), 1):
             if count % PROGRESS_OBJECTS == 0:
                 self.on_progress()

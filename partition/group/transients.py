@@ -43,7 +43,7 @@ class StoredSnapshot(StoredRecord):
 
 
 class Transients:
-    """The snapshots: system objects in the partition of the object that they belong to.
+    """Stores snapshots as system objects, in the same partition as the object that they belong to.
 
     `unsaved`: the objects that have unsaved changes, by partition.
     """

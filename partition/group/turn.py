@@ -1,6 +1,6 @@
-"""What a worker produced in one turn of its event loop; it is committed and sent as one.
+"""A turn: what a worker produces in one event loop iteration, committed and sent as a unit.
 
-Invariant: all changes of a turn are one log entry, and no output leaves before that entry has committed.
+Invariant: all changes of a turn form one log entry, and no output leaves before that entry has committed.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from connserver.protocol.model import Message, pack
 from partition.callbacks.causes import Causes
 
 TURN_BYTES = 4 << 20
-"""Size of a turn's entry after which the turn is ended: an entry is sent as one message."""
+"""A turn ends early once its entry reaches this size, because an entry is sent as one message."""
 
 TARGET_BYTES = 5
 """Size of one connection in an output's list of targets."""
@@ -26,20 +26,22 @@ IMAGE_BYTES = 64
 """Size of an image in an entry, without its data (approximate)."""
 
 CLEANUP_BYTES_PER_TICK = 256 << 10
-"""What one tick may add to an entry by ending expired sessions and idle rooms. The sessions of a crashed
-gateway expire together, and a tick that ended all of them would look like a worker that hangs."""
+"""How much one tick may add to an entry by ending expired sessions and idle rooms. The sessions of a crashed
+gateway all expire together, and ending them in one tick would look like a hung worker.
+"""
 
 _STATE = int(OutputKind.STATE)
 
 
 class Turn(Struct):
-    """A finished turn. `entry` is None if nothing has to be committed.
+    """A finished turn. `entry` is None if there is nothing to commit.
 
-    `outbox_messages`: (target group, number, body), with number 0 for volatile ones.
-    `confirmations`: (source group, number); its parcels up to there are part of this or an earlier entry.
-    `opened`: serials of streams from other groups that begin with such a confirmation.
-    `replies`: replies to administrators.
-    `reads`: whether the outputs may say something about the group's state.
+    * `outbox_messages`: (target group, number, body). The number is 0 for volatile messages.
+    * `confirmations`: (source group, number). The source's messages through that number are in this entry or
+      an earlier one.
+    * `opened`: the serials of streams from other groups that start with such a confirmation.
+    * `replies`: replies to admin requests.
+    * `reads`: whether the outputs may reveal the group's state.
     """
 
     entry: Entry | None = None
@@ -59,7 +61,9 @@ class Turn(Struct):
 
     @property
     def needs_barrier(self) -> bool:
-        """Whether it sends state that was read here (replies, errors, events), which must be current."""
+        """Whether the turn sends state that it has read (replies, errors, events), which must not be
+        stale.
+        """
         return bool(self.replies) or (
             self.reads and not all(UNLOGGED_OUTPUTS.issuperset(batch.kinds) for batch in self.outputs)
         )
@@ -107,17 +111,17 @@ class TurnBuilder(Struct):
         return bool(self._images)
 
     def postpone(self, send: Callable[[], None], size: int) -> None:
-        """Let `send` make its outputs right before the next one, or when the turn ends.
+        """Call `send` just before the next output, or at the end of the turn.
 
-        What happens several times until then can be sent together. `size`: estimate of its bytes. All calls
-        before the next output must have the same function.
+        This coalesces repeated changes into one message. `size` estimates its bytes. All calls before the
+        next output must pass the same function.
         """
         assert self._postponed in (None, send)
         self._postponed = send
         self.size += size
 
     def send_postponed(self) -> None:
-        """Make the outputs that were postponed."""
+        """Produce the postponed outputs."""
         send, self._postponed = self._postponed, None
         if send is not None:
             send()
@@ -138,9 +142,10 @@ class TurnBuilder(Struct):
         *,
         reads: bool = True,
     ) -> None:
-        """Send one payload to connections of one gateway. `answer`: sequence of the request it replies to.
+        """Send one payload to connections of one gateway.
 
-        `reads`: whether it may say something about the group's state, which must then be current.
+        `answer` is the sequence number of the request that it replies to. `reads` is set if the payload may
+        reveal the group's state, in which case it must not be stale.
         """
         if self._postponed is not None:
             self.send_postponed()
@@ -177,11 +182,11 @@ class TurnBuilder(Struct):
         self.output(gateway, [connection], kind, pack(message), answer)
 
     def outbox_message(self, target: int, number: int, body: bytes) -> None:
-        """Send a call to another group; number 0 if it may be lost."""
+        """Send a message to another group. Number 0 marks a volatile message, which may be lost."""
         self._outbox_messages.append((target, number, body))
 
     def confirm_outbox(self, source: int, upto: int) -> None:
-        """Confirm the parcels of another group up to this number."""
+        """Confirm another group's messages through `upto`."""
         self._confirmations[source] = upto
 
     def finish(self) -> Turn:

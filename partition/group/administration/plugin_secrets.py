@@ -1,4 +1,4 @@
-"""The secrets that operators have set for plugins, in encrypted form (`connserver.plugin.secret_cipher`).
+"""Encrypted secrets that operators have set for plugins (see `connserver.plugin.secret_cipher`).
 
 Each group has its own copy, so a handler reads a secret without asking another group. The copy has a fixed id
 in the group's first partition, which makes a split hand it to the new group.
@@ -41,7 +41,7 @@ def _no_key(name: str, ciphertext: bytes) -> str:
 
 
 class PluginSecrets:
-    """The secrets of a group. The worker sets `decrypt`, which needs a file."""
+    """The secrets of a group. The worker sets `decrypt`, because it needs the key file."""
 
     def __init__(self, objects: SystemObjects, first_partition: int) -> None:
         self.decrypt: Decrypt = _no_key

@@ -1,16 +1,16 @@
-"""Divides a group while it serves, and follows when another one was divided.
+"""Splits a running group, and adapts when another group has split.
 
-A cluster begins with the groups of its settings. A group that is divided keeps its lower partitions; the
-others become a new group, with the next number. So the list of groups only grows at its end. Each group
-stores the list that it knows, which is always right about its own partitions.
+A cluster starts with the groups in its settings. A group that splits keeps its lower partitions, and the rest
+become a new group with the next number, so the list of groups only grows at its end. Each group stores the
+list as it knows it, which is always correct about its own partitions.
 
-Calls between groups stay exactly once and in order:
+Messages between groups stay exactly-once and ordered:
 
-* A group is divided in one log entry, while no call from it is on its way. The new group begins without
-  parcels and cursors.
-* A divided group accepts no parcels from a group that does not know it yet. That one learns it when its next
-  stream begins, together with the last parcel that has had its effect. In one entry it takes back all later
-  ones, and sends them to the groups that have their receivers now.
+* A split is one log entry, made while the group has no message in flight. The new group starts without outbox
+  messages or cursors.
+* A group that has split rejects messages from a sender that does not know of the split. The sender learns of
+  it when its next stream starts, together with the number of the last message that took effect. In one entry,
+  it recalls all later messages and sends them to the groups that now own their receivers.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ from partition.objects.groups import GROUPS, GROUPS_LOCAL, NEXT, NEXT_LOCAL
 
 
 class Splitter:
-    """The groups that this one knows; see the module."""
+    """Maintains this group's copy of the list of groups."""
 
     def __init__(self, core: Core, sweeps: Sweeps, downtime: Downtime) -> None:
         self._group = core.number
@@ -45,7 +45,7 @@ class Splitter:
         """What other processes are told: the first partition of each group; empty until one was divided."""
 
     def load(self) -> None:
-        """Continue after a failover."""
+        """Load the stored list of groups."""
         stored = self._objects.read(self._oid, GROUPS)
         self.known = stored["firsts"] if stored is not None else []
 
@@ -57,14 +57,14 @@ class Splitter:
     # --- this group ---
 
     def is_done(self, groups: Groups) -> bool:
-        """Whether the groups are already these, or were divided further since then."""
+        """Whether the split that yields `groups` has already happened, possibly followed by others."""
         return tuple(self.known[: len(groups)]) == groups.firsts
 
     def split(self, groups: Groups) -> None:
-        """Give some partitions to a new group, in this turn; ValueError if that is impossible now.
+        """Move partitions to a new group in this turn. Raises ValueError if that is not possible now.
 
-        `groups`: those that the cluster has then; the last one is the new one. Afterwards this group must not
-        execute anything, until both are loaded from what `Store.keep` leaves.
+        `groups` is the layout after the split, with the new group last. This group must not execute anything
+        afterwards until both groups are reloaded from what `Store.keep` leaves.
         """
         *before, at = groups.firsts
         first, last = Groups(tuple(before)).partitions(self._group)
@@ -74,7 +74,7 @@ class Splitter:
             )
         if not self._outbox.all_confirmed:
             raise ValueError(f"calls from group {self._group} are on their way")
-        self._rounds.enter(2)  # a cluster with one group was in none; see `partition.archive.sql`
+        self._rounds.enter(2)  # A single-group cluster has no rounds; see `partition.archive.sql`.
         self._use(groups)
         self._downtime.record_time()
         fixed = self._objects.fixed(first)
@@ -88,8 +88,10 @@ class Splitter:
         self._sweeps.hand_over(at)
 
     def reserve(self, groups: Groups) -> None:
-        """Group 0 decides which group is made next, so that no two get the same number. ValueError if it is
-        another one."""
+        """Reserve the next group number. Raises ValueError if another split holds it.
+
+        Only group 0 does this, so that two concurrent splits cannot get the same number.
+        """
         if self._group:
             raise ValueError("group 0 keeps the list of groups")
         stored = self._objects.read(object_id(0, NEXT_LOCAL), NEXT)
@@ -103,15 +105,14 @@ class Splitter:
     # --- other groups ---
 
     def refuses(self, count: int) -> bool:
-        """Whether a group that knows only so many may send something here that this one does not have any
-        more."""
+        """Whether a sender that knows only `count` groups might address objects that have moved away."""
         return bool(self.known) and count < self._router.groups.needed_for(self._group)
 
     def learn(self, target: int, cursor: int, firsts: Sequence[int]) -> bool:
-        """A stream to the group `target` begins, which knows these groups. `cursor`: the last parcel that has
-        had its effect there.
+        """Adopt the list of groups that `target` reports at the start of a stream.
 
-        Returns whether the later ones were taken back, so that their numbers are used again.
+        `cursor` is the last message that took effect there. Returns whether later messages were recalled, in
+        which case their numbers are reused.
         """
         is_split = False
         while len(self._router.groups) < len(firsts):
@@ -120,7 +121,7 @@ class Splitter:
             if divided == target:
                 is_split = True
             elif not self._outbox.is_confirmed(divided):
-                break  # a stream to that one must begin first
+                break  # its cursor is needed first, to know which messages to recall
             self._use(following)
         if is_split:
             for body in self._outbox.recall(target, cursor):
@@ -129,7 +130,7 @@ class Splitter:
         return is_split
 
     def check_invariants(self) -> None:
-        """The groups are stored, and this one begins where it did."""
+        """Assert that the list is stored, and that this group's first partition is unchanged."""
         stored = self._objects.read(self._oid, GROUPS)
         assert self.known == (stored["firsts"] if stored is not None else [])
         assert not self.known or tuple(self.known) == self._router.groups.firsts

@@ -1,7 +1,7 @@
-"""Carries out operators' undos: exactly once, although their objects belong to several groups.
+"""Executes operators' undos exactly once, even if their objects belong to several groups.
 
-`Undo` says how it goes from object to object. It is a parcel like every call between groups, so a crash only
-delays it. What has been taken from one object and not yet been given to another is in the parcel.
+An `Undo` travels from object to object as an outbox message, so a crash only delays it. Whatever has been
+taken from one object but not yet given to another is held in that message.
 """
 
 from __future__ import annotations
@@ -27,15 +27,15 @@ TAKE, GIVE, RETURN = range(3)
 """The phases of an `Undo`."""
 MAX_ACTIONS: Final = 10_000
 MAX_OBJECTS: Final = 1_000
-"""One undo takes back so many actions at most, on so many objects, because it is one message."""
+"""An undo is a single message, which limits its number of actions and objects."""
 PAGE: Final = 8
-"""Undos in one answer."""
+"""The number of undos in one admin response."""
 
 
 class UndoRecord(StoredRecord):
-    """An undo and the actions that it takes back. `state`: "running", "done" or "refused".
+    """An undo and the actions that it reverts. `state` is "running", "done" or "refused".
 
-    It is kept until `until` (Unix seconds), when the history does not have these actions any more.
+    The record is retained until `until` (Unix seconds), when these actions leave the history.
     """
 
     KIND: ClassVar[str] = "cs.undo"
@@ -48,8 +48,11 @@ class UndoRecord(StoredRecord):
 
 
 class UndoRequest(msgspec.Struct):
-    """The arguments of the command. `action`: the id of the undo; `actions`: what it takes back; `until`:
-    see UndoRecord. `operator`: who has asked for it, if that is known."""
+    """The arguments of the undo command.
+
+    `action` is the id of the undo itself, and `actions` are the ones to revert. For `until`, see
+    `UndoRecord`. `operator` names the requester, if known.
+    """
 
     action: Annotated[bytes, Meta(min_length=16, max_length=16)]
     until: float
@@ -59,7 +62,7 @@ class UndoRequest(msgspec.Struct):
 
 
 class Undos:
-    """The undos that began in this group, and the steps of others on its objects."""
+    """Tracks the undos that started in this group, and executes the steps of any undo on its objects."""
 
     def __init__(
         self, objects: SystemObjects, router: CallRouter, outcomes: Outcomes, timers: Timers
@@ -72,7 +75,9 @@ class Undos:
         router.handle(Undone, self._on_undone)
 
     def begin(self, arguments: dict[str, Any]) -> None:
-        """Begin an undo, unless it has begun; its first object belongs to this group. ValueError."""
+        """Start an undo whose first object is in this group. Idempotent; raises ValueError for bad
+        arguments.
+        """
         request = convert(arguments, UndoRequest)
         for oid, record in list(self._objects.all(UndoRecord)):
             if record.action == request.action:
@@ -85,7 +90,7 @@ class Undos:
         self._router.send(record_oid, undo)
 
     def describe(self, after: int) -> tuple[list[dict[str, Any]], int]:
-        """A page of the undos that began here, and the id after which the next one begins, 0 if none does."""
+        """Return a page of the undos that started here, and the cursor for the next page (0 at the end)."""
         page = list(
             islice(((oid, record) for oid, record in self._objects.all(UndoRecord) if oid > after), PAGE + 1)
         )
@@ -101,7 +106,7 @@ class Undos:
         return rows, page[PAGE - 1][0] if len(page) > PAGE else 0
 
     def _on_undo(self, undo: Undo) -> None:
-        """Carry out the steps on objects of this group, and send the rest on."""
+        """Execute the steps on local objects, and forward the rest."""
         new_timers = self._new_timers(undo) if undo.phase == TAKE else {}
         while 0 <= undo.at < len(undo.reversals):
             step = undo.reversals[undo.at]
@@ -133,7 +138,7 @@ class Undos:
         return replace(undo, at=undo.at - 1, problem="; ".join(filter(None, (undo.problem, problem))))
 
     def _reverse(self, undo: Undo, step: Reversal, new_timers: dict[str, Any]) -> str:
-        """Carry out one step; returns why that is impossible, "" if it was done."""
+        """Execute one step. Return the reason why it is impossible, or "" on success."""
         after, before = {
             TAKE: (step.present, step.common),
             GIVE: (step.common, step.target),

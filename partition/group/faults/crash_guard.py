@@ -1,7 +1,6 @@
-"""Keeps callbacks without a caller (timers, `every`, `on_expire`) from running if they have crashed workers.
+"""Blocks callbacks without a caller (timers, `every`, `on_expire`) that have crashed workers.
 
-Each has a key, made by `partition.group.faults.suspects.key_of`; `partition.group.faults.quarantine` counts
-the crashes.
+Each callback is identified by a key from `suspects.key_of`. `quarantine` holds the real implementation.
 """
 
 from __future__ import annotations
@@ -10,14 +9,14 @@ from typing import Protocol
 
 
 class CrashGuard(Protocol):
-    """`enter` notes which key runs now (0: none), `allows` says whether a key may run."""
+    """`allows` checks whether a key may run. `enter` records the key that is now running (0 for none)."""
 
     def allows(self, key: int, method: str, plugin: str, version: str) -> bool: ...
     def enter(self, key: int) -> None: ...
 
 
 class NoCrashGuard:
-    """Allows everything and notes nothing."""
+    """A guard that allows everything and records nothing."""
 
     def allows(self, key: int, method: str, plugin: str, version: str) -> bool:
         """Always true."""
