@@ -1,15 +1,16 @@
-"""Rooms: named places with members from any partition, and one order of events.
+"""Rooms: named channels with members from any partition, and a single order of events.
 
-A *member* is a user; each of its sessions in the room is a *viewer* (`room`). All kinds of rooms work the
-same way; a plain room is the built-in kind without an object (`PLAIN` in `partition.callbacks.plugin_table`).
+A *member* is a user, and each of its sessions in the room is a *viewer* (see `room`). All kinds of rooms work
+the same way. A plain room is the built-in kind without an object (`PLAIN` in
+`partition.callbacks.plugin_table`).
 
-* `joins` lets users in, by the room's rules and its `on_join`; `search` finds a room for a join, and `seats`
-  knows which are free.
-* `members` has what follows: who is lost, back and out, the start of a room and its end; `attendance` tells
-  plugins who is there.
-* `room_requests` carries out what members ask; `resumes` moves viewers to other connections.
-* `downtime` lets deadlines wait while the group is not executed.
-* `room_states` sends the fields that a room shares, `room_values` the latest volatile values.
+* `joins` admits users according to the room's rules and its `on_join`.
+* `search` does matchmaking, and `seats` tracks free and reserved seats.
+* `members` handles disconnects, leaves, and the start and end of a room. `attendance` lists members for
+  plugins.
+* `room_requests` executes members' requests, and `resumes` moves viewers to new connections.
+* `downtime` extends deadlines after an outage.
 
-`partition.group.sessions.memberships` is the other side of a membership, at the session.
+`partition.group.sync` sends a room's state to its viewers. `partition.group.sessions.memberships` is the
+session's side of a membership.
 """

@@ -18,11 +18,11 @@ class Attendance:
     def __init__(self, rooms: RoomRegistry) -> None:
         self._rooms = rooms
         self._joining: tuple[str, Member] | None = None
-        """The user whose `on_join` runs, and its room."""
+        """The room and the user whose `on_join` is running."""
 
     @staticmethod
     def newcomer(join: Join, secret: str) -> Member:
-        """The user of a join."""
+        """Build the `Member` for a joining user."""
         return Member(
             name=join.name,
             key=key_of(join.user, join.name, secret),
@@ -44,7 +44,7 @@ class Attendance:
             self._joining = None
 
     def all(self, name: str) -> list[Member]:
-        """The members of a room in the order of their names, also the one whose `on_join` runs."""
+        """Return a room's members sorted by name, including one whose `on_join` is running."""
         room = self._rooms.get(name)
         members = [room.member(user) for user in room.users] if room is not None else []
         if self._joining is not None and self._joining[0] == name:
@@ -52,7 +52,7 @@ class Attendance:
         return sorted(members, key=lambda member: (member.name, member.user))
 
     def spectators(self, name: str) -> list[Member]:
-        """The users who watch a room, in the order of their names."""
+        """Return a room's spectators sorted by name."""
         room = self._rooms.get(name)
         by_user = (
             {spectator.user: spectator for spectator in room.spectators.values()} if room is not None else {}

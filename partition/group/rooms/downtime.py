@@ -1,9 +1,9 @@
-"""Deadlines of rooms wait while their group stands still: from a crash or a stop until its members are back.
+"""Pauses the deadlines of rooms during an outage, from a crash or shutdown until the members reconnect.
 
-While members of rooms with deadlines are connected, the group stores the time: with everything else that it
-stores, and once a second. A new primary adds what has passed since to the deadlines that were still ahead,
-and to the rooms' timers. The connections of many members have ended, too. So it goes on adding until they
-have others, but not for long, because some do not come back.
+While a room with deadlines has connected members, the group records the time with each log entry, and at
+least once a second. A new primary adds the time elapsed since then to the deadlines that had not yet passed,
+and to the rooms' timers. Many members will also have lost their connections, so it keeps extending the
+deadlines until they reconnect, up to RECONNECT_GRACE_S because some never do.
 """
 
 from __future__ import annotations
@@ -28,16 +28,16 @@ TIME_LOCAL: Final = 0x8_0000
 """Local id of the object, in the group's first partition."""
 CHECKPOINT_INTERVAL_S: Final = 1.0
 RECONNECT_GRACE_S: Final = 10.0
-"""How long rooms wait for their members once clients can connect again. Client libraries try again after 5 s
-at the latest."""
+"""How long rooms wait for their members once clients can connect again. Client libraries retry within 5 s."""
 POLL_INTERVAL_S: Final = 0.25
 RESTART_S: Final = 2.0
-"""After a longer standstill, members that were lost before it are awaited, too: when a cluster stops in
-order, its gateways are the first."""
+"""After an outage longer than this, rooms also wait for members who disconnected before it, because a
+graceful cluster shutdown stops the gateways first.
+"""
 
 
 class StoredTime(StoredRecord):
-    """When the group was executed last, while rooms with deadlines had members."""
+    """The last time at which the group was running while a room with deadlines had members."""
 
     KIND: ClassVar[str] = TIME
 
@@ -45,7 +45,7 @@ class StoredTime(StoredRecord):
 
 
 class Downtime:
-    """The deadlines of the rooms of a group."""
+    """Extends the deadlines of a group's rooms by the length of an outage."""
 
     def __init__(
         self,
@@ -63,20 +63,20 @@ class Downtime:
         self._timers = timers
         self._recorded_at = 0.0
         self._gateways: set[int] = set()
-        """Those with a connection to this worker."""
+        """The gateways that are connected to this worker."""
         self._waiting: set[int] = set()
-        """The objects of rooms that still stand still."""
+        """The objects of the rooms that are still paused."""
         self._polled_at, self._until = 0.0, 0.0
         self._was_restart = False
         self._plugins: PluginTable | None = None
         self._kinds: tuple[str, ...] = ()
 
     def load(self) -> None:
-        """Load when the former primary has executed something."""
+        """Load the last time that the previous primary recorded."""
         stored = self._objects.get(self._oid, StoredTime)
         self._recorded_at = stored.at if stored is not None else 0.0
 
-    # --- while the group is executed ---
+    # --- normal operation ---
 
     def _with_deadlines(self) -> Iterable[int]:
         """The objects of rooms that have deadlines and members."""
@@ -90,14 +90,14 @@ class Downtime:
             yield from self._rooms.occupied(name)
 
     def _is_used(self) -> bool:
-        """Whether a member of such a room is connected."""
+        """Whether any room with deadlines has a connected member."""
         if not self._kinds and self._plugins is self._outcomes.plugins:
-            return False  # asked for each log entry, and most games have no deadlines
+            return False  # fast path: this runs for each log entry, and most games have no deadlines
         rooms = map(self._rooms.of_object, self._with_deadlines())
         return any(room is not None and room.connections() for room in rooms)
 
     def record_time(self) -> None:
-        """Store the time with this turn, if it matters."""
+        """Store the current time with this turn, if any deadline depends on it."""
         if self._recorded_at != self._turn.now and self._is_used():
             self._recorded_at = self._turn.now
             self._objects.put(self._oid, StoredTime(self._recorded_at))
@@ -109,7 +109,7 @@ class Downtime:
         return self._recorded_at + CHECKPOINT_INTERVAL_S if self._is_used() else inf
 
     def run(self, guard: CrashGuard, has_time_left: Callable[[], bool]) -> None:
-        """Store the time, and let the rooms go on whose members are back."""
+        """Record the time, and unpause the rooms whose members have reconnected."""
         now = self._turn.now
         if not self._gateways:
             self._until = now + RECONNECT_GRACE_S
@@ -120,10 +120,10 @@ class Downtime:
         if now - self._recorded_at >= CHECKPOINT_INTERVAL_S:
             self.record_time()
 
-    # --- after a standstill ---
+    # --- after an outage ---
 
     def resume(self) -> None:
-        """The group is executed again, and nothing has run yet."""
+        """Extend the deadlines by the outage. Must be called before the new primary runs anything."""
         rooms = {*self._with_deadlines()}
         if rooms and 0 < self._recorded_at < self._turn.now:
             self._was_restart = self._turn.now - self._recorded_at > RESTART_S
@@ -132,11 +132,11 @@ class Downtime:
             self._until = self._turn.now + RECONNECT_GRACE_S
 
     def gateway_connected(self, gateway: int) -> None:
-        """The connections at this gateway reach their clients."""
+        """Record that a gateway's clients are reachable again."""
         self._gateways.add(gateway)
 
     def _awaits_members(self, oid: int) -> bool:
-        """Whether a member has lost its connection by the standstill, and has no other one yet."""
+        """Whether a member that lost its connection in the outage has yet to reconnect."""
         room = self._rooms.of_object(oid)
         return room is not None and any(
             viewer.lost and self._was_restart
@@ -146,7 +146,7 @@ class Downtime:
         )
 
     def _delay(self, rooms: set[int], since: float) -> None:
-        """Add the time since then to the deadlines of rooms that were still ahead."""
+        """Add the time elapsed after `since` to the deadlines that had not passed by then."""
         dispatcher, seconds = self._outcomes.dispatcher, self._turn.now - since
         for oid in sorted(rooms):
             try:
@@ -167,7 +167,7 @@ class Downtime:
 
 
 def _later(value: Any, since: float, seconds: float) -> Any:
-    """A deadline, or several, with those later that are after `since`."""
+    """Return a deadline, or a collection of them, with each one after `since` delayed by `seconds`."""
     if isinstance(value, dict):
         return {name: _later(item, since, seconds) for name, item in value.items()}
     if isinstance(value, list):

@@ -1,6 +1,7 @@
-"""Joins, at the home of the room: its rules and its `on_join` decide.
+"""Handles joins in the room's own group, where the room's rules and its `on_join` decide.
 
-One log entry has the new member, what `on_join` changes, and for the first member the room and its object.
+One log entry holds the new member, the changes of `on_join` and, for the first member, the room and its
+object.
 """
 
 from __future__ import annotations
@@ -24,11 +25,11 @@ from partition.group.sync.following import followed_view
 from partition.group.sync.shared_state import SharedState
 
 DIFFERENT = "different"
-"""The code with which a room refuses a join that asks for other values than it has."""
+"""The error code for a join whose matchmaking criteria do not match the room."""
 
 
 class Joins:
-    """Carries out joins, and answers the groups of the sessions."""
+    """Executes joins, and answers the sessions' groups."""
 
     def __init__(
         self,
@@ -74,14 +75,15 @@ class Joins:
         self._members.seats.report(join.room, search, answered=bool(join.search))
 
     def _continue_search(self, room: Room | None, join: Join, error: ClientError) -> None:
-        """The room does not let the user in: try the next one."""
+        """Try the next room after this one has refused the user."""
         if room is not None and error.code == DIFFERENT:
-            room.search = 0  # the plugin has changed the field: the search must not find it again
+            # The plugin has changed a matchmaking field, so the search must not find the room again.
+            room.search = 0
             self._rooms.write(room)
         self._members.seats.report(join.room, join.search, answered=True)
         continue_search(self._router, join)
 
-    # --- whether a user may join ---
+    # --- admission ---
 
     def _admit(self, room: Room | None, kind: RoomKind, join: Join, secret: str) -> Outcome:
         """Apply the rules and run `on_join`; the outcome has an error if the user cannot join."""
@@ -112,7 +114,7 @@ class Joins:
             )
 
     def _admit_spectator(self, room: Room | None, kind: RoomKind, join: Join, secret: str) -> Outcome:
-        """The same for one who only watches, with `on_watch`."""
+        """Run `on_watch` for a spectator. The outcome has an error if the user cannot watch."""
         if room is None or room.closing:
             return Outcome(error=ClientError("refused", f"there is no room {join.room}", code=CLOSED))
         if join.session in room.spectators:
@@ -133,7 +135,7 @@ class Joins:
         )
 
     def _refusal(self, room: Room | None, kind: RoomKind, join: Join) -> ClientError | None:
-        """Why the room accepts no such join now; None if its `on_join` decides."""
+        """Return why the room's rules reject this join, or None if `on_join` decides."""
         if room is None:
             gone = ClientError("refused", f"there is no room {join.room}", code=CLOSED)
             return None if join.create else gone
@@ -156,7 +158,7 @@ class Joins:
         return self._difference(room, join)
 
     def _difference(self, room: Room, join: Join) -> ClientError | None:
-        """The refusal of a join that asks for another value of `by` than the room has."""
+        """Return an error if the join's matchmaking criteria (`by`) do not match the room."""
         live = self._outcomes.dispatcher.store.live(room.object) if join.by else None
         for name, value in join.by.items():
             if name in join.fields and getattr(live, name, value) != value:
@@ -166,7 +168,7 @@ class Joins:
     # --- the answer ---
 
     def _enter(self, room: Room, kind: RoomKind, join: Join, outcome: Outcome, *, watches: bool) -> None:
-        """Make the session a viewer. It gets the whole state, not what `on_join` has changed."""
+        """Make the session a viewer. It gets the full state rather than the changes of `on_join`."""
         self._outcomes.apply_images(outcome)
         if kind.kind is not None:
             self._outcomes.save_transients(room_object_id(join.room))
@@ -182,8 +184,8 @@ class Joins:
         elif not room.name.isascii():  # the client may have sent another form of this name
             answer["room"] = room.name
         body = join.question.pack_reply(answer) if join.question is not None else b""
-        # the state is sent once to each connection (again when a spectator becomes a member), and
-        # the history once in a membership
+        # The state is sent once per connection (and again when a spectator becomes a member). The history is
+        # sent once per membership.
         self._shared.send_initial_state(
             room,
             viewer,
@@ -201,7 +203,7 @@ class Joins:
         self._members.arrived(room, kind, join)
         self._outcomes.apply_effects(outcome, join.caller)
         if join.user not in room.users:
-            return  # the plugin has put it out again
+            return  # the plugin has already removed the user
         self._members.free_seat(room, kind)
         if is_new:
             self._members.start_if_ready(room, is_first=len(room.users) == 1)
@@ -212,7 +214,9 @@ class Joins:
     def _viewer(
         self, room: Room, former: Viewer | None, join: Join, outcome: Outcome, watches: bool
     ) -> Viewer:
-        """The session as a viewer. All sessions of a user have the same view, so none sees more."""
+        """Build the session's `Viewer`. All sessions of a user share one view, so a second one reveals
+        nothing.
+        """
         known = former or next(iter(room.viewers_of_user(join.user)), None)
         if known is not None and known.watches and not watches:
             # A spectator who becomes a member starts like any new member.
@@ -256,8 +260,11 @@ class Joins:
         self._answer(join, body, inside=inside, error=error)
 
     def _answer(self, join: Join, body: bytes, *, inside: bool, error: ClientError | None = None) -> None:
-        """Tell the session's group. After a search, only that replies to the client: it must know the room
-        before the client's next request."""
+        """Send the result to the session's group.
+
+        After a search, only that group replies to the client, because it must know the room before the
+        client's next request arrives.
+        """
         is_unheard = join.question is None and not join.continuation
         self._router.send_first(
             join.session,
@@ -280,10 +287,10 @@ class Joins:
 
 
 def _is_member(room: Room, join: Join) -> bool:
-    """Whether the user is in the room already, and that is what it searches."""
+    """Whether the user is already in the room, and the room matches its search."""
     return join.user in room.users and join.search in (0, room.search)
 
 
 def _is_final(room: Room | None, join: Join, error: ClientError) -> bool:
-    """Whether another room would not let the user in either: a new one has refused it."""
+    """Whether trying another room is pointless: the error is not a refusal, or even a new room refused."""
     return error.error != "refused" or (room is None and join.create)

@@ -1,8 +1,8 @@
-"""Who is in the rooms of this group, from the first join to the end of the room.
+"""The membership of this group's rooms, from the first join to the end of the room.
 
-A member is *in* while one of its sessions has a connection, else *lost*. Both change by what the groups of
-the sessions send. Of a room that has not started, a lost member only holds its seat as long as no other user
-needs it, and a room starts without those that are lost.
+A member is *online* while one of its sessions has a connection, and otherwise *lost*. The sessions' groups
+report both changes. Before a room starts, a lost member holds its seat only until another user needs it, and
+the room starts without its lost members.
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ REMOVED, CLOSED = "removed", "closed"
 
 
 class Members:
-    """Carries out losses and leaves, starts rooms, and ends them."""
+    """Handles disconnects and leaves, and starts and ends rooms."""
 
     def __init__(
         self,
@@ -67,7 +67,7 @@ class Members:
         idle_s: float,
         secret: Callable[[], str],
     ) -> None:
-        """`idle_s`: how long plain rooms without members are kept. `secret`: makes a random text."""
+        """`idle_s` is how long an empty plain room is retained. `secret` generates a random token."""
         self._rooms = rooms
         self._outcomes = outcomes
         self._router = router
@@ -79,11 +79,11 @@ class Members:
         self._idle_s = idle_s
         self._secret = secret
         self._starting: list[tuple[float, str]] = []
-        """A heap of (time, room): it can start with the least number of members then."""
+        """A heap of (time, room): when each room may start with its minimum number of members."""
         self._closing: dict[str, None] = {}
-        """Rooms from which some members are still to be taken out."""
+        """Closing rooms that still have members to remove."""
         self._left: dict[str, None] = {}
-        """Rooms that members have left while the plugin was not attached."""
+        """Rooms that members left while the plugin was detached."""
         router.handle(Leave, self._on_leave)
         router.handle(Lose, self._on_lose)
         router.handle(ShowProfile, self._on_profile)
@@ -94,7 +94,7 @@ class Members:
         outcomes.on_deleted(self._object_deleted)
 
     def load(self) -> None:
-        """Continue what was in progress before a failover, or what waited for a plugin."""
+        """Resume the work that a failover interrupted, or that was waiting for a plugin."""
         self._starting.clear()
         for room in self._rooms.all():
             if room.left:
@@ -111,7 +111,7 @@ class Members:
         return self._outcomes.plugins.room_kind(name) is PLAIN and (room is None or not room.kind)
 
     def free_seat(self, room: Room, kind: RoomKind) -> None:
-        """Take out a lost member if a new one has taken its seat."""
+        """Remove a lost member if a new member has taken its seat."""
         max_members = kind.declared.max_members
         if max_members is not None and len(room.users) > max_members:
             for user in room.lost_users()[:1]:
@@ -120,7 +120,7 @@ class Members:
     # --- members ---
 
     def secret_of(self, room: Room | None, kind: RoomKind) -> str:
-        """What the keys of a room's members are made of, or those of a new room of this kind."""
+        """Return the secret from which member keys are derived, generating one for a new room."""
         if room is not None:
             return room.secret
         return "" if kind.declared.names else self._secret()
@@ -131,18 +131,20 @@ class Members:
         return self._rooms.open(name, kind=kind.name, object_=object_, search=search, secret=secret)
 
     def arrived(self, room: Room, kind: RoomKind, join: Join) -> None:
-        """A user is in, and its company follows."""
+        """Reserve seats for a new member's party, and schedule their expiry."""
         until = self.seats.follow(room, kind, join)
         if until:
             heappush(self._starting, (until, room.name))
 
     def on_refused(self, room: Room, user: int) -> None:
-        """The room has refused a user, who was perhaps expected."""
+        """Release the seat reserved for a refused user, if any, and start the room if it was waiting for
+        it.
+        """
         if self.seats.forget(room, user):
             self.start_if_ready(room)
 
     def back(self, room: Room, user: int) -> None:
-        """A member that was lost has a connection again."""
+        """Handle the reconnection of a lost member."""
         self.run_hook(room, "on_back", user)
         self.start_if_ready(room)
         self.seats.report(room.name, room.search)
@@ -156,18 +158,15 @@ class Members:
             self.check_profile(room, viewer.user, known)
 
     def check_profile(self, room: Room, user: int, former: Mapping[str, Any] | None) -> None:
-        """A session has brought the profile of its user: tell the plugin if it has changed.
-
-        `former`: None for a new member.
-        """
+        """Run `on_profile` if a member's profile differs from `former`, which is None for a new member."""
         if former is not None and user in room.users and room.member(user).profile != former:
             self.run_hook(room, "on_profile", user)
 
     def _move(self, effect: RoomJoin, caller: Caller, request: PendingRequest | None) -> None:
-        """Let a user join or leave a room, for a plugin.
+        """Make a user join or leave a room on behalf of a plugin.
 
-        A member of a room here is out at once, and a user of this group in: so what the same callback does
-        next finds it so.
+        A leave from a local room and a join by a local user are handled immediately, so that the callback's
+        later effects see them.
         """
         room = self._rooms.get(effect.room)
         if not effect.join and room is not None and effect.user in room.users:
@@ -206,7 +205,7 @@ class Members:
         return True
 
     def remove_user(self, room: Room, user: int, reason: str = REMOVED) -> None:
-        """End the membership of a user who did not ask for it, and its sessions that only watch."""
+        """Remove a user from a room, including its spectating sessions, and notify its clients."""
         watching = [viewer for viewer in room.spectators.values() if viewer.user == user]
         for viewer in [*watching, *room.users.get(user, {}).values()]:
             self._remove_viewer(room, viewer, reason)
@@ -235,8 +234,8 @@ class Members:
             self._outcomes.replies.reply(leave.question, {}, durable=True)
 
     def leave(self, room: Room, viewer: Viewer, reason: str = "") -> None:
-        """End the part of a session. `reason`: its client is told, because it did not ask for it."""
-        self._turn.send_postponed()  # it has been in
+        """Remove one session. A `reason` means that the client did not ask to leave, and is notified."""
+        self._turn.send_postponed()  # a newcomer must get its initial state before it is removed
         user, was_online = viewer.user, room.is_online(viewer.user)
         self._rooms.remove(room, viewer)
         if reason:
@@ -249,7 +248,7 @@ class Members:
             self.run_hook(room, "on_lost", user)
 
     def _on_member_left(self, room: Room, member: Member, user: int, reason: str) -> None:
-        """A user is not a member any more."""
+        """Handle the departure of a member's last session."""
         kind = self.seats.kind_of(room)
         if kind is None:
             room.left.append((user, member.name, member.is_bot))
@@ -267,7 +266,7 @@ class Members:
             self._delete(room)
 
     def notify_left(self, room: str, binding: Binding, reason: str) -> None:
-        """Tell a client that it is not in a room any more."""
+        """Tell a client that it is no longer in a room."""
         if binding != NOT_CONNECTED:
             left: Message = {"msg": "room.left", "room": room, "reason": reason}
             self._turn.message(binding[0], binding[1], OutputKind.EVENT, left)
@@ -275,7 +274,9 @@ class Members:
     # --- hooks ---
 
     def run_hook(self, room: Room, hook: str, user: int = 0, member: Member | None = None) -> None:
-        """Run a hook of the room's object, if the class has it, for a user or for none."""
+        """Run a hook on the room's object if its class defines one. `user` is 0 for hooks without a
+        member.
+        """
         kind = self.seats.kind_of(room)
         method = kind.hooks.get(hook) if kind is not None else None
         if method is None or self._router.without_hooks:
@@ -289,12 +290,12 @@ class Members:
         self._outcomes.save_transients(room.object)
         self._outcomes.apply(outcome, caller)
 
-    # --- the beginning of a room ---
+    # --- starting a room ---
 
     def start_if_ready(self, room: Room, *, is_first: bool = False) -> None:
-        """Start a room that is full, or has the least number of members and has waited for more.
+        """Start a room that is full, or that has its minimum number of members and has finished waiting.
 
-        `is_first`: its first member has joined, so the wait begins.
+        `is_first` means that the first member has just joined, which starts the wait.
         """
         kind = self.seats.kind_of(room)
         if room.expected and self.seats.forget(room):
@@ -320,7 +321,7 @@ class Members:
         self._begin(room, kind)
 
     def _start(self, effect: RoomStart, caller: Caller, request: PendingRequest | None) -> None:
-        """A method of a room starts it, perhaps again."""
+        """Start or restart a room at the request of one of its methods."""
         room = self._rooms.get(effect.room)
         kind = self.seats.kind_of(room) if room is not None else None
         if room is not None and kind is not None and not room.closing:
@@ -333,10 +334,10 @@ class Members:
         if not kind.declared.late:
             self.seats.report(room.name, room.search)
 
-    # --- the end of a room ---
+    # --- ending a room ---
 
     def close(self, name: str) -> None:
-        """Take all members out of a room in any group, and delete it."""
+        """Remove all members from a room in any group, and delete it."""
         self._router.send(named_id("room", name), Close(name))
 
     def _on_close(self, close: Close) -> None:
@@ -350,7 +351,7 @@ class Members:
             self.close(room.name)
 
     def close_now(self, room: Room) -> None:
-        """Take all members out and delete the room; of a large room, some remain for the next ticks."""
+        """Remove all members and delete the room. A large room is emptied over several ticks."""
         if not room.closing:
             room.closing = True
             self._rooms.write(room)
@@ -378,7 +379,7 @@ class Members:
     # --- timed work ---
 
     def next_due(self) -> float:
-        """When `run` is needed: 0 as soon as possible, infinity if nothing is known yet."""
+        """Return when `run` is next needed: 0 for immediately, infinity if nothing is scheduled."""
         return 0.0 if self._closing else self._starting[0][0] if self._starting else inf
 
     def run(self, guard: CrashGuard, has_time_left: Callable[[], bool]) -> None:
@@ -395,7 +396,7 @@ class Members:
                 self._router.run_timed(guard, guard_key(what, name), what, partial(self.close_now, room))
 
     def _run_missed_leaves(self, room: Room) -> None:
-        """The plugin is attached again: tell it which members have left meanwhile."""
+        """Run `on_leave` for the members who left while the plugin was detached."""
         left, room.left = room.left, []
         self._rooms.write(room)
         for user, name, is_bot in left:
@@ -404,7 +405,9 @@ class Members:
                 self.run_hook(room, "on_leave", user, gone)
 
     def _run_timed(self, guard: CrashGuard, name: str, what: str, action: Callable[[Room], None]) -> None:
-        """Do timed work in a room, if its plugin is attached; else `load` finds it again when it is."""
+        """Run timed work in a room if its plugin is attached. Otherwise `load` reschedules it on
+        attachment.
+        """
         room = self._rooms.get(name)
         kind = self.seats.kind_of(room) if room is not None else None
         if room is not None and kind is not None:
@@ -422,16 +425,16 @@ class Members:
         return True
 
     def next_unused(self) -> float:
-        """When `delete_unused` has something to do; infinity if that is not known yet."""
+        """Return when `delete_unused` next has work, or infinity."""
         return min(self._rooms.empty_since(name) + kept_s for name, kept_s in self._idle_timeouts())
 
     def _idle_timeouts(self) -> list[tuple[str, float]]:
-        """How long rooms of each kind are kept without members."""
+        """Return how long an empty room of each kind is retained."""
         kinds = self._outcomes.plugins.rooms.items()
         return [("", self._idle_s), *((name, kind.declared.kept_s) for name, kind in kinds)]
 
 
 def _session_of(room: Room | None, user: int) -> int:
-    """The session with which a user is in a room, if possible a connected one; 0 if it is not there."""
+    """Return a user's session in a room, preferring a connected one, or 0 if it has none."""
     viewers = room.users.get(user, {}).values() if room is not None else ()
     return max(viewers, key=lambda viewer: viewer.binding != NOT_CONNECTED).session if viewers else 0

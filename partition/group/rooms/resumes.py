@@ -1,7 +1,4 @@
-"""Sessions that are in rooms and have another connection.
-
-The room sends there from now on, and replays what they missed.
-"""
+"""The room's side of a resume: redirects a viewer to its new connection, and replays missed events."""
 
 from __future__ import annotations
 
@@ -18,14 +15,14 @@ from partition.group.sync.shared_state import SharedState
 from partition.group.turn import TurnBuilder
 
 SINCE_JOIN = -1
-"""In place of a seq: the client has not said what it has seen of the room."""
+"""A placeholder `seq` for a client that did not report which of the room's events it has."""
 
 SESSIONS_PER_MESSAGE = 256
-"""Most sessions that one parcel tells that they have missed outputs."""
+"""The maximum number of sessions in one `EventsDropped` operation."""
 
 
 class Resumes:
-    """Moves viewers to other connections."""
+    """Moves viewers to new connections."""
 
     def __init__(
         self,
@@ -51,7 +48,7 @@ class Resumes:
             self._members.notify_left(resume.room, resume.binding, REMOVED)
             self._router.send(resume.session, Removed(resume.room, resume.session, resume.number))
             return
-        # of plain rooms the session's group knows it better: this one may have lost its log
+        # For a plain room, trust the session's group: this group may have lost its log.
         room = room or self._rooms.open(resume.room)
         if viewer is None:
             since = room.history.last
@@ -81,7 +78,7 @@ class Resumes:
         """Send the events after `seen`, and `room.gap` for those that are no longer available."""
         first, newest = viewer.since or 0, room.history.last
         if seen > newest:
-            # The client saw an earlier room of this name, which was deleted: it must count from the new one.
+            # The client saw a deleted room of the same name, and must restart its count.
             self._send(viewer.binding, {"msg": "room.anew", "room": room.name, "seq": first})
         if seen > newest or seen == SINCE_JOIN:
             seen = first
@@ -97,10 +94,10 @@ class Resumes:
         self._turn.message(binding[0], binding[1], OutputKind.EVENT, message)
 
     def gateway_missed_outputs(self, gateway: int) -> None:
-        """Tell sessions of other groups that events of rooms here were lost, so that their clients resume.
+        """Make sessions of other groups resume, because events of rooms in this group were dropped.
 
-        Until then they get no later events, or they would notice a gap where the room has the events.
-        Sessions of this group are told by `Connections`, before any later event.
+        They get no further events until then, or their clients would see a gap that the room can still fill.
+        `Connections` notifies this group's own sessions before any later event.
         """
         rooms = self._rooms.at_gateway(gateway)
         by_group: dict[int, list[int]] = {}

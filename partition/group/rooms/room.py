@@ -1,9 +1,9 @@
 """One room in memory: its members, and the sessions through which they see it.
 
-A *member* is a user: it counts once, however many of its sessions are in the room. Each of those is a
-*viewer*, and so are the sessions of *spectators*, which are no members. What is derived from them
-(connections by gateway, sorted names, listening bots) is updated with each change, so that a join or a
-request does not cost time in proportion to the size of the room.
+A *member* is a user, and counts once however many of its sessions are in the room. Each such session is a
+*viewer*, as are the sessions of *spectators*, who are not members. The indexes (connections by gateway,
+sorted names, listening bots) are updated incrementally, so the cost of a join or request does not grow with
+the room.
 """
 
 from __future__ import annotations
@@ -41,16 +41,20 @@ Connections = dict[int, list[int]]
 
 
 class Viewer(Struct):
-    """One session in a room. `oid`: of its stored form.
+    """One session in a room. `oid` is the id of its stored form.
 
-    `number`: of the session's last join that has arrived. `hears`: for a bot, the callback that gets the
-    room's messages. `since`: its events are those after this seq, beginning with the history that it joined
-    with. A client that resumes without saying what it has seen gets all of them. None if an earlier version
-    did not store it. `roles`: those of the session, which decide what it sees of a state. `lost`: the session
-    has no connection, and the room knows. `profile`: of its user, as the session's group has sent it last.
-    `watches`: it is that of a spectator. `acked`: the number of its last input that has run or was dropped.
-    `sent_ack`: the last such number that its client was sent. `reads_compact`: its gateway has not said
-    that it reads only plain updates.
+    * `number`: the number of the session's latest join that has arrived.
+    * `hears`: for a bot, the callback that receives the room's messages.
+    * `since`: the session is entitled to the events after this `seq`, including the history that it joined
+      with. A client that resumes without a `seq` gets all of them. None if an earlier release did not store
+      it.
+    * `roles`: the session's roles, which decide what it sees of the state.
+    * `lost`: the room knows that the session is disconnected.
+    * `profile`: the user's profile, as last sent by the session's group.
+    * `watches`: the session is a spectator.
+    * `acked`: the number of its last input that ran or was dropped. `sent_ack` is the last one sent to the
+      client.
+    * `reads_compact`: true unless its gateway has asked for plain updates.
     """
 
     oid: int
@@ -72,17 +76,20 @@ class Viewer(Struct):
     follow: Follow | None = None
     """The entry that its view follows."""
     has_unsaved_view: bool = False
-    """Whether following has moved its view from where it is stored."""
+    """Whether following has moved the view since it was last stored."""
     last_set: SetView | None = None
     """The last view that a handler of this room has set for it; not stored."""
 
 
 class Room(Struct):
-    """A room. `loaded`: it existed before this worker became primary.
+    """A room.
 
-    `kind`: that of a plugin, "" for plain rooms. `object`: the id of its object, `search`: of the search that
-    finds the room, 0 for none. `start_at`: when it can start with the least number of members.
-    `secret`: if its kind keeps the members' names to itself, what their keys are made of, else "".
+    * `loaded`: the room existed before this worker became primary.
+    * `kind`: the plugin's kind of room, or "" for a plain room.
+    * `object`: the id of its object.
+    * `search`: the id of the search that lists it, or 0.
+    * `start_at`: when it may start with its minimum number of members.
+    * `secret`: the secret from which member keys are derived if the kind hides names, and otherwise "".
     """
 
     oid: int
@@ -98,11 +105,11 @@ class Room(Struct):
     closing: bool = False
     secret: str = ""
     left: list[tuple[int, str, bool]] = field(default_factory=list)
-    """Users who have left while the plugin was not attached: (id, name, is a bot)."""
+    """Users who left while the plugin was detached: (id, name, is a bot)."""
     former: list[int] = field(default_factory=list)
-    """Users who were members when it ran, and may come back although it has started."""
+    """Users who left after the room started, and may therefore rejoin."""
     expected: list[tuple[int, float]] = field(default_factory=list)
-    """Users who come with one that is in already: (id, until when their seats are kept)."""
+    """Seats reserved for members' parties: (user, expiry time)."""
     viewers: dict[int, Viewer] = field(default_factory=dict)
     """By session."""
     users: dict[int, dict[int, Viewer]] = field(default_factory=dict)
@@ -111,9 +118,9 @@ class Room(Struct):
     """By session."""
     volatile: VolatileValues | None = None
     has_placed_values: bool = False
-    """Whether one of its volatile values has had a position, so that views apply to them."""
+    """Whether any volatile value has had a position. Until then, volatile values ignore views."""
     fast: FastFields | None = None
-    """What the clients have of the room object's fast fields; None if that is not known."""
+    """The fast fields as last sent to clients, or None if that is unknown."""
     past: RoomHistory | None = None
     """The recently published states of its fast fields with `rewind_s`."""
     updates: Updates | None = None
@@ -121,7 +128,7 @@ class Room(Struct):
     is_oversized: bool = False
     """Whether its fast fields are too large to be sent."""
     unlimited: dict[int, Viewer] = field(default_factory=dict)
-    """The viewers without a view, which get everything that has a place, by session."""
+    """The viewers without a view, by session. They receive all positioned entries."""
     followers: dict[int, Viewer] = field(default_factory=dict)
     """The viewers whose view follows an entry, by session."""
     listeners: dict[int, Viewer] = field(default_factory=dict)
@@ -133,7 +140,7 @@ class Room(Struct):
     inputs: InputQueue | None = None
     """The inputs that wait for the next tick."""
     jitter_buffers: dict[int, JitterBuffer] = field(default_factory=dict)
-    """Of the members who have sent an input to a method with `step_hz`, by user."""
+    """By user, for the members who have sent an input to a method with `step_hz`."""
     senders: dict[int, tuple[Member, Caller]] = field(default_factory=dict)
     """A cache of `sender`, by session."""
     departures: int = 0
@@ -143,7 +150,7 @@ class Room(Struct):
     _connected: dict[int, dict[int, int]] = field(default_factory=dict)
     """Gateway → session → connection."""
     _targets: Connections = field(default_factory=dict)
-    """Made from `_connected` when needed."""
+    """A lazily built cache of `_connected`."""
     _names: list[str] | None = None
 
     @property
@@ -154,11 +161,11 @@ class Room(Struct):
     # --- members ---
 
     def key(self, user: int, name: str) -> str:
-        """The key of a user in the room's maps, by which other members know it."""
+        """Return the key that identifies a user in the room's maps and to other members."""
         return key_of(user, name, self.secret)
 
     def shown(self, name: str) -> str:
-        """A user's name as members see it: itself, or the key if names are secret."""
+        """Return a user's name as members see it, which is its key if the room hides names."""
         return key_of(named_id("user", name), name, self.secret) if self.secret and name else name
 
     def member(self, user: int) -> Member:
@@ -166,7 +173,7 @@ class Room(Struct):
         return self.member_of(self.users[user].values())
 
     def member_of(self, viewers: Iterable[Viewer]) -> Member:
-        """The user of these sessions."""
+        """Build the `Member` for these sessions of one user."""
         viewers = list(viewers)
         first = viewers[0]
         roles = frozenset[str]().union(*(viewer.roles for viewer in viewers))
@@ -209,7 +216,7 @@ class Room(Struct):
     # --- sessions ---
 
     def add(self, viewer: Viewer) -> None:
-        """Add a session, or replace what is known of it."""
+        """Add a session, or replace its viewer."""
         former = self.viewers.get(viewer.session)
         self._forget_senders(viewer.user)
         if former is not None:
@@ -328,7 +335,7 @@ class Room(Struct):
         return self._connected.get(gateway, ())
 
     def names(self) -> list[str]:
-        """By what members know each other, sorted: names, or keys if a plugin decides what the room shows."""
+        """Return the sorted identifiers of the members: names in a plain room, keys in a plugin's room."""
         if self._names is None:
             self._names = sorted(
                 self._listed(next(iter(viewers.values()))) for viewers in self.users.values()
@@ -339,7 +346,7 @@ class Room(Struct):
         return self.key(viewer.user, viewer.name) if self.kind else viewer.name
 
     def check_invariants(self) -> None:
-        """What is derived from the viewers agrees with them."""
+        """Assert that the indexes agree with the viewers."""
         self.history.check_invariants()
         bindings = {
             other.session: other.binding for other in self.viewers.values() if other.binding != NOT_CONNECTED

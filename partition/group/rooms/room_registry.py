@@ -1,10 +1,10 @@
-"""The rooms whose home is this group, and their stored form.
+"""The rooms that this group owns, and their persistence.
 
-Invariant: a room's events are numbered without gaps (`seq`) in the log entry that holds them, and every
-viewer receives them in that order.
+Invariant: a room's events get consecutive numbers (`seq`) in the log entry that holds them, and every viewer
+receives them in that order.
 
-A room, its viewers and its last events are system objects. Volatile values are not: a failover loses them. A
-changed view is stored later, by `write_views`.
+A room, its viewers and its recent events are system objects. Volatile values are not, so a failover loses
+them. Changed views are stored later, by `write_views`.
 """
 
 from __future__ import annotations
@@ -34,17 +34,19 @@ from partition.objects.erased_user import ErasedUser
 
 HISTORY = "cs.room.event"
 ERASED_PAGE = 1_024
-"""Events that an erasure looks through at once, in a few milliseconds."""
+"""The number of events that an erasure scans at once: a few milliseconds of work."""
 
 
 class RoomRegistry:
-    """All rooms whose home is a group. A `Room` that was found stays valid until it is deleted."""
+    """All rooms of a group. A returned `Room` stays valid until the room is deleted."""
 
     def __init__(self, objects: SystemObjects) -> None:
         self._objects = objects
         self._rooms: dict[str, Room] = {}
         self._empty: defaultdict[str, dict[str, float]] = defaultdict(dict)
-        """Kind → its rooms without members and since when, the oldest first. That of plain rooms is ""."""
+        """Kind → its empty rooms and when they became empty, oldest first. Plain rooms have the empty
+        kind.
+        """
         self._by_object: dict[int, Room] = {}
         self._occupied: defaultdict[str, set[int]] = defaultdict(set)
         """Kind → the objects of its rooms with members."""
@@ -63,7 +65,7 @@ class RoomRegistry:
         return sorted(self._rooms)
 
     def describe(self, name: str) -> Message:
-        """A room for an operator."""
+        """Describe a room for an operator."""
         room = self._rooms[name]
         return {
             "room": name,
@@ -85,7 +87,7 @@ class RoomRegistry:
                 self._by_object[room.object] = room
         for oid, stored in self._objects.all(StoredViewer):
             if stored.room not in by_oid:
-                continue  # that room is damaged, and begins anew
+                continue  # the room is damaged, and starts over
             viewer, room = stored.viewer(oid), by_oid[stored.room]
             room.add(viewer)
             if room.kind:
@@ -97,7 +99,7 @@ class RoomRegistry:
         for room in sorted(empty, key=lambda stored: stored.empty_since):
             self._empty[room.kind][room.name] = room.empty_since
 
-    # --- finding ---
+    # --- lookup ---
 
     def get(self, name: str) -> Room | None:
         """The room with this name."""
@@ -134,7 +136,7 @@ class RoomRegistry:
         return self._rooms[name] if name and now - since >= kept_s else None
 
     def empty_since(self, kind: str) -> float:
-        """Since when the first unused room of this kind has no members; infinity if there is none."""
+        """Return when the longest-empty room of this kind became empty, or infinity if there is none."""
         return next(iter(self._empty[kind].values()), inf)
 
     @property
@@ -161,9 +163,9 @@ class RoomRegistry:
         self._objects.put(room.oid, stored_room(room))
 
     def used(self, room: Room) -> None:
-        """Something was said in a room without members: its idle time begins again.
+        """Restart an empty room's idle timeout, because an event was sent to it.
 
-        That is not stored: at worst the room is deleted early after a failover, and it has no members then.
+        This is not stored. At worst, the empty room is deleted early after a failover.
         """
         if room.empty_since:
             self._empty[room.kind].pop(room.name, None)
@@ -209,7 +211,7 @@ class RoomRegistry:
     # --- viewers ---
 
     def add(self, room: Room, viewer: Viewer) -> Viewer:
-        """Make a session a viewer, or replace what is known of it. `viewer.oid` is 0 for a new one."""
+        """Add or replace a viewer. `viewer.oid` is 0 for a new one."""
         if not viewer.oid:
             viewer = replace(viewer, oid=self._objects.allocate(partition_of(room.oid)))
         room.add(viewer)
@@ -225,7 +227,7 @@ class RoomRegistry:
         return viewer
 
     def remove(self, room: Room, viewer: Viewer) -> None:
-        """End the part of a session in a room."""
+        """Remove a session from a room."""
         room.remove(viewer)
         self._objects.delete(viewer.oid, StoredViewer.KIND)
         self._changed_views.pop((room.oid, viewer.session), None)
@@ -235,13 +237,13 @@ class RoomRegistry:
             self._mark_empty(room)
 
     def disconnect(self, room: Room, session: int, *, lost: bool = False) -> None:
-        """Send a session nothing more until it resumes."""
+        """Stop sending to a session until it resumes."""
         viewer = replace(room.viewers[session], binding=NOT_CONNECTED, lost=lost)
         room.add(viewer)
         self._write_viewer(room, viewer)
 
     def set_view(self, room: Room, viewer: Viewer, view: View | None) -> None:
-        """Change the circle in which a session receives placed values; None: it receives all."""
+        """Change a session's view (area of interest). With None, it receives everything."""
         self._changed_views[room.oid, viewer.session] = self.moved_views[room.name] = room
         self.move_view(room, viewer, view)
 
@@ -258,13 +260,13 @@ class RoomRegistry:
         self._write_viewer(room, viewer)
 
     def place_values(self, room: Room) -> None:
-        """A room gets its first volatile value with a position. Until then these ignore views."""
+        """Start applying views to a room's volatile values, because one now has a position."""
         room.has_placed_values = True
         for viewer in room.viewers.values():
             self.volatile(room).set_view(viewer.session, viewer.view, fresh=True)
 
     def write_views(self, limit: int) -> int:
-        """Store at most `limit` changed views; returns what is left of `limit`."""
+        """Store up to `limit` changed views, and return the unused part of `limit`."""
         while self._changed_views and limit > 0:
             limit -= 1
             (_, session), room = next(iter(self._changed_views.items()))
@@ -279,7 +281,7 @@ class RoomRegistry:
         return room.volatile
 
     def changing(self, room: Room) -> VolatileValues:
-        """The same, to change them: the next tick publishes that."""
+        """Return a room's volatile values for modification, and schedule their publication."""
         self.changed_values[room.name] = room
         return self.volatile(room)
 
@@ -287,7 +289,7 @@ class RoomRegistry:
         self._objects.put(viewer.oid, stored_viewer(room, viewer))
 
     def check_invariants(self) -> None:
-        """Each room is consistent, and `_empty` has exactly those without members."""
+        """Assert that each room is consistent, and that the indexes agree with the rooms."""
         for room in self._rooms.values():
             room.check_invariants()
         empty = {(room.kind, name) for name, room in self._rooms.items() if not room.viewers}

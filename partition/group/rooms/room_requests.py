@@ -1,4 +1,4 @@
-"""What members ask of a room: events, its methods, and who is there."""
+"""Members' requests to a room: sending events, calling its methods and listing its members."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from partition.group.turn import TurnBuilder
 
 
 class RoomRequests:
-    """Carries out requests at the home of the room, which replies to the client."""
+    """Executes requests in the room's own group, which replies to the client."""
 
     def __init__(
         self,
@@ -62,7 +62,8 @@ class RoomRequests:
             self._outcomes.replies.reply(send.question, reply, error, durable=True)
 
     def _publish(self, room: Room, send: Send) -> int:
-        self._turn.send_postponed()  # a new member gets this event, too, and not as a past one
+        # A newcomer must get its initial state first, and then this event as a live one.
+        self._turn.send_postponed()
         self._rooms.used(room)
         seq, sender = room.history.last + 1, room.shown(send.sender)
         body = pack({"msg": "room.message", "room": room.name, "seq": seq, "from": sender, **send.fields})
@@ -82,8 +83,8 @@ class RoomRequests:
         self._outcomes.replies.reply(who.question, reply, error, durable=True)
 
     def _on_call(self, call: CallRoom) -> None:
-        """A member calls a method of the room."""
-        self._turn.send_postponed()  # if it has just joined, it gets the state from before the call
+        """Run a room method for a member."""
+        self._turn.send_postponed()  # a newcomer must get the state from before this call
         if call.question is None and self._queue_as_input(call):
             return
         room, caller = self._inputs.flush(call.room), call.caller
@@ -103,7 +104,7 @@ class RoomRequests:
         self._outcomes.apply(outcome, caller, call.question)
 
     def _queue_as_input(self, call: CallRoom) -> bool:
-        """Let a call of a fast method run with the room's inputs. False if it cannot run at all."""
+        """Queue a call to a fast method with the room's inputs. Return False if it cannot run."""
         room = self._rooms.get(call.room)
         viewer = room.viewers.get(call.caller.session) if room is not None else None
         method = self._outcomes.plugins.room_method(call.room, call.method)

@@ -1,9 +1,8 @@
-"""Finds a room with a free seat for a join of a kind that limits its members, or creates one.
+"""Matchmaking: finds or creates a room with a free seat, for kinds that limit their members.
 
-All joins with the same values of the kind's `by` come to one *search*, which lists the open rooms with free
-seats. It sends each join to the first of them. The room answers each one with its free seats, and reports
-them when a member leaves. A room that does not let the user in sends the join back, so a search needs to know
-the rooms only roughly.
+All joins with the same values for the kind's `by` go to one *search*, which lists the open rooms with free
+seats and forwards each join to the first of them. A room reports its free seats after each join and each
+leave. A room that refuses a user sends the join back, so the search's counts need only be approximate.
 """
 
 from __future__ import annotations
@@ -23,10 +22,10 @@ from partition.group.rooms.stored_form import LegacySearch, StoredOpening
 from partition.group.system_objects import SystemObjects
 
 MAX_REFUSALS = 8
-"""Most rooms that may refuse a user one after the other; then it gets a new one."""
+"""After this many consecutive refusals, the user gets a new room."""
 
 MAX_SCANNED_ROOMS = 256
-"""Most rooms that are looked at for one with seats for several users who stay together."""
+"""The maximum number of rooms to examine for one with enough seats for a party."""
 
 _LETTERS = "abcdefghijkmnpqrstuvwxyz23456789"
 _NAME_LETTERS = 10
@@ -36,7 +35,7 @@ class _Search(Struct):
     """The open rooms of one search. `free`: those that have more free seats than unanswered joins."""
 
     openings: dict[str, tuple[int, StoredOpening]] = field(default_factory=dict)
-    """Room → its stored form, with the id of that."""
+    """Room name → (id, stored opening)."""
     free: dict[str, None] = field(default_factory=dict)
 
 
@@ -49,7 +48,7 @@ class RoomSearch:
         self._router = router
         self._searches: dict[int, _Search] = {}
         self._legacy: dict[int, str] = {}
-        """Searches that an earlier version has stored in one object, which is kept until they change."""
+        """Searches that an earlier release stored as one object. Each is converted when it first changes."""
         router.handle(Find, self._on_find)
         router.handle(Report, self._on_report)
 
@@ -68,7 +67,8 @@ class RoomSearch:
         kind = self._dispatcher.plugins.rooms.get(find.kind)
         max_members = kind.declared.max_members if kind is not None else None
         if max_members is None:
-            self._enter(msgspec.structs.replace(find.join, room=find.kind, search=0))  # changed meanwhile
+            # the plugin has changed since the join was sent
+            self._enter(msgspec.structs.replace(find.join, room=find.kind, search=0))
             return
         search, refused = self._changing(find.search), find.join.refused
         open_rooms = self._with_seats(search, 1 + len(find.join.party))
@@ -83,7 +83,7 @@ class RoomSearch:
 
     @staticmethod
     def _with_seats(search: _Search, count: int) -> Iterable[str]:
-        """The rooms that have so many free seats, as far as this is known."""
+        """Return the rooms that are believed to have at least `count` free seats."""
         if count == 1:
             return search.free
         openings = ((room, search.openings[room][1]) for room in islice(search.free, MAX_SCANNED_ROOMS))
@@ -93,7 +93,7 @@ class RoomSearch:
         self._router.send(named_id("room", join.room), join)
 
     def _on_report(self, report: Report) -> None:
-        """A room has so many free seats."""
+        """Update a room's number of free seats."""
         search = self._changing(report.search)
         sent = max(0, self._seats(search, report.room)[1] - report.answered)
         if report.free > 0 or sent:
@@ -112,7 +112,7 @@ class RoomSearch:
         return (opening[1].free, opening[1].sent) if opening is not None else (0, 0)
 
     def _changing(self, search: int) -> _Search:
-        """A search, in the present stored form."""
+        """Return a search for modification, converting it from the legacy format if necessary."""
         state = self._searches.setdefault(search, _Search())
         if self._legacy.pop(search, ""):
             self._objects.delete(search, LegacySearch.KIND)
@@ -137,7 +137,7 @@ class RoomSearch:
             search.free.pop(opening.room, None)
 
     def check_invariants(self) -> None:
-        """Each open room is stored, and those with more free seats than unanswered joins can be found."""
+        """Assert that each open room is stored, and listed as free exactly if it has unclaimed seats."""
         stored = {(record.search, record.room): record for _, record in self._objects.all(StoredOpening)}
         for number, search in self._searches.items():
             assert search.openings or number in self._legacy
@@ -148,15 +148,15 @@ class RoomSearch:
 
 
 def search_id(kind: str, values: list[object]) -> ObjectId:
-    """The id of the search for rooms of a kind with these values of its `by`; equal values have the same."""
+    """Return the id of the search for a kind and its `by` values. Equal values give the same id."""
     values = [int(value) if isinstance(value, float) and value.is_integer() else value for value in values]
     return named_id("room.search", f"{kind}:{values!r}")
 
 
 def continue_search(router: CallRouter, join: Join) -> None:
-    """Send a join to the next of the rooms in which the user is already, then to its search.
+    """Send a join to the next room that the user is already in or, if none is left, to its search.
 
-    `join.room`: the kind, or the room that has refused it last.
+    `join.room` is the kind, or the room that last refused the join.
     """
     kind, _, room = join.room.partition(":")
     if room:

@@ -1,7 +1,7 @@
-"""The seats of rooms that limit their members: which are free, and for whom they are kept.
+"""Free and reserved seats in rooms that limit their members.
 
-Users can come together: the first one has found the room, and seats are kept until the others are in. So they
-need not be in one partition group, and one of them that is offline does not hold up the rest for long.
+Users can join as a party: the first one finds the room, and seats are reserved until the others arrive. The
+party can therefore span partition groups, and an offline user delays the rest only briefly.
 """
 
 from __future__ import annotations
@@ -40,37 +40,39 @@ class Seats:
         return declared.max_members - self.taken(room)
 
     def taken(self, room: Room) -> int:
-        """How many seats of a room a new user cannot have."""
+        """Return how many seats are unavailable to a new user."""
         present = len(room.users) - (0 if room.started else len(room.lost_users()))
         return present + len(self.expected(room))
 
     def report(self, name: str, search: int, *, answered: bool = False) -> None:
-        """Tell a search how many free seats a room has. `answered`: it has received a join from there."""
+        """Report a room's free seats to a search. `answered` means that this answers a join from that
+        search.
+        """
         if search:
             room = self._rooms.get(name)
             kind = self.kind_of(room) if room is not None and room.search == search else None
             free = self.free(room, kind) if room is not None and kind is not None else 0
             self._router.send(search, Report(search, name.partition(":")[0], name, free, int(answered)))
 
-    # --- users who come together ---
+    # --- parties ---
 
     def expected(self, room: Room) -> list[int]:
-        """The users for whom a seat is kept."""
+        """Return the users with a reserved seat."""
         return [user for user, until in room.expected if until > self._turn.now]
 
     def needed(self, room: Room, join: Join) -> int:
-        """How many seats a new user needs, with its company."""
+        """Return how many more seats a joining user and its party need."""
         return (join.user not in self.expected(room)) + len(self._without_seat(room, join))
 
     def _without_seat(self, room: Room, join: Join) -> list[tuple[int, int]]:
-        """The company of a user, as far as it is not in the room or expected."""
+        """Return the party members who are neither in the room nor expected."""
         known = {*room.users, *self.expected(room)}
         return [(user, session) for user, session in dict(join.party).items() if user not in known]
 
     def follow(self, room: Room, kind: RoomKind, join: Join) -> float:
-        """A user is in: keep seats for its company, and let that join.
+        """Reserve seats for a new member's party, and make the party join.
 
-        Returns until when they are kept; 0 if there are none.
+        Returns when the reservations expire, or 0 if none were made.
         """
         self.forget(room, join.user)
         party, max_members = self._without_seat(room, join), kind.declared.max_members
@@ -86,7 +88,7 @@ class Seats:
         return until
 
     def forget(self, room: Room, user: int = 0) -> bool:
-        """Keep no seat for a user any more, nor those that were kept for long; False if there was none."""
+        """Drop a user's reservation and all expired ones. Return whether any were dropped."""
         remaining = [
             reservation
             for reservation in room.expected

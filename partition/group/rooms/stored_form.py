@@ -1,4 +1,4 @@
-"""The stored form of rooms, of the sessions in them, and of what searches know of them."""
+"""The stored forms of rooms, their viewers, and the open rooms that searches list."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ class StoredRoom(StoredRecord):
 
 
 COMMON_FIELDS = tuple(name for name in StoredRoom.__struct_fields__ if name != "block")
-"""The fields that both have."""
+"""The fields that `Room` and `StoredRoom` share."""
 
 
 def stored_room(room: Room) -> StoredRoom:
@@ -62,7 +62,7 @@ class StoredViewer(StoredRecord):
     follow: Follow | None = None
 
     def viewer(self, oid: int) -> Viewer:
-        """The session that it describes."""
+        """Rebuild the viewer."""
         return Viewer(
             oid,
             self.session,
@@ -102,7 +102,7 @@ def stored_viewer(room: Room, viewer: Viewer) -> StoredViewer:
 
 
 class StoredOpening(StoredRecord):
-    """An open room that a search lists. `sent`: joins that it has not answered yet."""
+    """An open room in a search. `sent` counts the joins that the room has not answered yet."""
 
     KIND: ClassVar[str] = "cs.room.open"
 
@@ -114,7 +114,7 @@ class StoredOpening(StoredRecord):
 
 
 class LegacySearch(StoredRecord):
-    """All open rooms of one search, until 2b6767f: room → [free, sent]."""
+    """All open rooms of one search, as stored until 2b6767f: room → [free, sent]."""
 
     KIND: ClassVar[str] = "cs.room.search"
 

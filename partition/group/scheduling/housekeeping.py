@@ -1,5 +1,5 @@
-"""Regular work of the server itself: it ends what is over, and writes what changes too often to be written at
-once.
+"""The server's own periodic work: expiring rooms and sessions, and saving state that changes too often to
+log.
 
 Views and transient fields are written every WRITE_INTERVAL_S, so a failover sets them back by at most half a
 second.
@@ -21,7 +21,7 @@ from partition.group.transients import Transients
 from partition.group.turn import TURN_BYTES, TurnBuilder
 
 EXPIRY_S = 1.0
-"""Interval of ending idle rooms and expired sessions."""
+"""The interval between checks for idle rooms and expired sessions."""
 
 WRITE_INTERVAL_S = 0.4
 """Longest time from the start of one pass over the changed views and transient fields to the end of the next.
@@ -53,7 +53,7 @@ class Expiry:
         self._at = 0.0
 
     def run(self, guard: CrashGuard, has_time_left: Callable[[], bool]) -> None:
-        """End what is over; if some are left, the next tick continues."""
+        """End idle rooms and expired sessions. If some remain, the next tick continues."""
         if self._turn.now - self._at < EXPIRY_S:
             return
         all_rooms = self._members.delete_unused(guard)
@@ -61,7 +61,7 @@ class Expiry:
             self._at = self._turn.now
 
     def next_due(self) -> float:
-        """When something may be over; infinity if nothing is known yet."""
+        """Return when something may next expire, or infinity."""
         due = min(self._members.next_unused(), self._terminator.next_expiry())
         return max(due, self._at + EXPIRY_S)
 
@@ -97,11 +97,11 @@ class DelayedWrites:
         self._due = self._started_at + max(WRITE_INTERVAL_S - duration, MIN_INTERVAL_S)
         if self._has_views_left and not self._partitions and turn.now >= self._due:
             self._is_writing = (
-                False  # views that change faster than they are written must not hold up the rest
+                False  # Views that change faster than they are written must not hold up the transient fields.
             )
 
     def write_all(self) -> None:
-        """Write everything now: the group is about to be handed over."""
+        """Write everything now, before the group is handed over."""
         self._sessions.write_views(ALL)
         self._rooms.write_views(ALL)
         for partition in list(self._transients.unsaved):

@@ -1,7 +1,7 @@
-"""Runs what plugins declare with `every`: in each room with members, on each object, or in each partition.
+"""Runs the periodic tasks (`every`) of plugins: per occupied room, per object, or per partition.
 
-All of them wait in one queue, and one that is due again only joins it when it has run everywhere. So if there
-is more to do than time, all run less often, and requests get their share of the time.
+All tasks share one queue, and a task is queued again only after it has run on all its targets. Under
+overload, all tasks therefore run less often, and requests still get their share of the time.
 """
 
 from __future__ import annotations
@@ -27,13 +27,13 @@ from partition.group.sync.publishing import TickUpdates
 from partition.group.turn import TurnBuilder
 
 SLOW = 0.8
-"""A callback counts as slow if it runs at less than this part of its rate."""
+"""A task is reported as slow below this fraction of its declared rate."""
 
 
 class _Target(Struct, gc=False):
-    """Where a callback runs: on the object `oid`, or without one in the whole partition.
+    """Where a task runs: on the object `oid` or, if that is None, once for the partition.
 
-    `key`: for the crash guard; 0 until the first run. `ran_at`: the time of the last run.
+    `key` is its crash guard key, which is 0 until the first run. `ran_at` is the time of the last run.
     """
 
     partition: int
@@ -43,7 +43,7 @@ class _Target(Struct, gc=False):
 
 
 class PeriodicTasks:
-    """The regular callbacks of a group."""
+    """The periodic tasks of a group."""
 
     def __init__(
         self,
@@ -66,10 +66,10 @@ class PeriodicTasks:
         self._targets: dict[str, dict[int, _Target]] = {}
         """The targets of each callback when it was last due, by object or partition."""
         self._rates: dict[str, float] = {}
-        """How often each name has run lately, as a part of its rate."""
+        """The recent rate of each task, as a fraction of its declared rate."""
 
     def run(self, guard: CrashGuard, has_time_left: Callable[[], bool]) -> None:
-        """Run what is due, as long as there is time."""
+        """Run the tasks that are due, until the time slice ends."""
         if not self._queue:
             self._updates.hold()
         for name, partitions, dt in self._dispatcher.due(self._turn.now, self._queue):
@@ -102,7 +102,7 @@ class PeriodicTasks:
         return {oid: known.get(oid) or _Target(partition_of(oid), oid) for oid in oids}
 
     def _run_on(self, every: Every, target: _Target, dt: float, guard: CrashGuard) -> None:
-        """Run a callback once, unless its object was deleted or left by all members meanwhile."""
+        """Run a task on one target, unless its object was deleted or its room emptied since it was queued."""
         dispatcher, method, oid = self._dispatcher, every.method, target.oid
         room = None
         if oid is not None:
@@ -136,18 +136,18 @@ class PeriodicTasks:
         self._turn.end_if_large()
 
     def plugins_changed(self) -> None:
-        """Other plugins are used: a callback has another key in each version."""
+        """Reset the crash guard keys, which depend on the plugin's version."""
         for targets in self._targets.values():
             for target in targets.values():
                 target.key = 0
         self._targets = {name: targets for name, targets in self._targets.items() if name in self._queue}
 
     def next_due(self) -> float:
-        """When `run` is needed: 0 as soon as possible, infinity if nothing is known yet."""
+        """Return when `run` is next needed: 0 for immediately, infinity if nothing is scheduled."""
         return 0.0 if self._queue else self._dispatcher.next_run(self._waiting())
 
     def _waiting(self) -> dict[str, Every]:
-        """The callbacks that may have to run: those of rooms only while there are rooms with members."""
+        """Return the active tasks. A room's task is active only while a room of its kind has members."""
         return {
             name: every
             for name, every in self._outcomes.plugins.periodic_tasks.items()

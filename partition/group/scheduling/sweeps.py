@@ -1,7 +1,7 @@
-"""`ctx.each`: runs an internal method on all objects of a kind, in the background.
+"""Implements `ctx.each`, which runs an internal method on all objects of a kind in the background.
 
-One group after the other does its part, in the order of ids. Each object is noted in the entry with its
-changes, so after a failover the next worker continues behind it, and no object is done twice.
+The groups take turns, each going through its objects in id order. Progress is stored in the same entry as
+each object's changes, so a new primary continues where the last one stopped and no object is processed twice.
 """
 
 from __future__ import annotations
@@ -26,11 +26,11 @@ from partition.group.turn import TurnBuilder
 from partition.objects.kinds import USER
 
 PAGE = 1_024
-"""Ids that are looked up at once."""
+"""The number of ids to fetch at once."""
 
 
 class StoredSweep(StoredRecord):
-    """The part of a group; the fields are those of `Sweep`. Those with ids up to `after` are done."""
+    """One group's part of a `Sweep`. The objects with ids through `after` are done."""
 
     KIND: ClassVar[str] = "cs.sweep"
 
@@ -45,7 +45,7 @@ class StoredSweep(StoredRecord):
 
 
 class Sweeps:
-    """The sweeps that this group is doing."""
+    """The sweeps that are running in this group."""
 
     def __init__(
         self,
@@ -64,7 +64,7 @@ class Sweeps:
         self._turn = turn
         self._running: dict[int, StoredSweep] = {}
         self._next: dict[int, deque[int]] = {}
-        """The ids that are next in each, as far as they were looked up."""
+        """The prefetched ids of each sweep."""
         outcomes.handle(EachObject, lambda effect, caller, request: self._begin(effect, caller))
         router.handle(Sweep, self._on_sweep)
 
@@ -93,17 +93,16 @@ class Sweeps:
         self._objects.put(oid, self._running[oid])
 
     def hand_over(self, partition: int) -> None:
-        """The partitions from this one on go to another group, and with them the sweeps that have come so
-        far."""
+        """In a split at `partition`, move the sweeps that have already reached it to the new group."""
         for oid, sweep in self._running.items():
             if sweep.after >= object_id(partition, 0):
                 self._objects.delete(oid, StoredSweep.KIND)
                 self._objects.put(self._objects.allocate(partition), sweep)
 
     def run(self, guard: CrashGuard, has_time_left: Callable[[], bool]) -> None:
-        """Do as many objects as there is time for."""
+        """Process objects until the time slice ends."""
         for oid in list(self._running):
-            if self._running[oid].method in self._outcomes.plugins.internals:  # else it waits for the plugin
+            if self._running[oid].method in self._outcomes.plugins.internals:  # otherwise wait for the plugin
                 while (target := self._next_target(oid)) is not None:
                     self._run_on(oid, target, guard)
                     if not has_time_left():
@@ -111,18 +110,18 @@ class Sweeps:
                 self._hand_on(oid)
 
     def next_due(self) -> float:
-        """When `run` is needed: 0 as soon as possible, infinity if there is nothing to do."""
+        """Return 0 if a sweep can run, and otherwise infinity."""
         if not self._running:
             return inf
         internals = self._outcomes.plugins.internals
         return 0.0 if any(sweep.method in internals for sweep in self._running.values()) else inf
 
     def _next_target(self, oid: int) -> int | None:
-        """The next object of a sweep; None if all of this group are done."""
+        """Return a sweep's next object, or None if this group has no more."""
         sweep, known = self._running[oid], self._next.setdefault(oid, deque())
         if not known:
             plugins, store = self._outcomes.plugins, self._outcomes.dispatcher.store
-            # user objects that were made before a plugin declared their kind still have the built-in one
+            # User objects created before a plugin declared their kind still have the built-in kind.
             kinds = {sweep.kind, USER} if sweep.kind == plugins.user_kind else {sweep.kind}
             oids = {image.oid for kind in kinds for image in store.page(kind, sweep.after, PAGE)}
             known.extend(sorted(oids)[:PAGE])
@@ -151,7 +150,7 @@ class Sweeps:
         self._turn.end_if_large()
 
     def _hand_on(self, oid: int) -> None:
-        """Let the next group continue, or return the result."""
+        """Forward the sweep to the next group, or return its result after the last one."""
         sweep = self._running.pop(oid)
         del self._next[oid]
         self._objects.delete(oid, StoredSweep.KIND)

@@ -1,7 +1,7 @@
-"""The timed work of a group: timers, plugins' `every`, volatile values, expiry, and delayed writes.
+"""Runs a group's timed work: timers, periodic tasks, state updates, expiry and delayed writes.
 
-Each part gets a share of the time, and requests are executed between two ticks. So if there is more to do
-than a worker can, everything becomes slower together, and nothing waits for ever.
+Each task gets a time slice, and requests run between ticks. Under overload, everything therefore slows down
+together and nothing starves.
 """
 
 from __future__ import annotations
@@ -13,36 +13,39 @@ from typing import Protocol
 from partition.group.faults.crash_guard import CrashGuard, NoCrashGuard
 
 SHARE_S = 0.004
-"""How long one part may run in a tick; the callback in which it ends is completed."""
+"""The time slice of one task in a tick. A callback that is running when it ends is allowed to finish."""
 
 
 class TimedWork(Protocol):
-    """A part of the timed work."""
+    """One task of the timed work."""
 
     def run(self, guard: CrashGuard, has_time_left: Callable[[], bool]) -> None:
-        """Do what is due, as long as there is time."""
+        """Do the work that is due, until the time slice ends."""
 
     def next_due(self) -> float:
-        """When `run` is needed (Unix seconds): 0 as soon as possible, infinity if nothing is known yet."""
+        """Return when `run` is next needed (Unix seconds): 0 for immediately, infinity if nothing is
+        scheduled.
+        """
 
 
 class Ticks:
-    """Runs what is due. The worker sets `crash_guard` and `clock` (seconds, to measure durations).
+    """Runs the tasks that are due. The worker sets `crash_guard` and `clock`, which measures durations in
+    seconds.
 
-    `slow`: those of the parts to which a request never gives something to do within a second.
+    `slow` lists the tasks that a request can never make due within a second.
     """
 
     def __init__(self, parts: Iterable[TimedWork], slow: Iterable[TimedWork] = ()) -> None:
         self.crash_guard: CrashGuard = NoCrashGuard()
         self.clock: Callable[[], float] = float
         self._until = 0.0
-        """When the share of the running part ends."""
+        """When the running task's time slice ends."""
         self._parts = list(parts)
         self._due_times = [part.next_due for part in self._parts]
         self._quick_due_times = [part.next_due for part in self._parts if part not in slow]
 
     def run(self) -> None:
-        """Run everything that is due, as far as there is time."""
+        """Give each task its time slice."""
         for part in self._parts:
             self._until = self.clock() + SHARE_S
             part.run(self.crash_guard, self._has_time_left)
@@ -52,12 +55,12 @@ class Ticks:
         return self.clock() < self._until
 
     def next_due(self) -> float:
-        """When `run` is needed: 0 as soon as possible, infinity if nothing is known yet."""
+        """Return when `run` is next needed: 0 for immediately, infinity if nothing is scheduled."""
         return min(map(call, self._due_times))
 
     def next_after_request(self) -> float:
-        """The same, as far as requests can have changed it since the last tick, if there is one each second.
+        """Like `next_due`, but skip the `slow` tasks, because this is called after nearly every request.
 
-        Called after nearly every request, so it does not ask the parts that are slow.
+        The result is correct only if there is a tick at least once a second.
         """
         return min(map(call, self._quick_due_times))

@@ -1,4 +1,4 @@
-"""Durable timers on objects: they are stored when they are set, so that a crash does not lose them."""
+"""Durable timers on objects. A timer is stored when it is set, so it survives a crash."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from partition.group.turn import TurnBuilder
 from partition.objects.kinds import TIMER
 
 MAX_STALE_ENTRIES = 1_024
-"""Most outdated entries in the queue, besides as many as there are timers; then it is built again."""
+"""The heap is rebuilt when its stale entries outnumber the timers by more than this."""
 
 
 class Timer(Struct, frozen=True):
@@ -88,7 +88,7 @@ class Timers:
         self._add(timer)
 
     def delay(self, targets: Set[int], since: float, seconds: float) -> None:
-        """Let the timers of these objects that were due after `since` be due so much later."""
+        """Postpone these objects' timers that were due after `since` by `seconds`."""
         delayed = [timer for timer in self._by_oid.values() if timer.target in targets and timer.due > since]
         for timer in delayed:
             later = replace(timer, due=timer.due + seconds)
@@ -100,7 +100,7 @@ class Timers:
         return [timer for timer in self._by_oid.values() if timer.target in targets]
 
     def reverse(self, oid: int, after: Message | None, before: Message | None) -> str:
-        """Cancel the timer `after` and set `before` again; returns why that is impossible, or ""."""
+        """Cancel the timer `after` and restore `before`. Return why that is impossible, or "" on success."""
         if after is not None:
             present = self._by_oid.get(oid)
             if present is None or _stored(present) != after:
@@ -137,11 +137,11 @@ class Timers:
                 else:
                     self._held.append((due, oid))
         finally:
-            for entry in due_now:  # the caller has no more time
+            for entry in due_now:  # the caller has run out of time
                 heapq.heappush(self._queue, entry)
 
     def release(self) -> None:
-        """Try the held timers again: other plugins are attached now, or a quarantine has ended."""
+        """Retry the held timers, after a change of plugins or the end of a quarantine."""
         for entry in self._held:
             heapq.heappush(self._queue, entry)
         self._held.clear()
@@ -157,7 +157,7 @@ class Timers:
         self._by_oid[timer.oid] = timer
         heapq.heappush(self._queue, (timer.due, timer.oid))
         if len(self._queue) > 2 * len(self._by_oid) + MAX_STALE_ENTRIES:
-            # most are of timers that were replaced before they were due
+            # Most entries belong to timers that were replaced before they were due.
             held = set(self._held)
             self._queue = [
                 entry for timer in self._by_oid.values() if (entry := (timer.due, timer.oid)) not in held
@@ -181,7 +181,7 @@ class TimerRuns:
         outcomes.handle(SetTimer, lambda effect, caller, request: timers.apply(effect))
 
     def run(self, guard: CrashGuard, has_time_left: Callable[[], bool]) -> None:
-        """Run what is due, as long as there is time."""
+        """Run the due timers, until the time slice ends."""
         for timer in self._timers.due(self._turn.now, partial(self._may_run, guard)):
             guard.enter(self._key(timer))
             outcome = self._outcomes.dispatcher.internal(
@@ -204,6 +204,8 @@ class TimerRuns:
         return guard.allows(self._key(timer), timer.method, method.plugin, method.version)
 
     def _key(self, timer: Timer) -> int:
-        """The key of a timer; another version of the plugin may run it again."""
+        """Return a timer's crash guard key. It includes the version, so that a fixed plugin may run it
+        again.
+        """
         method = self._outcomes.plugins.internals[timer.method]
         return key_of("timer", format_oid(timer.oid), method.plugin, method.version)

@@ -1,7 +1,9 @@
-"""Sessions: the logins of users, and everything that belongs to one of them.
+"""Sessions: users' logins, and the state that belongs to each.
 
-`session` is one, and `session_registry` holds them; `logins` opens, `connections` binds and `terminator` ends
-them; `memberships` has their rooms. `kept_replies` stores the last replies, `presence` tells plugins who
-comes and goes, and `bots` are sessions of plugins. `roles` has what operators give to users, and
-`token_roles` what logins give for a time.
+* `session` defines a session, and `session_registry` holds them all.
+* `logins` opens sessions, `connections` binds them to connections, and `termination` ends them.
+* `client_calls` runs their requests, which `reply_cache` deduplicates.
+* `memberships` tracks their rooms, and `presence` tells plugins when users come and go.
+* `roles` holds the roles that operators grant, and `token_roles` those that expire with a token.
+* `bots` are sessions that plugins control.
 """

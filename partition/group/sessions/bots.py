@@ -25,7 +25,7 @@ JOIN, LEAVE, SEND, REMOVE = "join", "leave", "send", "remove"
 
 
 class Bots:
-    """Carries out what plugins do with their bots."""
+    """Executes plugins' bot commands."""
 
     def __init__(
         self, sessions: SessionRegistry, memberships: Memberships, outcomes: Outcomes, router: CallRouter
@@ -43,7 +43,7 @@ class Bots:
     # --- in the group where the plugin's callback ran ---
 
     def _act(self, act: BotAct, caller: Caller, request: PendingRequest | None) -> None:
-        """Send an act to the bot's home, exactly once."""
+        """Send a command to the bot's group, exactly once."""
         sent = ActAsBot(act.name, act.plugin, act.act, act.room, act.fields, act.hears)
         self._router.send(named_id("user", act.name), sent)
 
@@ -90,7 +90,7 @@ class Bots:
             self._router.send_volatile(named_id("room", room), sent)
 
     def _on_message(self, heard: Hear) -> None:
-        """A message was sent in a room of the bot: run its callback on its user object."""
+        """Run a bot's callback, on its user object, for a message in one of its rooms."""
         session = self._sessions.get(heard.session)
         if session is None or not session.bot:
             return

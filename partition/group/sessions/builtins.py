@@ -44,7 +44,8 @@ Run = Callable[["Group", Session, PendingRequest, Message], Message | None]
 class Builtin(Struct, frozen=True):
     """A method that every client may call, whatever its roles.
 
-    `rest`: it takes any other fields besides `arguments`. `opens_session`: it needs a connection without one.
+    `rest` means that it accepts fields besides `arguments`. `opens_session` means that it is only for a
+    connection without a session.
     """
 
     run: Run
@@ -88,7 +89,9 @@ def _integer(fields: Message, name: str, default: int, largest: int) -> int:
 
 
 def hello(group: Group, session: Session, request: PendingRequest, fields: Message) -> Message:
-    """The server's protocol version, limits and time. `open`: ids of requests that have no answer yet."""
+    """Return the protocol version, limits and time. `open` lists the ids of the client's unanswered
+    requests.
+    """
     if fields.get("open") is not None:
         session.replies.set_pending_ids(_open_ids(fields["open"]))
     return hello_fields(fields, group.limits, group.keepalive_ms, group.now)
@@ -108,7 +111,7 @@ def _open_ids(value: Value) -> frozenset[int]:
 
 
 def ping(group: Group, session: Session, request: PendingRequest, fields: Message) -> Message:
-    """Returns the same fields."""
+    """Echo the request's fields."""
     return {name: value for name, value in fields.items() if name not in RESERVED}
 
 
@@ -145,7 +148,7 @@ def resume(group: Group, session: Session, request: PendingRequest, fields: Mess
 
 
 def room_join(group: Group, session: Session, request: PendingRequest, fields: Message) -> Message | None:
-    """Join a room, or find one of a kind; its home replies and then sends `history` past events."""
+    """Join a room, or find one of a kind. The room's group replies, and then sends `history` past events."""
     room = _room(session, fields)
     if not _is_open(group, room) and room not in session.rooms:
         why = UNDECLARED if group.plugins.room_kind(room) is PLAIN else ""
@@ -165,7 +168,7 @@ def room_join(group: Group, session: Session, request: PendingRequest, fields: M
 
 
 def _has_too_many_rooms(group: Group, session: Session, room: str) -> bool:
-    """Whether the sessions of the user together have no place for this room."""
+    """Whether joining this room would exceed the limit on rooms across all of the user's sessions."""
     sessions = group.sessions.of_user(session.user)
     if sum(len(other.rooms) for other in sessions) < ROOMS_PER_SESSION:
         return False
@@ -179,7 +182,7 @@ def _has_too_many_rooms(group: Group, session: Session, room: str) -> bool:
 
 
 def room_leave(group: Group, session: Session, request: PendingRequest, fields: Message) -> Message | None:
-    """Leave a room, or give up to find one."""
+    """Leave a room, or cancel a search for one."""
     _refuse_unknown(fields)
     group.session_services.memberships.leave(session, _room(session, fields), request)
     return None
@@ -230,7 +233,7 @@ def room_update(group: Group, session: Session, request: PendingRequest, fields:
 
 
 def _ask(group: Group, question: Who | Send) -> None:
-    """Send a request to the home of its room, which replies."""
+    """Forward a request to its room's group, which replies."""
     group.reply_sender.mark_pending(question.question)
     group.router.send(named_id("room", question.room), question)
 
@@ -241,7 +244,7 @@ def _require_member(session: Session, room: str) -> None:
 
 
 def _is_open(group: Group, room: str) -> bool:
-    """Whether clients can join a room by themselves, and speak there if no plugin has declared it."""
+    """Whether clients may join a room on their own and, if it is a plain room, send to it."""
     kind = group.plugins.room_kind(room)
     if kind is not PLAIN:
         return kind.declared.open
@@ -249,7 +252,7 @@ def _is_open(group: Group, room: str) -> bool:
 
 
 def _require_open(group: Group, room: str) -> None:
-    """In a room with an object, only its methods decide what is said, and in closed ones only plugins."""
+    """Raise unless clients may send to this room, which is true only of open plain rooms."""
     kind = group.plugins.room_kind(room)
     if kind is PLAIN and not _is_open(group, room):
         raise ClientError("forbidden", f"{room}: only plugins speak in this room{UNDECLARED}")
@@ -261,7 +264,7 @@ def _require_open(group: Group, room: str) -> None:
 
 
 def room_method(group: Group, session: Session, request: PendingRequest, fields: Message) -> None:
-    """A plugin's method of a room."""
+    """Call a method that a plugin declares for a room."""
     room = _room(session, fields)
     _require_member(session, room)
     method = group.plugins.room_method(room, request.msg)

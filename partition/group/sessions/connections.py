@@ -1,6 +1,6 @@
-"""Sessions that lose their connection or get another one, and gateways that fail or miss outputs.
+"""Handles disconnects and resumes, and gateways that crash or miss outputs.
 
-Invariant: a connection that loses its session is closed with the reason.
+Invariant: a connection that loses its session is closed, with the reason.
 """
 
 from __future__ import annotations
@@ -41,13 +41,13 @@ class Connections:
         self._presence = presence
         self._shared = shared
         self._unconfirmed: set[Binding] = set()
-        """Connections whose gateway was asked whether the client still waits for its resume."""
+        """Connections whose gateway was asked to confirm that the client is still waiting for its resume."""
         router.handle(EventsDropped, self._on_events_dropped)
 
     # --- gateways ---
 
     def gateway_lost(self, gateway: int) -> None:
-        """A gateway is taken for crashed: disconnect its sessions, so that they wait for a resume."""
+        """Disconnect the sessions of a gateway that is presumed dead, so that they wait for a resume."""
         self._unconfirmed = {binding for binding in self._unconfirmed if binding[0] != gateway}
         for session in self._sessions.all():
             if session.binding is not None and session.binding[0] == gateway:
@@ -56,13 +56,13 @@ class Connections:
                 self._turn.end_if_large()
 
     def gateway_missed_outputs(self, gateway: int) -> None:
-        """Outputs for a running gateway were dropped: let its clients resume to get what they missed."""
+        """Make a live gateway's clients resume, because outputs for them were dropped."""
         for session in self._sessions.all():
             self._force_resume(session, gateway)
             self._turn.end_if_large()
 
     def _on_events_dropped(self, dropped: EventsDropped) -> None:
-        """Another group has dropped events of its rooms for these sessions."""
+        """Make sessions resume, because another group has dropped room events for them."""
         for oid in dropped.sessions:
             session = self._sessions.get(oid)
             if session is not None:
@@ -77,7 +77,7 @@ class Connections:
     # --- connections ---
 
     def gone(self, gateway: int, connection: int) -> None:
-        """A connection is closed: its session waits for a resume."""
+        """Handle a closed connection. Its session waits for a resume."""
         self._unconfirmed.discard((gateway, connection))
         session = self._sessions.at(gateway, connection)
         if session is not None:
@@ -89,7 +89,9 @@ class Connections:
         return (gateway, connection) in self._unconfirmed
 
     def resume(self, gateway: int, connection: int, sequence: int, body: Message) -> None:
-        """Bind a session to a client's new connection, or to its present one for the gateway (`rebind`)."""
+        """Bind a session to a client's new connection, or confirm an existing binding for a gateway
+        (`rebind`).
+        """
         binding = (gateway, connection)
         oid_text, _, digest = str(body["resume"]).partition(".")
         oid = int(oid_text, 16)
@@ -134,10 +136,10 @@ class Connections:
         self._presence.back(session)
 
     def _rebind(self, binding: Binding, oid: int, digest: str, body: Message) -> None:
-        """After a failover, a gateway says which session each of its connections has."""
+        """Confirm the session that a gateway reports for one of its connections after a failover."""
         known = self._sessions.get(oid)
         if known is not None and known.binding is None:
-            # The gateway was taken for crashed, and events for it were dropped since.
+            # The gateway was presumed dead, and its events have been dropped since.
             close(self._turn, *binding, CloseCode.RECONNECT, EVENTS_LOST)
             return
         session = self._sessions.rebind(oid, digest, binding)

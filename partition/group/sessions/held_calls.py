@@ -1,6 +1,6 @@
-"""Joins that wait (`InitialStateRates.must_wait`), and the calls behind them.
+"""Holds rate-limited joins (see `InitialStateRates.must_wait`), and the later calls of their connections.
 
-Nothing of this is stored: if the worker crashes, the gateway sends the calls to the next one.
+Held calls are not stored. If the worker crashes, the gateway resends them to the next one.
 """
 
 from __future__ import annotations
@@ -17,11 +17,11 @@ from partition.group.turn import TurnBuilder
 _CALL = int(RequestKind.CALL)
 
 RETRY_S = 0.05
-"""How often the first call of each connection is tried."""
+"""The interval between retries of each connection's first held call."""
 
 
 class HeldCalls:
-    """The waiting calls of each connection, in order. `request`: that of the group."""
+    """The held calls of each connection, in order. `request` is `Group.request`."""
 
     __slots__ = ("_request", "_tried_at", "_turn", "calls")
 
@@ -34,7 +34,7 @@ class HeldCalls:
         self._tried_at = 0.0
 
     def hold(self, binding: Binding, sequence: int, body: bytes) -> None:
-        """Let a call wait, and all that follow on its connection."""
+        """Hold a call. All later calls on its connection are held too, to preserve their order."""
         self.calls.setdefault(binding, deque()).append((sequence, body))
 
     def mentions(self, binding: Binding, room: str) -> bool:
@@ -43,11 +43,11 @@ class HeldCalls:
         return any(name in body for _, body in self.calls.get(binding, ()))
 
     def drop(self, binding: Binding) -> None:
-        """The connection is closed. The client sends the calls again when it resumes."""
+        """Discard a closed connection's calls. The client resends them when it resumes."""
         self.calls.pop(binding, None)
 
     def run(self, guard: CrashGuard, has_time_left: Callable[[], bool]) -> None:
-        """Run the calls again; the first one may have to wait longer."""
+        """Retry the held calls. A connection's first call may be held again."""
         self._tried_at = self._turn.now
         for binding in list(self.calls):
             calls = self.calls.pop(binding)

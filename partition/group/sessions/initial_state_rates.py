@@ -1,12 +1,11 @@
-"""Limits how much the clients of a user get by joining rooms and resuming sessions.
+"""Rate-limits the bytes that a user's clients receive by joining rooms and resuming sessions.
 
-A join of 43 bytes can make an entry of megabytes, with the history of a room or its whole state. Repeated
-without a limit, it would keep the log from storing anything else. So joins above the limit wait
-(`held_calls`), and resumes are refused until the client may try again. The joins of all users also wait
-while the log is behind: it would delay heartbeats.
+A 43-byte join can produce a log entry of megabytes, with a room's history or full state. Unlimited repetition
+would starve the log, so joins over the limit are held (see `held_calls`) and resumes are refused with a retry
+delay. All users' joins are also held while the log is behind, because they would delay heartbeats.
 
-The group of the user's sessions decides this. Those of the rooms tell it what they have sent, and refuse
-joins that it has let through before it knew.
+The user's own group enforces the limit. The rooms' groups report what they have sent, and refuse joins that
+were admitted before those reports arrived.
 """
 
 from __future__ import annotations
@@ -22,19 +21,19 @@ from partition.group.messaging.operations import InitialStateSent
 from partition.group.turn import TurnBuilder
 
 FREE_BYTES = 4_096
-"""What is smaller costs little more than the request, whose rate the gateway limits."""
+"""Smaller amounts are not counted. They cost little more than the request, which the gateway rate-limits."""
 
 BEHIND_BYTES = 2 << 20
-"""The log is behind if so much is on its way there."""
+"""The log is behind when this many bytes are uncommitted."""
 
 _BURST_S = INITIAL_STATE_BURST_BYTES / INITIAL_STATE_BYTES_PER_S
 _MAX_S = 2 * INITIAL_STATE_MAX_BYTES / INITIAL_STATE_BYTES_PER_S
 
 
 class InitialStateRates:
-    """The bytes that users got by joins and resumes lately.
+    """A leaky bucket per user for the bytes sent on joins and resumes.
 
-    `uncommitted`: the size of the entries on their way to the log.
+    `uncommitted` returns the size of the entries that are in flight to the log.
     """
 
     def __init__(self, router: CallRouter, turn: TurnBuilder) -> None:
@@ -46,8 +45,11 @@ class InitialStateRates:
         router.handle(InitialStateSent, self._on_sent)
 
     def begin(self, uncommitted: Callable[[], int], now: float) -> None:
-        """A worker begins to serve the group. It does not know what the one before has counted, so at first
-        no user has a burst: after a failover by bursts the same users would have it again."""
+        """Start serving the group, with every user's burst allowance used up.
+
+        The previous primary's counts are unknown, and if bursts caused the failover, the same users must not
+        get another.
+        """
         self.uncommitted = uncommitted
         self._begun_at = now
 
@@ -73,7 +75,7 @@ class InitialStateRates:
         return ClientError("rate_limited", reason, retry_after_ms=max(1, round(wait_s * 1000)))
 
     def add(self, user: int, size: int) -> None:
-        """A client of this user gets so many bytes because it has joined or resumed."""
+        """Count `size` bytes sent to a user's client for a join or resume."""
         if size < FREE_BYTES:
             return
         self._on_sent(InitialStateSent(user, size))

@@ -25,7 +25,7 @@ from partition.group.turn import TurnBuilder
 
 
 class LoginGrant(NamedTuple):
-    """What a login gives to the session. `until`: when the token expires that has the `roles`."""
+    """The roles and claims that a login grants. `until` is when the token with these `roles` expires."""
 
     roles: frozenset[str] = frozenset()
     until: float = inf
@@ -33,7 +33,7 @@ class LoginGrant(NamedTuple):
 
 
 LOGINS_HZ = 0.1
-"""How often a session can log in again."""
+"""The rate limit for repeated logins within a session."""
 
 
 def new_user_limit(limits: Limits, groups: int) -> AddressLimit:
@@ -47,7 +47,9 @@ def new_user_limit(limits: Limits, groups: int) -> AddressLimit:
 
 
 class Logins:
-    """Opens sessions. `by_plugin`: a plugin checks logins that have a `proof`; the gateway checks others."""
+    """Opens sessions. If `by_plugin` is set, a plugin verifies logins with a `proof`. The gateway verifies
+    the rest.
+    """
 
     def __init__(
         self,
@@ -99,21 +101,21 @@ class Logins:
             self._user_states.send_own(session)
             fields = self._sessions.describe(session)
         if message is None and error is not None and error.code == NEW_USER_LIMIT:
-            message = {}  # the client of an implicit login must learn how long to wait, too
+            message = {}  # Even after an implicit login, the client must learn how long to wait.
         if isinstance(message, dict):
             answer = {**error.fields()} if error is not None else {"status": 0, **fields}
             data = pack_reply("login", message.get("id"), answer)
             turn.output(gateway, [connection], OutputKind.REPLY, data, sequence)
 
     def again(self, session: Session, request: PendingRequest, body: Message) -> None:
-        """The client of a session logs in once more, so that it continues with the roles of a newer token.
+        """Refresh a session's roles and claims from a newer token.
 
-        ClientError if it is another user, or is refused.
+        Raises ClientError if the login is refused, or is for another user.
         """
         if session.name not in (body.get("user"), *_names_in(body.get("other_names"))):
             reason = f"this connection is already logged in as {session.name}: use a new connection"
             raise ClientError("conflict", reason)
-        # else a client could try passwords here
+        # Rate-limited, or a client could use its session to guess passwords.
         error = self._outcomes.dispatcher.too_often(session.oid, "login", LOGINS_HZ, self._outcomes.now)
         if error is not None:
             raise error
@@ -123,11 +125,11 @@ class Logins:
         self._sessions.logged_in_again(session, grant.claims)
         self._token_roles.change(session, grant.roles, grant.until)
         fields = self._sessions.describe(session)
-        del fields["resume"]  # the client has it
+        del fields["resume"]  # the client already has its token
         self._outcomes.replies.reply(request, fields, durable=True)
 
     def authenticate(self, user: int, name: str, body: Message) -> tuple[LoginGrant, ClientError | None]:
-        """What a login gives, or why a plugin or the limit on new users refuses it."""
+        """Return what a login grants, and the error if a plugin or the limit on new users refuses it."""
         address, now = address_in(body), self._outcomes.now
         is_new = self._outcomes.dispatcher.user_name(user) is None
         if is_new and (limited := self._new_users.refusal(address, now)) is not None:
@@ -150,7 +152,7 @@ class Logins:
         return _grant_in(login), error or self._refusal(name)
 
     def _refusal(self, name: str) -> ClientError | None:
-        """Why a plugin does not let a user log in who is the right one, such as a banned one."""
+        """Return why an authenticated user may not log in, such as a ban or an erasure in progress."""
         if (error := self._erasures.refusal(name)) is not None:
             return error
         for method in self._outcomes.plugins.admissions:
@@ -199,7 +201,7 @@ def _names_in(value: Value) -> list[str]:
 
 
 def send_binding(turn: TurnBuilder, session: Session, n: int = 0) -> None:
-    """Tell the gateway which session the connection has. `n`: the client has direct events up to here."""
+    """Tell the gateway which session a connection has. `n` is the client's last direct event."""
     assert session.binding is not None
     gateway, connection = session.binding
     turn.message(gateway, connection, OutputKind.BOUND, {"resume": session.token, "n": n})

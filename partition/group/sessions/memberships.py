@@ -1,9 +1,11 @@
-"""The rooms of each session, on the session's side; `partition.group.rooms` has the other.
+"""The session's side of room membership. `partition.group.rooms` is the room's side.
 
-A join is *searching* until a room is found for it, and the session is *in* a room from the moment when it has
-asked that to let it in; the room may still refuse. Each join has a number, by which both sides know which of
-several joins and leaves, on different ways, is the last. A user searches for the same only once at a time,
-however often it presses a button and in however many windows: further joins wait, and find the same room.
+A join is *searching* until a room is found for it. The session counts as *in* a room from the moment it asks
+to join, although the room may still refuse. Joins are numbered, so both sides agree on which of several joins
+and leaves is the latest, even if they take different routes.
+
+A user runs only one search per set of criteria at a time, however many clicks or browser tabs there are.
+Further joins queue behind it, and find the same room.
 """
 
 from __future__ import annotations
@@ -40,11 +42,11 @@ from partition.group.sessions.session import PendingSearch, Session, caller_of_s
 from partition.group.sessions.session_registry import SessionRegistry
 
 MAX_QUEUED_JOINS = 8
-"""Joins that may wait behind another one of the same user."""
+"""The maximum number of joins that queue behind one search."""
 
 
 class Memberships:
-    """Sends joins, leaves and calls to the homes of rooms, and keeps what they answer."""
+    """Sends joins, leaves and calls to the rooms' groups, and records their answers."""
 
     def __init__(
         self, sessions: SessionRegistry, profiles: Profiles, outcomes: Outcomes, router: CallRouter
@@ -122,7 +124,7 @@ class Memberships:
             raise ClientError("conflict", reason)
 
     def _search(self, session: Session, join: Join) -> None:
-        """Look for a room, unless the user is doing so already."""
+        """Start a search, or queue the join if the user already has the same search running."""
         for other in self._sessions.of_user(session.user):
             for search in other.searches.values():
                 if search.search == join.search and len(search.behind) < MAX_QUEUED_JOINS:
@@ -134,7 +136,9 @@ class Memberships:
         continue_search(self._router, msgspec.structs.replace(join, number=number, present=present))
 
     def _start_queued(self, search: PendingSearch, without: int = 0) -> None:
-        """A search has ended: the joins that have waited for it begin, but not those of one session."""
+        """Start the joins that were queued behind a finished search, except those of the session
+        `without`.
+        """
         for join in search.behind:
             session = self._sessions.get(join.session)
             if session is not None and session.oid != without:
@@ -144,21 +148,22 @@ class Memberships:
                 self._return(join.continuation, _left(join.room))
 
     def _refuse_left(self, request: PendingRequest | None, room: str) -> None:
-        """Reply to a join that the client has taken back by a leave."""
+        """Refuse a join that the client has canceled by leaving."""
         if request is not None:
             self._outcomes.replies.reply(request, {}, _left(room), durable=True)
 
     def _return(self, continuation: int, error: ClientError) -> None:
-        """Tell the plugin that a join which it has asked for has failed, if it wants to know."""
+        """Report a failed join to the plugin's continuation, if there is one."""
         if continuation:
             self._router.send(continuation, Return(continuation, None, Refusal.of(error)))
 
     def _on_joined(self, joined: Joined) -> None:
-        """A room has let a session in, or has refused it."""
+        """Handle a room's answer to a join."""
         session, room = self._sessions.get(joined.session), joined.room
         search = session.searches.get(joined.number) if session is not None and joined.searched else None
         if joined.inside and joined.searched and (search is None or room in search.left):
-            # it has ended or left before it knew the room; perhaps it is there for another reason
+            # The session ended or left while the search was running. Undo the join, unless the session is in
+            # the room through another one.
             if session is None or not self._sessions.is_in(session, room, joined.number):
                 leave = Leave(room, joined.session, joined.number, removed=True)  # the client has the state
                 self._router.send(named_id("room", room), leave)
@@ -183,25 +188,25 @@ class Memberships:
                 self._report_unheard(session, error)
         elif search is not None:
             self._sync_binding(session, room, joined)
-        elif not joined.number:  # an earlier version has asked
+        elif not joined.number:  # a join sent by an earlier release
             session.rooms.setdefault(room, 0)
         if search is not None:
             self._start_queued(search)
 
     def _sync_binding(self, session: Session, room: str, joined: Joined) -> None:
-        """Tell a room if the session has another connection than when the search began, or none."""
+        """Tell a room if the session disconnected or changed connections during the search."""
         if session.binding is None and not session.bot:
             self.lost(session, room)
         elif (session.binding or NOT_CONNECTED) != joined.binding:
             self._resume(session, room, SINCE_JOIN)
 
     def _report_unheard(self, session: Session, error: ClientError) -> None:
-        """Report why a user that a plugin lets join has not joined."""
+        """Report the failure of a plugin-initiated join that has no continuation."""
         caller = caller_of_session(session)
         self._outcomes.dispatcher.report_unheard("room.join", session.user, caller, error)
 
     def join_repeated(self, session: Session, reply: bytes | None, room: str) -> None:
-        """A client has got the stored reply to a join: tell it if it has been taken out since."""
+        """After resending the cached reply to a join, tell the client if it has since been removed."""
         stored = unpack(reply) if reply is not None else {}
         name = str(stored.get("room", room))
         if stored.get("status") == 0 and name not in session.rooms:
@@ -221,7 +226,7 @@ class Memberships:
                 if request is not None:
                     self._outcomes.replies.reply(request, {}, durable=True)
                 return
-            # the client may have left before it knew to which room of this kind its join has led
+            # The client may have left by kind, before it learned which room its search had found.
             removed, matches = True, [name for name in session.rooms if name.startswith(f"{room}:")]
             if not matches:
                 raise ClientError("not_found", f"not a member of {room}")
@@ -231,7 +236,7 @@ class Memberships:
         self._router.send(named_id("room", room), Leave(room, session.oid, number, removed, request))
 
     def _cancel_searches(self, session: Session, kind: str) -> bool:
-        """End the session's searches for a kind of room; False if there are none."""
+        """Cancel the session's searches for a kind of room. Return whether there were any."""
         searches = [search for search in session.searches.values() if search.kind == kind]
         for search in searches:
             self._sessions.end_search(session, search.number)
@@ -242,13 +247,13 @@ class Memberships:
         return bool(searches)
 
     def _on_removed(self, removed: Removed) -> None:
-        """A room has ended a membership."""
+        """Forget a membership that a room has ended, unless the session has joined again since."""
         session = self._sessions.get(removed.session)
         if session is not None and session.rooms.get(removed.room, removed.number + 1) <= removed.number:
             self._sessions.leave_room(session, removed.room)
 
     def end(self, session: Session) -> None:
-        """The session has ended: it leaves all rooms."""
+        """Remove an ending session from all its rooms and searches."""
         for room, number in sorted(session.rooms.items()):
             self._router.send(named_id("room", room), Leave(room, session.oid, number))
         searches, session.searches = session.searches, {}
@@ -262,12 +267,12 @@ class Memberships:
         self._router.send(named_id("room", room), Lose(room, session.oid))
 
     def lose_all(self, session: Session) -> None:
-        """Tell the rooms that have to know it that a session has no connection."""
+        """Report a session's disconnect to all rooms that track presence."""
         for room in self.rooms_tracking_presence(session):
             self.lost(session, room)
 
     def rooms_tracking_presence(self, session: Session) -> list[str]:
-        """The rooms of a session that have to know whether it is connected."""
+        """Return the session's rooms that track whether it is connected: those with an object."""
         kind_of = self._outcomes.plugins.room_kind
         return sorted(room for room in session.rooms if kind_of(room).kind is not None)
 
@@ -317,7 +322,7 @@ class Memberships:
         self._outcomes.replies.mark_pending(request)
         self._router.send(named_id("room", room), CallRoom(room, method.name, arguments, caller, request))
 
-    # --- what plugins ask ---
+    # --- joins and leaves requested by plugins ---
 
     def _on_move(self, move: Move) -> None:
         sessions = [session for session in self._sessions.of_user(move.user) if not session.bot]
@@ -330,7 +335,7 @@ class Memberships:
                 self.leave(session, move.room, removed=True)
 
     def _join_all(self, sessions: list[Session], move: Move) -> None:
-        """Let all sessions of a user join. The first one brings the company, and has the result."""
+        """Join these sessions of a user. The first one carries the party and the continuation."""
         party, continuation = move.party, move.continuation
         for session in sorted(sessions, key=lambda other: other.binding is None):
             if session.may_join(move.room):
@@ -350,7 +355,7 @@ def _left(room: str) -> ClientError:
 
 
 def _criteria(kind: RoomKind, fields: Message) -> Message:
-    """The values by which a room is found: those of the join, else the defaults of the class."""
+    """Return the matchmaking criteria: the join's values, or else the class's defaults."""
     values: Message = {}
     for criterion in kind.by:
         if criterion.name in fields:

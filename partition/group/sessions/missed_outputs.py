@@ -1,8 +1,8 @@
-"""Which gateways have missed outputs that are no longer stored; one object of the group.
+"""Records which gateways have missed outputs that are no longer retained.
 
-The outputs stored for a gateway are limited, and for one that is taken for crashed none are stored. If such a
-gateway opens a stream again, its clients must resume. Every later primary must know that, however long ago
-the outputs were dropped, so it is part of the group's state.
+Only a limited amount of output is retained per gateway, and none for a gateway that is presumed dead. If such
+a gateway opens a stream again, its clients must resume. Every later primary must know this, however long ago
+the outputs were dropped, so it is stored as one object of the group.
 """
 
 from __future__ import annotations
@@ -16,14 +16,14 @@ MISSED_LOCAL = 0x6_0000
 """The object's local id in the group's first partition."""
 
 MAX_GATEWAYS = 1_024
-"""Most gateways that are remembered; a new one replaces the oldest."""
+"""At this limit, a new gateway replaces the oldest one."""
 
 ALL_OUTPUTS = (1 << 63) - 1
-"""In place of an op: nothing is stored for this gateway until it is back."""
+"""A placeholder op: no outputs are retained for the gateway until it returns."""
 
 
 class MissedOutputs:
-    """By gateway boot: the op up to which its outputs were dropped, whether it had received them or not."""
+    """Maps a gateway's boot to the op through which its outputs were dropped, received or not."""
 
     def __init__(self, objects: SystemObjects, first_partition: int) -> None:
         self._objects = objects
@@ -31,7 +31,7 @@ class MissedOutputs:
         self._upto: dict[int, int] = {}
 
     def load(self) -> None:
-        """Load what former primaries have dropped."""
+        """Load what earlier primaries have dropped."""
         stored = self._objects.read(self._oid, MISSED)
         self._upto = dict(stored["upto"]) if stored is not None else {}
         self._objects.turn.absent_gateways = self._absent()
@@ -41,7 +41,7 @@ class MissedOutputs:
         return received < self._upto.get(boot, 0)
 
     def dropped(self, boot: int, upto: int) -> None:
-        """Outputs for this gateway are no longer stored, up to this op or ALL_OUTPUTS."""
+        """Record that a gateway's outputs were dropped through the op `upto`, which may be ALL_OUTPUTS."""
         self._upto.pop(boot, None)
         self._upto[boot] = upto
         while len(self._upto) > MAX_GATEWAYS:
@@ -53,11 +53,11 @@ class MissedOutputs:
         self._write()
 
     def mark_present(self, boot: int) -> None:
-        """From now on outputs are made for this gateway."""
+        """Start producing outputs for this gateway again."""
         self._objects.turn.absent_gateways.discard(boot)
 
     def clear_missed(self, boot: int) -> None:
-        """The gateway's clients have been told to resume: it has missed nothing any more."""
+        """Clear a gateway's record, once its clients have been told to resume."""
         if self._upto.pop(boot, 0):
             self._write()
 
@@ -68,6 +68,6 @@ class MissedOutputs:
         self._objects.write(self._oid, MISSED, {"upto": [list(pair) for pair in self._upto.items()]})
 
     def check_invariants(self) -> None:
-        """Outputs are made for exactly those gateways for which they are stored."""
+        """Assert that outputs are suppressed for exactly the gateways marked ALL_OUTPUTS."""
         assert self._objects.turn.absent_gateways == self._absent()
         assert len(self._upto) <= MAX_GATEWAYS

@@ -1,4 +1,4 @@
-"""What callbacks can ask about people: who is connected, who is in their room, and what they saw."""
+"""Answers callbacks' queries about users: who is connected, who is in a room, and what they saw."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from partition.group.sync.rewind import rewound
 
 
 class People:
-    """The answers for the dispatcher of a group."""
+    """Implements these queries for a group's dispatcher."""
 
     def __init__(self, sessions: SessionRegistry, rooms: RoomRegistry, attendance: Attendance) -> None:
         self._rooms = rooms
@@ -37,11 +37,11 @@ class People:
         return self._attendance.all(room)
 
     def member(self, room: str, user: int) -> Member | None:
-        """A user as a member of a room; None if it is none."""
+        """Return a user as a member of a room, or None if it is not one."""
         return self._attendance.member(room, user)
 
     def spectators(self, room: str) -> list[Member]:
-        """Those of a room, in the order of their names."""
+        """Return a room's spectators sorted by name."""
         return self._attendance.spectators(room)
 
     def rewind(self, room: Object, smoothing: Smoothing, at: float, now: float) -> dict[str, Any]:
@@ -56,7 +56,9 @@ class People:
 
     @contextmanager
     def request_from(self, address: str) -> Iterator[None]:
-        """Give this address to the callbacks that run meanwhile without a session: for a login or HTTP."""
+        """Set the client address for callbacks that run without a session, during a login or an HTTP
+        request.
+        """
         self._request_address = address
         try:
             yield
@@ -74,6 +76,6 @@ class People:
         return session.address if session is not None else ""
 
     def claims(self, session: int) -> Message:
-        """What the login of a session of this group says about its user."""
+        """Return the claims from the login of a session in this group."""
         record = self._sessions.get(session)
         return record.claims if record is not None else {}

@@ -1,8 +1,8 @@
-"""Tells plugins when users come and go: the `on_…` callbacks of user objects and of rooms.
+"""Notifies plugins when users come and go, through the `on_…` hooks of user objects and rooms.
 
-A session whose connection is gone is *lost* once that was told. This is stored, so a failover neither forgets
-nor repeats it. The sessions of a crashed gateway are told in portions; one that has resumed before its turn
-was never lost.
+A disconnected session is *lost* once plugins have been notified. That flag is stored, so a failover neither
+skips nor repeats the notification. The sessions of a crashed gateway are notified in batches, and one that
+resumes before its batch is never reported as lost.
 """
 
 from __future__ import annotations
@@ -25,11 +25,11 @@ from partition.group.turn import CLEANUP_BYTES_PER_TICK, TurnBuilder
 NO_GUARD = NoCrashGuard()
 
 NOTIFY_BYTES_PER_TICK = CLEANUP_BYTES_PER_TICK // 4
-"""What one tick may add to an entry by telling who is lost: some hundred callbacks run for that."""
+"""How much one tick may add to an entry by reporting lost sessions: a few hundred callbacks."""
 
 
 class Presence:
-    """Runs the callbacks."""
+    """Runs the presence hooks."""
 
     def __init__(
         self,
@@ -45,10 +45,10 @@ class Presence:
         self._router = router
         self._turn = turn
         self._unnotified: dict[int, None] = {}
-        """Sessions without a connection that are not lost yet."""
+        """Disconnected sessions that have not been reported as lost yet."""
 
     def load(self) -> None:
-        """Continue after a failover."""
+        """Find the sessions whose notification a failover interrupted."""
         self._unnotified = {
             session.oid: None
             for session in self._sessions.all()
@@ -72,11 +72,11 @@ class Presence:
     # --- connections ---
 
     def next_due(self) -> float:
-        """When `tell_lost` is needed."""
+        """Return 0 if notifications are queued, and otherwise infinity."""
         return 0.0 if self._unnotified else inf
 
     def queue_loss(self, session: Session) -> None:
-        """One of many sessions has lost its connection: `tell_lost` tells it in one of the next ticks."""
+        """Queue the notification for one of many disconnected sessions. `run` delivers it in a later tick."""
         if self._concerns_plugins(session):
             self._unnotified[session.oid] = None
         else:
@@ -88,7 +88,7 @@ class Presence:
         )
 
     def run(self, guard: CrashGuard, has_time_left: Callable[[], bool]) -> None:
-        """Tell which sessions are lost, until the turn has grown enough."""
+        """Deliver queued notifications, up to NOTIFY_BYTES_PER_TICK."""
         max_size = self._turn.size + NOTIFY_BYTES_PER_TICK
         while self._unnotified and self._turn.size <= max_size:
             session = self._sessions.get(next(iter(self._unnotified)))
@@ -98,7 +98,7 @@ class Presence:
                 self._router.run_timed(guard, key, "loss of session", partial(self.lost, session, guard))
 
     def lost(self, session: Session, guard: CrashGuard = NO_GUARD) -> None:
-        """The session has no connection any more."""
+        """Mark a session as lost, and run `on_lost` if the user has no other connected session."""
         self._unnotified.pop(session.oid, None)
         if session.lost:
             return
@@ -108,7 +108,7 @@ class Presence:
             self.tell("on_lost", session, guard)
 
     def back(self, session: Session, *, is_new: bool = False) -> None:
-        """The session has a connection again, or is new: run `on_back` if the user was lost."""
+        """Handle a new or reconnected session, and run `on_back` if the user was lost."""
         self._unnotified.pop(session.oid, None)
         others = [
             other for other in self._sessions.of_user(session.user) if other is not session and not other.bot
@@ -120,7 +120,7 @@ class Presence:
             self.tell("on_back", session)
 
     def ended(self, session: Session) -> None:
-        """A session has ended. If the user's others are all lost, the user is."""
+        """Handle the end of a session, and run `on_lost` if all the user's remaining sessions are lost."""
         self._unnotified.pop(session.oid, None)
         others = [other for other in self._sessions.of_user(session.user) if not other.bot]
         if others and not session.lost and not session.bot and all(other.lost for other in others):

@@ -1,4 +1,4 @@
-"""What rooms know of users: the `@plugin.profile` callbacks run here, and rooms get what they return."""
+"""Builds user profiles from the `@plugin.profile` callbacks, and sends them to rooms."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from partition.group.sessions.session_registry import SessionRegistry
 
 
 class Profiles:
-    """The profiles of the users of a group. A room that needs one gets and stores it."""
+    """The profiles of a group's users. Rooms store their own copies."""
 
     def __init__(self, sessions: SessionRegistry, outcomes: Outcomes, router: CallRouter) -> None:
         self._sessions = sessions

@@ -1,7 +1,7 @@
-"""Sends the replies to clients' requests, whichever group made them.
+"""Sends the replies to clients' requests, whichever group produced them.
 
-Invariant: a reply is stored in the entry that sends it, so that a repeated request gets the same one. It goes
-to the connection from which the request came last; a gateway drops a second copy.
+Invariant: a reply is cached in the entry that sends it, so a duplicate request gets the same reply. It goes
+to the connection on which the request last arrived, and a gateway drops a second copy.
 """
 
 from __future__ import annotations
@@ -17,11 +17,13 @@ from partition.group.sessions.session import Session
 from partition.group.sessions.session_registry import SessionRegistry
 from partition.group.turn import TurnBuilder
 
-_REPLY = OutputKind.REPLY  # looked up once: members of an Enum are slow to reach in Python 3.11
+_REPLY = OutputKind.REPLY  # Cached, because Enum members are slow to look up in Python 3.11.
 
 
 class ReplySender:
-    """Replies to requests, and remembers from where they were repeated while they were in progress."""
+    """Replies to requests, and tracks the sources of duplicates that arrive while a request is in
+    progress.
+    """
 
     def __init__(self, sessions: SessionRegistry, router: CallRouter, turn: TurnBuilder) -> None:
         self._sessions = sessions
@@ -33,7 +35,7 @@ class ReplySender:
         )
 
     def repeat(self, session: Session, key: RequestKey, source: RequestSource) -> None:
-        """A known request came again: send the stored reply, or send it to `source` once it is made."""
+        """Answer a duplicate request from the cache, or redirect the pending reply to `source`."""
         body = session.replies[key]
         if body is None:
             self._repeated_from[session.oid, key] = source
@@ -41,7 +43,7 @@ class ReplySender:
             self.send(source, body)
 
     def mark_pending(self, request: PendingRequest | None, *, durable: bool = True) -> None:
-        """Note that a request is in progress: its reply comes in a later entry. `durable`: also store it."""
+        """Mark a request as in progress until a later entry replies. With `durable`, the mark is logged."""
         session = self._sessions.get(request.session) if request is not None else None
         if request is not None and session is not None:
             session.replies.keep(request.key, None, durable=durable)
@@ -49,9 +51,9 @@ class ReplySender:
     def reply(
         self, request: PendingRequest, fields: Message, error: ClientError | None = None, *, durable: bool
     ) -> None:
-        """Reply to a request. `durable`: it changed something.
+        """Reply to a request. `durable` means that the request changed something.
 
-        If its session is in another group, the client gets the reply from here, and it is stored there.
+        If the session is in another group, the reply is sent from here and cached there.
         """
         body, later = request.pack(fields, error), error is not None and error.error in NOT_NOW
         if self._sessions.get(request.session) is None and not self._router.is_local(request.session):
@@ -61,7 +63,7 @@ class ReplySender:
         self.keep(request, body, durable=durable, later=later)
 
     def received(self, request: PendingRequest) -> None:
-        """Reply that a request has arrived, and say nothing about its result."""
+        """Acknowledge the receipt of a request, without a result."""
         self.keep(request, request.pack_reply({}), durable=False, reads=False)
 
     def keep(
@@ -74,10 +76,10 @@ class ReplySender:
         is_sent: bool = False,
         later: bool = False,
     ) -> None:
-        """Store a reply with its session, and send it.
+        """Cache a reply in its session, and send it.
 
-        `is_sent`: another part has sent it to where the request came from at first. `later`: it is one of
-        NOT_NOW.
+        `is_sent` means that it has already been sent to the request's original source. `later` marks a
+        retryable error (NOT_NOW), which is not cached.
         """
         session = self._sessions.get(request.session)
         if session is not None and later:

@@ -1,13 +1,13 @@
-"""The last replies and direct events of one session, stored for its client.
+"""A session's most recent replies and direct events, stored for duplicate requests and resumes.
 
-Invariant: a request's changes and its reply are in the same log entry, so a repeated request gets the stored
-reply and never runs twice.
+Invariant: a request's changes and its reply are in the same log entry, so a duplicate gets the cached reply
+and never runs twice.
 
-When there is no room for another reply, the oldest one goes, but not that of a request which the client says
-is *open*: it has no answer yet, and will send the request again after a lost connection.
+When the cache is full, the oldest reply is evicted. Requests that the client reports as pending (`open` in
+`hello`) are spared, because it will resend them after a disconnect.
 
-A session has one block of 256 ids: the session at offset 0, replies at 1-128, events at 129-255. Replies and
-events are read when they are first needed, so that a failover does not wait for those of all sessions.
+A session owns a block of 256 ids: the session at offset 0, replies at 1-128 and events at 129-255. Replies
+and events are loaded lazily, so that a failover does not have to read them for every session.
 """
 
 from __future__ import annotations
@@ -25,23 +25,26 @@ BLOCK = 256
 MAX_DIRECT_EVENTS = BLOCK - 1 - KEPT_REPLIES
 SMALL_REPLY_BYTES = 512
 CACHE_BYTES = 64 << 10
-"""A larger reply to a request that changed nothing is kept only while all replies fit in this. Repeating such
-a request runs it again, as after a failover."""
+"""A reply larger than SMALL_REPLY_BYTES to a read-only request is cached only while all replies fit in this
+size. Otherwise a duplicate runs again, as it would after a failover.
+"""
 
 RequestSource = tuple[int, int, int]
-"""(gateway boot, connection, sequence): where a request came from; the same however often it is sent."""
+"""The origin of a request, which is the same for every retransmission: (gateway boot, connection,
+sequence).
+"""
 
 RequestKey = int | RequestSource
-"""What identifies a request within its session: the client's integer id, or without one the source."""
+"""The identity of a request within its session: the client's integer id, or else its source."""
 
 BELOW_ALL_IDS = -LARGEST_INTEGER - 1
 """Smaller than every integer id."""
 
 
 class ReplyCache:
-    """The replies to a session's last requests by request key; None while a request is in progress.
+    """The replies to a session's recent requests, by request key. A request in progress maps to None.
 
-    `session`: the id of the session; `is_new`: nothing is stored yet, so nothing has to be read.
+    `session` is the session's id. `is_new` means that nothing is stored yet, so there is nothing to load.
     """
 
     __slots__ = ("_count", "_first", "_floor", "_objects", "_open", "_replies", "_slots", "_unread")
@@ -52,12 +55,12 @@ class ReplyCache:
         self._unread = not is_new
         self._replies: OrderedDict[RequestKey, bytes | None] = OrderedDict()
         self._slots: dict[RequestKey, int] = {}
-        """For each reply that is in the log: its number among all that were written there."""
+        """The write sequence number of each logged reply, which determines its object id."""
         self._count = 0
         self._floor = BELOW_ALL_IDS
-        """The greatest client id whose reply was dropped."""
+        """The highest client id whose reply was evicted."""
         self._open: frozenset[int] = frozenset()
-        """What the client still waited for when it said so last."""
+        """The ids that the client last reported as pending."""
 
     def _read(self) -> None:
         self._unread = False
@@ -94,19 +97,21 @@ class ReplyCache:
         return sum(map(len, filter(None, self._replies.values())))
 
     def is_expired(self, key: RequestKey) -> bool:
-        """Whether this id is older than the stored replies, so that it is unknown whether it has run."""
+        """Whether this id is older than the cached replies, so that it is unknown whether it has run."""
         return isinstance(key, int) and key not in self and key <= self._floor
 
     def set_pending_ids(self, ids: frozenset[int]) -> None:
-        """The client waits for the replies to these requests, and has those of all earlier ones."""
+        """Record the requests that the client is waiting for. It has the replies to all other earlier
+        ones.
+        """
         if self._unread:
             self._read()
         self._open = ids
 
     def keep(self, key: RequestKey, reply: bytes | None, *, durable: bool) -> None:
-        """Store a reply (None: the request is in progress).
+        """Cache a reply, or None for a request in progress.
 
-        It is written to the log if `durable` is set or if the log has the request as in progress.
+        The reply is also logged if `durable` is set, or if the request is already logged as in progress.
         """
         if self._unread:
             self._read()
@@ -122,7 +127,7 @@ class ReplyCache:
             self._write(other, self._replies[other])
 
     def forget(self, key: RequestKey) -> None:
-        """The request was not executed and can come again, with the same id."""
+        """Remove a request that was not executed, so that it can be retried with the same id."""
         if self._unread:
             self._read()
         self._replies.pop(key, None)
@@ -131,12 +136,12 @@ class ReplyCache:
             self._objects.delete(self._first + count % KEPT_REPLIES, REPLY)
 
     def _drop_oldest(self, newest: RequestKey) -> list[RequestKey]:
-        """Drop the oldest reply that the client has.
+        """Evict the oldest reply that the client has received, and return the logged keys that must be
+        rewritten.
 
-        Requests in progress are kept, or they would run again if repeated. Those that are older than the
-        dropped reply move to the end, and so do replies that the client lacks. What of them is in the log is
-        returned and must be written again. If the client lacks all replies, the oldest is dropped, and if all
-        requests are in progress, the oldest of them.
+        Requests in progress are spared, or a duplicate would run again, and so are replies that the client
+        lacks. Spared entries older than the evicted one move to the end. If the client lacks every reply, the
+        oldest reply is evicted; if every request is in progress, the oldest request is.
         """
         replies, moved = self._replies, list[RequestKey]()
 
@@ -178,7 +183,7 @@ class ReplyCache:
             self._objects.delete_block(self._first + 1, self._count, REPLY)
 
     def check_invariants(self) -> None:
-        """There are at most KEPT_REPLIES, and each that is in the log is in memory, too."""
+        """Assert that the cache is within its limit, and that every logged reply is also in memory."""
         assert len(self._replies) <= KEPT_REPLIES and self._slots.keys() <= self._replies.keys()
 
 

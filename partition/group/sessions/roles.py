@@ -1,6 +1,6 @@
-"""Roles that operators give to users, in addition to those from the login.
+"""Roles that operators grant to users, in addition to those from the login.
 
-They belong to the user, not to a session: all present and later sessions of the user have them, except bots.
+They belong to the user, so all its current and future sessions have them, except bots.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ class UserRoles:
         """User → the id of its object."""
 
     def load(self) -> None:
-        """Load the roles and give them to the sessions, which must be loaded before."""
+        """Load the roles and apply them to the sessions, which must already be loaded."""
         for oid, stored in self._objects.of_kind(USER_ROLE):
             self._oids[stored["user"]] = oid
             self._apply_to_sessions(stored["user"], frozenset(stored["roles"]))
@@ -73,7 +73,7 @@ class UserRoles:
         self._apply_to_sessions(user, roles)
 
     def _apply_to_sessions(self, user: int, roles: frozenset[str]) -> None:
-        """Let all sessions of a user have these roles, also later ones."""
+        """Apply these roles to the user's current and future sessions."""
         self._sessions.granted_roles.pop(user, None)
         if roles:
             self._sessions.granted_roles[user] = roles
@@ -87,7 +87,7 @@ class UserRoles:
 
 
 def checked_roles(value: Any) -> Sequence[str]:
-    """Check a list of role names from an operator; ValueError says what is wrong."""
+    """Validate a list of role names from an operator. Raises ValueError."""
     if not isinstance(value, list) or len(value) > USER_ROLES:
         raise ValueError(f"roles must be a list of at most {USER_ROLES} names")
     for role in value:

@@ -1,4 +1,4 @@
-"""One login of one user, and how it is stored."""
+"""A session (one login of one user), and its stored form."""
 
 from __future__ import annotations
 
@@ -22,10 +22,10 @@ NO_ROLES: frozenset[str] = frozenset()
 
 
 class PendingSearch(msgspec.Struct):
-    """A join that looks for a room of a `kind`. `number`, `hears`: see `Join`.
+    """A join that is searching for a room of a `kind`. For `number` and `hears`, see `Join`.
 
-    `behind`: joins of the user with the same `search`, which begin when this one has ended. So they find the
-    room of the first. `left`: rooms that the session has left since it sent the join.
+    `behind` holds the user's other joins for the same `search`. They start when this one ends, so they find
+    the same room. `left` lists the rooms that the session has left since it sent the join.
     """
 
     number: int
@@ -75,13 +75,13 @@ class Session(Struct):
     replies: ReplyCache
     events: EventLog
     rooms: dict[str, int] = field(default_factory=dict)
-    """The rooms in which it is, or which it has asked to let it in, with the number of its last join."""
+    """The rooms that the session is in or has asked to join, each with the number of its latest join."""
     joins: int = 0
     """The number of the last join."""
     searches: dict[int, PendingSearch] = field(default_factory=dict)
     """Joins that look for a room, by number."""
     view: View | None = None
-    """The circle in which it receives placed volatile values. A change is stored later, by `write_views`."""
+    """The session's area of interest. A change is stored later, by `write_views`."""
     view_source: str = ""
     """The room that has set the view, or ""; not stored."""
     bot: str = ""
@@ -89,18 +89,19 @@ class Session(Struct):
     granted_roles: frozenset[str] = frozenset()
     """Roles that an operator gave to the user; stored with the user by `partition.group.sessions.roles`."""
     hears: dict[str, str] = field(default_factory=dict)
-    """Of a bot: room → the callback that gets the room's messages."""
+    """For a bot: room → the callback that receives the room's messages."""
     resumed_by: RequestSource | None = None
-    """The resume request that bound it last. If it is repeated to another worker, it must not replay
-    again."""
+    """The resume request that last bound the session. If a new primary gets it again, it must not replay
+    again.
+    """
     logged_in: float = 0.0
-    """When its client has logged in last."""
+    """The time of the client's latest login."""
     roles_until: float = inf
-    """When the token expires from which it has `roles`; they are taken away then."""
+    """When the token that granted `roles` expires, and the roles with it."""
     claims: Message = field(default_factory=dict)
-    """What its login says about the user, for `ctx.claims`."""
+    """The login's claims about the user, for `ctx.claims`."""
     lost: bool = False
-    """Its connection is gone, and plugins and rooms know; see `partition.group.sessions.presence`."""
+    """Whether plugins and rooms have been notified of a disconnect; see `presence`."""
     address: str = ""
     """Its client's IP address. It is never stored: after a failover the gateway reports it again."""
 
@@ -110,11 +111,13 @@ class Session(Struct):
         return f"{self.oid:016x}.{self.tokens[-1]}"
 
     def token_index(self, digest: str) -> int:
-        """The place of the digest among the valid ones; -1 if it is not there."""
+        """Return the index of a digest among the valid tokens, or -1."""
         return next((index for index, token in enumerate(self.tokens) if compare_digest(token, digest)), -1)
 
     def may_join(self, room: str) -> bool:
-        """Whether it is in this room or may join it: the number and total length of the names is limited."""
+        """Whether the session is in this room, or can join it within the limits on room count and name
+        length.
+        """
         if room in self.rooms:
             return True
         if len(self.rooms) + len(self.searches) >= ROOMS_PER_SESSION:

@@ -1,6 +1,6 @@
-"""The sessions of the users whose home is this group, and which connection each is bound to.
+"""The sessions of this group's users, and the connection that each is bound to.
 
-Invariant: a session is bound to at most one connection, and only a current resume token binds it to another.
+Invariant: a session is bound to at most one connection, and only a valid resume token can move it to another.
 """
 
 from __future__ import annotations
@@ -23,16 +23,16 @@ from partition.group.system_objects import SystemObjects
 from partition.group.turn import TURN_BYTES
 
 MAX_RESUME_TOKENS = 16
-"""Valid resume tokens of a session: the last one used and those issued since. There can be several, because a
-client repeats its resume at one gateway after the other while the group has no primary."""
+"""A session's valid resume tokens are the last one used and those issued since. There can be several, because
+a client retries its resume at one gateway after another while the group has no primary.
+"""
 
 
 class SessionRegistry:
     """All sessions of a group."""
 
     def __init__(self, objects: SystemObjects, window_s: float, max_age_s: float) -> None:
-        """`window_s`: how long a session without a connection waits for a resume. `max_age_s`: after its last
-        login."""
+        """A session expires `window_s` after a disconnect, or `max_age_s` after its latest login."""
         self.turn = objects.turn
         self._objects = objects
         self._window_s = window_s
@@ -41,13 +41,13 @@ class SessionRegistry:
         self._by_binding: dict[Binding, Session] = {}
         self._by_user: dict[int, dict[int, Session]] = {}
         self._by_login: OrderedDict[int, Session] = OrderedDict()
-        """Those of clients, in the order of their last logins."""
+        """Client sessions, ordered by their latest login."""
         self._disconnected: dict[int, Session] = {}
         self._bots: dict[int, Session] = {}
         self.granted_roles: dict[int, frozenset[str]] = {}
         """The roles that operators gave to users; kept by `partition.group.sessions.roles`."""
         self.leaving: Session | None = None
-        """The session whose `on_leave` callbacks run: it does not count as connected."""
+        """The session whose `on_leave` hooks are running. It does not count as connected."""
         self._changed_views: dict[int, None] = {}
         """Sessions whose view has changed and is not stored yet, in the order of the changes."""
 
@@ -78,7 +78,7 @@ class SessionRegistry:
                 bot=record.bot,
                 hears=record.hears,
                 resumed_by=record.resumed,
-                logged_in=record.logged_in or now,  # earlier releases have not stored it
+                logged_in=record.logged_in or now,  # earlier releases did not store it
                 roles_until=record.roles_until,
                 claims=record.claims,
                 lost=record.place is None if record.lost is None else record.lost,
@@ -90,7 +90,7 @@ class SessionRegistry:
         return replies, direct_events(self._objects, session, is_new=is_new)
 
     def _add(self, session: Session) -> None:
-        if session.view is None:  # all sessions of a user have the same view, so none sees more
+        if session.view is None:  # All sessions of a user share one view, so a second one reveals nothing.
             session.view = next((other.view for other in self.of_user(session.user) if other.view), None)
         session.granted_roles = NO_ROLES if session.bot else self.granted_roles.get(session.user, NO_ROLES)
         self._by_oid[session.oid] = session
@@ -104,7 +104,7 @@ class SessionRegistry:
         else:
             self._by_binding[session.binding] = session
 
-    # --- finding ---
+    # --- lookup ---
 
     def at(self, gateway: int, connection: int) -> Session | None:
         """The session that is bound to this connection."""
@@ -138,7 +138,7 @@ class SessionRegistry:
         return list({**timed_out, **{session.oid: session for session in too_old}}.values())
 
     def describe(self, session: Session) -> Message:
-        """What its client is told after a login or resume."""
+        """Return the fields of the reply to a login or resume."""
         until = min(session.logged_in + self._max_age_s, session.roles_until)
         return {
             "oid": format_oid(session.user),
@@ -149,7 +149,7 @@ class SessionRegistry:
         }
 
     def next_expiry(self) -> float:
-        """When the first session ends by itself; infinity if there is none."""
+        """Return when the first session expires, or infinity."""
         resumable = next((session.expires for session in self._disconnected.values()), inf)
         return min(
             resumable,
@@ -174,7 +174,7 @@ class SessionRegistry:
         roles_until: float = inf,
         claims: Message | None = None,
     ) -> Session:
-        """Create a session that is bound to this connection. `digest`: of the secret that resumes it."""
+        """Create a session bound to this connection. `digest` is the digest of its resume token."""
         oid = self._objects.allocate(partition_of(user), BLOCK, BLOCK)
         session = Session(oid, user, name, roles, [digest], binding, 0.0, *self._create_caches(oid))
         session.logged_in, session.roles_until = self.turn.now, roles_until
@@ -184,13 +184,13 @@ class SessionRegistry:
         return session
 
     def logged_in_again(self, session: Session, claims: Message) -> None:
-        """Its client has logged in once more: its age counts from now."""
+        """Record a repeated login, which resets the session's age."""
         session.logged_in, session.claims = self.turn.now, claims
         self._by_login.move_to_end(session.oid)
         self._write(session)
 
     def set_roles(self, session: Session, roles: frozenset[str], until: float) -> None:
-        """Change the roles that it has from its login. `until`: when their token expires."""
+        """Replace the roles from the session's login. `until` is when their token expires."""
         session.roles, session.roles_until = roles, until
         self._write(session)
 
@@ -203,17 +203,18 @@ class SessionRegistry:
         return session
 
     def has_resumed(self, oid: int, request: RequestSource) -> bool:
-        """Whether this very request has bound the session, so that its reply is already being sent.
+        """Whether this same request has already bound the session, so that its reply is being sent.
 
-        False if the gateway was taken for crashed since: outputs for it were dropped.
+        False if the gateway has since been presumed dead, because its outputs were then dropped.
         """
         session = self._by_oid.get(oid)
         return session is not None and session.resumed_by == request and session.binding is not None
 
     def may_be_abandoned(self, oid: int, digest: str, binding: Binding) -> bool:
-        """Whether another connection has resumed the session with this very token.
+        """Whether another connection has already resumed the session with this same token.
 
-        Then the client has repeated its resume, and it is unknown which of the two it has given up.
+        If so, the client has retried its resume, and it is unknown which of the two attempts it has
+        abandoned.
         """
         session = self._by_oid.get(oid)
         return (
@@ -228,9 +229,9 @@ class SessionRegistry:
     ) -> tuple[Session, Binding | None] | None:
         """Bind a session to the connection of a resume request.
 
-        `digest`, `following`: of the secret that it has used, and of the one that its client gets now.
-        Returns (session, the other connection it was bound to); None if the session has ended or the secret
-        is no longer valid.
+        `digest` is the digest of the token presented, and `following` that of the token to issue. Returns
+        (session, its previous connection if that differs), or None if the session has ended or the token is
+        no longer valid.
         """
         binding = request[:2]
         session = self._by_oid.get(oid)
@@ -238,8 +239,8 @@ class SessionRegistry:
         if session is None or index < 0:
             return None
         former = session.binding
-        # A resume that the client has given up may run after the next one. So the tokens issued after the one
-        # used here stay valid until one of them is used.
+        # An abandoned resume may arrive after the client's next one. Tokens issued after the one used here
+        # therefore stay valid until one of them is used.
         later = [token for token in session.tokens[index + 1 :] if token != following]
         session.tokens = [digest, *later[2 - MAX_RESUME_TOKENS :], following]
         session.resumed_by = request
@@ -247,7 +248,7 @@ class SessionRegistry:
         return session, former if former != binding else None
 
     def rebind(self, oid: int, digest: str, binding: Binding) -> Session | None:
-        """After a failover: confirm that a connection has this session; None if it has not."""
+        """After a failover, confirm that a connection owns this session. Return None if it does not."""
         session = self._by_oid.get(oid)
         if session is None or session.token_index(digest) < 0:
             return None
@@ -258,14 +259,14 @@ class SessionRegistry:
         return session
 
     def disconnect(self, session: Session) -> None:
-        """The connection is gone: the session waits for a resume until its window has passed."""
+        """Unbind a session from its closed connection, and start its resume window."""
         self._unbind(session)
         session.expires = self.turn.now + self._window_s
         self._disconnected[session.oid] = session
         self._write(session)
 
     def set_lost(self, session: Session, *, lost: bool) -> None:
-        """Store whether it is known that the session has no connection."""
+        """Store whether the session's disconnect has been reported."""
         session.lost = lost
         self._write(session)
 
@@ -301,7 +302,7 @@ class SessionRegistry:
     # --- rooms and events ---
 
     def begin_join(self, session: Session, room: str, hears: str = "") -> int:
-        """Store that the session asks a room to let it in; returns the number of the join."""
+        """Record a join request, and return its number."""
         session.joins += 1
         session.rooms[room] = session.joins
         session.hears.pop(room, None)
@@ -311,7 +312,7 @@ class SessionRegistry:
         return session.joins
 
     def is_in(self, session: Session, room: str, number: int) -> bool:
-        """Whether the session is in a room, which knows a join with this number."""
+        """Whether the session is in a room. If so, raise its join number there to at least `number`."""
         if room not in session.rooms:
             return False
         session.rooms[room] = max(number, session.rooms[room])
@@ -319,7 +320,7 @@ class SessionRegistry:
         return True
 
     def leave_room(self, session: Session, room: str) -> int:
-        """Store that the session is not in a room any more; returns the number of its last join."""
+        """Record that the session has left a room, and return the number of its latest join."""
         number = session.rooms.pop(room)
         session.hears.pop(room, None)
         for other in self.of_user(session.user):
@@ -339,7 +340,7 @@ class SessionRegistry:
         return number
 
     def begin_search(self, session: Session, join: Join) -> int:
-        """Store that the session looks for a room; returns the number of the join."""
+        """Record a search for a room, and return the number of the join."""
         session.joins += 1
         search = PendingSearch(session.joins, join.room, join.search, join.hears, left=join.left)
         session.searches[session.joins] = search
@@ -347,7 +348,7 @@ class SessionRegistry:
         return session.joins
 
     def end_search(self, session: Session, number: int, room: str = "") -> PendingSearch | None:
-        """A search has ended, perhaps with a room; None if the session has given it up."""
+        """End a search, which found `room` if that is set. Return None if it was already canceled."""
         search = session.searches.pop(number, None)
         if search is not None and room:
             session.rooms[room] = max(number, session.rooms.get(room, 0))
@@ -357,7 +358,7 @@ class SessionRegistry:
         return search
 
     def queue_behind(self, session: Session, search: PendingSearch, join: Join) -> None:
-        """Store a join that begins when this search has ended."""
+        """Store a join that starts when this search ends."""
         search.behind.append(join)
         self._write(session)
 
@@ -367,9 +368,9 @@ class SessionRegistry:
         self._changed_views[session.oid] = None
 
     def write_views(self, limit: int) -> int:
-        """Store at most `limit` changed views, until the turn is full.
+        """Store up to `limit` changed views, stopping early if the turn is full.
 
-        Returns what is left of `limit`, or 0 if views are left.
+        Returns the unused part of `limit`, or 0 if views remain.
         """
         while self._changed_views and limit > 0 and self._objects.turn.size < TURN_BYTES:
             limit -= 1

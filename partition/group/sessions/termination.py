@@ -1,4 +1,4 @@
-"""The end of sessions: logouts, kicks, and sessions whose clients have not come back in time.
+"""Ends sessions on logout, kick or expiry.
 
 Invariant: a session that ends leaves its rooms, and its connection is closed with the reason.
 """
@@ -43,7 +43,7 @@ class SessionTerminator:
         self._roles = roles
 
     def expire(self, guard: CrashGuard, router: CallRouter) -> bool:
-        """End the sessions that are over; False if some are left for the next tick."""
+        """End expired sessions. Return False if some remain for the next tick."""
         turn = self._sessions.turn
         max_size = turn.size + CLEANUP_BYTES_PER_TICK
         for session in self._sessions.expired(turn.now):
@@ -58,7 +58,7 @@ class SessionTerminator:
         return True
 
     def next_expiry(self) -> float:
-        """When `expire` has something to do."""
+        """Return when the next session expires."""
         return self._sessions.next_expiry()
 
     def logout(self, session: Session, request: PendingRequest) -> None:
@@ -94,5 +94,5 @@ class SessionTerminator:
 
 
 def close(turn: TurnBuilder, gateway: int, connection: int, code: CloseCode, reason: str) -> None:
-    """Let a gateway close a connection."""
+    """Tell a gateway to close a connection."""
     turn.message(gateway, connection, OutputKind.CLOSE, {"code": code.value, "reason": reason})

@@ -1,4 +1,4 @@
-"""The roles that sessions have from tokens: they end when the token expires."""
+"""Expires the roles that sessions get from tokens."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ from partition.group.sessions.session_registry import SessionRegistry
 from partition.group.turn import CLEANUP_BYTES_PER_TICK, TurnBuilder
 
 PERMANENT_ROLES = frozenset({GUEST_ROLE})
-"""A guest stays one: by this role its object is deleted with its last session."""
+"""A guest must stay a guest, because this role causes its object to be deleted with its last session."""
 
 
 class TokenRoles:
-    """Takes roles away in time, also from sessions without a connection and after a failover."""
+    """Revokes roles when their token expires, even for disconnected sessions and after a failover."""
 
     def __init__(self, sessions: SessionRegistry, memberships: Memberships, turn: TurnBuilder) -> None:
         self._sessions = sessions
@@ -28,12 +28,12 @@ class TokenRoles:
         """A heap of (time, session). Some entries are outdated."""
 
     def load(self) -> None:
-        """Find the sessions with such roles."""
+        """Build the heap of sessions with expiring roles."""
         self._due = [(other.roles_until, other.oid) for other in self._sessions.all() if _will_end(other)]
         heapify(self._due)
 
     def change(self, session: Session, roles: frozenset[str], until: float) -> None:
-        """Give a session the roles of a newer token, which expires at `until`, or none."""
+        """Replace a session's token roles. `until` is when the new ones expire."""
         had, roles = session.roles, roles | (session.roles & PERMANENT_ROLES)
         self._sessions.set_roles(session, roles, until)
         if roles != had and session.binding is not None:
@@ -41,14 +41,14 @@ class TokenRoles:
         self.watch(session)
 
     def watch(self, session: Session) -> None:
-        """Take the roles of a session away when its token expires."""
+        """Schedule the expiry of a session's roles."""
         if _will_end(session):
             heappush(self._due, (session.roles_until, session.oid))
             if len(self._due) > 2 * len(self._sessions) + 64:
-                self.load()  # without those of sessions that have ended
+                self.load()  # rebuild the heap without ended sessions
 
     def run(self, guard: CrashGuard, has_time_left: Callable[[], bool]) -> None:
-        """Take away the roles of tokens that have expired."""
+        """Revoke the roles of expired tokens."""
         max_size = self._turn.size + CLEANUP_BYTES_PER_TICK
         while self.next_due() <= self._turn.now and self._turn.size <= max_size and has_time_left():
             until, oid = heappop(self._due)

@@ -1,4 +1,4 @@
-"""What the clients of a user have of the shared fields of its object."""
+"""Syncs the shared fields of a user's object to that user's clients."""
 
 from __future__ import annotations
 
@@ -26,17 +26,17 @@ class UserStates:
         self._dispatcher = dispatcher
         self._turn = turn
         self._newcomer: Binding | None = None
-        """The connection that is logging in or resuming, and has not been sent the whole yet."""
+        """The connection that is logging in or resuming, and has not been sent the full state yet."""
 
     def plugins_changed(self, former: PluginTable) -> list[int]:
-        """Other plugins are used; returns the connected users if they share other fields now."""
+        """Return the connected users if the new plugins share different fields, and otherwise nothing."""
         old, new = former.kind_of_user(), self._dispatcher.plugins.kind_of_user()
         if not (old.shared or new.shared) or shared_form(old) == shared_form(new):
             return []
         return [session.user for session in self._sessions.all() if session.binding is not None]
 
     def publish(self, kind: Kind, change: SharedChange) -> None:
-        """Send what has changed."""
+        """Send a change to the user's clients."""
         sessions = [
             session for session in self._sessions.of_user(change.image.oid) if session.binding is not None
         ]
@@ -45,23 +45,23 @@ class UserStates:
             self._send(sessions, {"msg": "session.shared", **difference})
 
     def hold_changes(self, binding: Binding) -> None:
-        """Send a connection nothing until `send_own`, so that no change overtakes the whole."""
+        """Send nothing to a connection until `send_own`, so that no change overtakes the full state."""
         self._newcomer = binding
 
     def send_own(self, session: Session) -> None:
-        """Send a client the whole, because it has logged in or resumed."""
+        """Send the full state to a client that has logged in or resumed."""
         self._newcomer = None
         if self._dispatcher.plugins.kind_of_user().shared:
             self._send_full_state(session.user, [session])
 
     def refresh(self, user: int) -> None:
-        """Send the whole to all clients."""
+        """Send the full state to all of a user's clients."""
         self._send_full_state(user, self._sessions.of_user(user))
 
     def _send_full_state(self, user: int, sessions: Iterable[Session]) -> None:
         store = self._dispatcher.store
         try:
-            store.live(user)  # finds out whether `Kind.differs`
+            store.live(user)  # loading the object determines `Kind.differs`
         except PluginLoadError:
             pass  # each callback on the object fails with an incident that has the reason
         state = shared_state(self._dispatcher.plugins.kind_of_user(), store.image(user))

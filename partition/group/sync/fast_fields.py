@@ -1,7 +1,7 @@
-"""The fast fields of a room: sent up to `send_hz` times a second, without a commit.
+"""The fast fields of a room, which are sent up to `send_hz` times a second without a commit.
 
-Invariant: a member's client has the entries of `values` that it may see. If the field has places
-(`shared(…, at=…)`) and the member a view, these are the ones inside it.
+Invariant: a member's client has exactly the entries of `values` that it may see. If the field is spatial
+(`shared(…, at=…)`) and the member has a view, those are the entries inside the view.
 """
 
 from __future__ import annotations
@@ -22,15 +22,16 @@ from partition.objects.kinds import Kind
 from partition.objects.store import Entries
 
 Changes = list[tuple[Connections, Message]]
-"""Differences in the order in which they are sent, each with the connections that get it."""
+"""Deltas in sending order, each with the connections that receive it."""
 
 _unpack = Decoder().decode
 
 
 def present(kind: Kind, live: Object, entries: Entries | None = None) -> tuple[Message, int]:
-    """A copy of the object's fast fields, or only these entries, with references as text; its packed size.
+    """Copy the object's fast fields, or only `entries`, with references as strings. Also return the packed
+    size.
 
-    A field of which at least half has changed is copied whole, which is faster, and `entries` then says so.
+    If at least half of a field has changed, copying all of it is faster, and `entries` is updated to say so.
     """
     attributes = live.__dict__
     if entries is None:
@@ -41,21 +42,21 @@ def present(kind: Kind, live: Object, entries: Entries | None = None) -> tuple[M
         if keys is None or 2 * len(keys) >= len(value):
             entries[name], values[name] = None, value
         else:
-            # a watched map must not note that its entries are read
+            # Bypass change tracking, which would record these reads.
             values[name] = {key: dict.__getitem__(value, key) for key in _existing(keys, value)}
     packed = pack_record(values)
     return _unpack(packed), len(packed)
 
 
 def _existing(keys: set[Any], value: Any) -> list[str]:
-    """Those of the keys that a map has, sorted, with references as text."""
+    """Return the keys that exist in a map, sorted, with references as strings."""
     return sorted(map(str, dict.keys(value) & keys))
 
 
 class FastFields:
-    """What the clients in one room have of its fast fields.
+    """The fast fields of one room as its clients last received them.
 
-    `of`: the object. `max_bytes`: its fast fields are no larger.
+    `of` is the room's object, and `max_bytes` is an upper bound on the size of its fast fields.
     """
 
     def __init__(self, kind: Kind, of: Object, values: Message, size: int) -> None:
@@ -68,7 +69,7 @@ class FastFields:
         """Cached audiences, keyed by the names of the fields that views currently filter."""
         self._is_open = self._audience.is_open
         self._newcomers: dict[int, Message] = {}
-        """What members have that joined since the last tick, by session."""
+        """By session, the state sent to members who joined since the last tick."""
         self._spatial_fields = {
             each.name: SpatialField(each.name, each.shared.at)
             for each in kind.fast
@@ -76,7 +77,7 @@ class FastFields:
         }
 
     def publish(self, values: Message, entries: Entries, room: Room) -> Changes:
-        """The differences to these present `entries`, with the connections that get them."""
+        """Adopt the current `values` of these `entries`, and return the deltas with their recipients."""
         if self._spatial_fields and room.has_views:
             self._start_filtering(room)
         former: Message = {}
@@ -99,7 +100,7 @@ class FastFields:
         return changes
 
     def _catch_up(self, room: Room) -> Iterator[tuple[Connections, Message]]:
-        """What has changed for newcomers since they got the whole state."""
+        """Yield what has changed for newcomers since they got the full state."""
         newcomers, self._newcomers = self._newcomers, {}
         for session, seen in newcomers.items():
             viewer = room.viewers.get(session)
@@ -120,14 +121,14 @@ class FastFields:
         return audience.deliveries(room, parts, own) if parts else iter(())
 
     def _start_filtering(self, room: Room) -> None:
-        """A viewer has a view."""
+        """Start interest management for the spatial fields, because a viewer has a view."""
         for name, spatial in self._spatial_fields.items():
             if not spatial.used:
                 viewers = (each for each in room.viewers.values() if self._audience.may_see(name, each))
                 spatial.begin(self.values[name], viewers)
 
     def look(self, viewer: Viewer) -> None:
-        """A session is new in the room, or may have another view or other roles."""
+        """Update the spatial fields for a viewer that is new, or whose view or roles may have changed."""
         for spatial in self._spatial_fields.values():
             if spatial.used and self._audience.may_see(spatial.field, viewer):
                 spatial.look(viewer)
@@ -135,12 +136,12 @@ class FastFields:
                 spatial.leave(viewer.session)
 
     def leave(self, session: int) -> None:
-        """A session has left the room."""
+        """Forget a session that has left the room."""
         for spatial in self._spatial_fields.values():
             spatial.leave(session)
 
     def everything(self, room: Room) -> Iterator[tuple[Connections, Message]]:
-        """Messages that replace whatever the clients have."""
+        """Yield messages that replace all fast fields on the clients."""
         gone: list[Value] = [[name] for name in self.values]
         if self._audience.is_open and not (self._spatial_fields and room.has_views):
             yield room.connections(), {"gone": gone, "set": self.values}
@@ -151,10 +152,10 @@ class FastFields:
                 yield {gateway: [connection]}, {"gone": gone, "set": self._seen_by(room, viewer, self.values)}
 
     def initial_state(self, room: Room, viewer: Viewer, changed: Message | None) -> Message:
-        """All that a viewer sees, because it has joined or resumed.
+        """Return the fast fields that a viewer gets when it joins or resumes.
 
-        `changed`: the present values if they are others than those of the last tick. They may already have an
-        entry for the member, and with the next tick it gets what has changed since.
+        `changed` holds the current values if they differ from the last tick's. They may already include the
+        member's own entry. The next tick sends the viewer what has changed since.
         """
         if changed is None:
             return self._seen_by(room, viewer, self.values)

@@ -17,7 +17,7 @@ def followed_view(room: Object | None, follow: Follow, last: View | None) -> Vie
     """The circle around the followed entry, or the last view while there is no such entry."""
     field, key, (x, y), radius = follow
     try:
-        entry = dict.__getitem__(room.__dict__[field], key)  # a watched map must not note this
+        entry = dict.__getitem__(room.__dict__[field], key)  # bypasses change tracking
         return float(entry[x]), float(entry[y]), radius
     except (AttributeError, KeyError, TypeError, ValueError):  # a reload can also have changed the field
         return last or NOWHERE

@@ -1,4 +1,4 @@
-"""All that clients see of a room at one moment: read once, and packed once as far as they see the same."""
+"""A room's full state at one moment. It is read once, and the part that all viewers see is packed once."""
 
 from __future__ import annotations
 
@@ -15,20 +15,22 @@ _ALL = bytes(msgpack.packb("all")) + bytes(msgpack.packb(True))
 
 
 class FullState:
-    """The state of a room. `fast`: its fast fields, `changed`: their present values if they are others."""
+    """The state of a room. `changed` holds the current values of its `fast` fields if they are
+    unpublished.
+    """
 
     fast: FastFields | None = None
     changed: Message | None = None
 
     def __init__(self, audience: Audience, stored: Message) -> None:
-        """`stored`: the stored fields."""
+        """`stored` holds the room's stored shared fields."""
         self._audience = audience
         common = {name: value for name, value in stored.items() if audience.is_common(name)}
         self._limited = {name: value for name, value in stored.items() if name not in common}
         self._common_count, self._common = len(common), _items(common)
 
     def message(self, head: Message, room: Room, viewer: Viewer, key: str) -> bytes:
-        """The packed message for a viewer: these fields, then what it sees. `key`: of its user."""
+        """Pack `head` and the state that a viewer may see. `key` is the key of its user."""
         seen = self._audience.visible_state(self._limited, viewer, key)
         if self.fast is not None:
             seen = {**seen, **self.fast.initial_state(room, viewer, self.changed)}
@@ -38,7 +40,7 @@ class FullState:
 
 
 FullStates = dict[int, FullState]
-"""By the id of the room."""
+"""Full states by room id."""
 
 
 def _items(fields: Message) -> bytes:

@@ -1,7 +1,7 @@
-"""A uniform grid over points of a plane that finds those within a circle.
+"""A uniform grid that finds the points within a circle.
 
-A look-up reads the cells that the circle touches, or all cells that have points if those are fewer. So it
-never costs more than reading all points, whatever the radius.
+A lookup reads either the cells that the circle touches or all non-empty cells, whichever are fewer. It
+therefore never costs more than a full scan, whatever the radius.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ def is_inside(point: Point, view: View) -> bool:
 
 
 class Grid(Generic[K]):
-    """Points by their number or name, grouped by cell."""
+    """Points indexed by key and by cell."""
 
     def __init__(self, size: float = 64.0) -> None:
         self.size = size
@@ -55,15 +55,15 @@ class Grid(Generic[K]):
         return number in self._points
 
     def keys(self) -> Set[K]:
-        """The numbers of all points."""
+        """Return the keys of all points."""
         return self._points.keys()
 
     def position_of(self, number: K) -> Point | None:
-        """Where a point is; None if there is none."""
+        """Return a point's position, or None."""
         return self._points.get(number)
 
     def put(self, number: K, point: Point) -> Point | None:
-        """Add a point or move it; returns where it was."""
+        """Add or move a point, and return its previous position."""
         former, size = self._points.get(number), self.size
         if former == point:
             return former
@@ -80,7 +80,7 @@ class Grid(Generic[K]):
             self._remove(number, former)
 
     def within(self, view: View) -> set[K]:
-        """The numbers of the points in the circle."""
+        """Return the keys of the points in the circle."""
         x, y, radius = view
         size, cells, square = self.size, self._cells, radius * radius
         left, right = floor((x - radius) / size), floor((x + radius) / size)

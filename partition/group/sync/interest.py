@@ -1,8 +1,8 @@
-"""Which placed entries the viewers of a room have, by their views: the circles in which they see.
+"""Interest management: tracks which positioned entries each viewer has, given its circular view.
 
-Everything that a view limits is one of these: volatile values and the entries of fast fields. A tick looks
-only at viewers that have moved or are near a change: at all entries in their view if they have moved, else at
-those that have changed.
+Both volatile values and the entries of fast fields use this. A tick examines only the viewers that have moved
+or are near a change. For a viewer that has moved it checks all entries in view, and for the others only the
+changed entries.
 """
 
 from __future__ import annotations
@@ -26,9 +26,10 @@ MAX_SCANNED_PAIRS = 600
 
 @dataclass(slots=True)
 class _ViewerState(Generic[K]):
-    """What one viewer has. `view`: None if it sees everything again since the last tick.
+    """What one viewer has.
 
-    `had`: the entries that its client has; None for all. `moved`: the view has changed since the last tick.
+    `view` is None if the view was removed since the last tick. `had` holds the entries that the client has,
+    or None for all of them. `moved` means that the view has changed since the last tick.
     """
 
     view: View | None
@@ -37,10 +38,11 @@ class _ViewerState(Generic[K]):
 
 
 class ViewDelta(Struct, Generic[K], gc=False):
-    """What a tick changes for one viewer.
+    """What one tick changes for a viewer: the entries that `entered` its view, `left` it, or `changed` within
+    it.
 
-    `entered` are new for its client, `left` it does not see any more, `changed` it has and sees.
-    `had_all`: its client had all entries, also those in `entered`, and `left` are all others.
+    If `had_all` is set, the client previously had every entry, including those in `entered`, and `left` holds
+    all the others.
     """
 
     entered: set[K]
@@ -50,17 +52,17 @@ class ViewDelta(Struct, Generic[K], gc=False):
 
 
 class InterestTracker(Generic[K]):
-    """Placed entries and those who look at them."""
+    """Positioned entries, and the viewers that see them."""
 
     def __init__(self) -> None:
         self.grid: Grid[K] = Grid()
-        """All entries with their places."""
+        """All entries with their positions."""
         self._touched: set[K] = set()
         """Entries that were placed, moved, changed or removed since the last tick."""
         self._changed_positions: list[Point] = []
-        """Where these entries were at the last tick, and during a tick also where they are."""
+        """The touched entries' positions at the last tick and, during a tick, also their current ones."""
         self._recent: list[tuple[K, Point]] = []
-        """The touched entries that have a place, during a tick."""
+        """During a tick, the touched entries that have a position."""
         self._recent_grid: Grid[K] | None = None
         """A spatial index of those entries, built only when there are many."""
         self._viewers: dict[int, _ViewerState[K]] = {}
@@ -89,7 +91,7 @@ class InterestTracker(Generic[K]):
     # --- entries ---
 
     def put(self, key: K, point: Point) -> None:
-        """An entry is new, has moved, or has changed there."""
+        """Record that an entry is new, has moved, or has changed in place."""
         former = self.grid.put(key, point)
         if key not in self._touched:
             self._touched.add(key)
@@ -97,7 +99,7 @@ class InterestTracker(Generic[K]):
                 self._changed_positions.append(former)
 
     def drop(self, key: K) -> None:
-        """An entry has no place any more, or is removed."""
+        """Record that an entry was removed, or no longer has a position."""
         former = self.grid.position_of(key)
         if former is not None:
             self._touched.add(key)
@@ -107,7 +109,9 @@ class InterestTracker(Generic[K]):
     # --- views ---
 
     def set_view(self, session: int, view: View | None, *, fresh: bool = False) -> None:
-        """Change a view; None: everything. `fresh`: the client has nothing yet."""
+        """Change a view. None means that the viewer sees everything, and `fresh` that its client has nothing
+        yet.
+        """
         look = self._viewers.get(session)
         if look is None and view is None:
             return
@@ -150,17 +154,17 @@ class InterestTracker(Generic[K]):
             self._centers[cell_size(view[2])].put(session, view[:2])
 
     def set_known(self, session: int, entries: set[K]) -> None:
-        """The client of a viewer with a view has been sent these entries, and has no others."""
+        """Record that the client of a viewer with a view has exactly these entries."""
         self._viewers[session].had = entries
         self._due.add(session)
 
     def forget(self, session: int) -> None:
-        """A viewer has left."""
+        """Forget a viewer that has left."""
         self.set_view(session, None)
         self._remove(session)
 
     def snapshot_for(self, session: int) -> set[K] | None:
-        """The entries that a viewer sees, because its client gets all of them now; None for all there are."""
+        """Return the entries that a viewer sees, or None for all, and record that its client now has them."""
         look = self._viewers.get(session)
         if look is None or look.view is None:
             self._remove(session)
@@ -180,12 +184,12 @@ class InterestTracker(Generic[K]):
         return not (self._touched or self._due)
 
     def begin(self) -> None:
-        """A tick begins."""
+        """Prepare the indexes for a tick."""
         if self._has_new_radius and self._centers:
             self._has_new_radius = False
             size, centers = max(self._centers.items(), key=lambda item: len(item[1]))
             if len(centers) > 2 * len(self._centers.get(self.grid.size, ())):
-                self.grid.resize(size)  # moving all points needs a majority
+                self.grid.resize(size)  # re-indexing is costly, so it takes a clear majority
         self._recent, self._recent_grid, position_of = [], None, self.grid.position_of
         for key in self._touched if self._viewers else ():
             if (point := position_of(key)) is not None:
@@ -202,7 +206,7 @@ class InterestTracker(Generic[K]):
         if len(positions) * resting <= MAX_SCANNED_PAIRS:
             return self._scan() if positions else sorted(self._due)
         if len(positions) * len(self._centers) >= resting:
-            return self.sessions()  # this takes less time than finding out
+            return self.sessions()  # cheaper than finding the affected viewers
         self._update_centers()
         near = (
             centers.within((*position, size))
@@ -256,7 +260,7 @@ class InterestTracker(Generic[K]):
         return ViewDelta(entered, left, changed)
 
     def end(self) -> None:
-        """The tick has ended: viewers that see everything again have it now."""
+        """Finish the tick, and stop tracking the viewers that see everything again."""
         self._touched, self._changed_positions = set(), []
         due, self._due = self._due, set()
         for session in due:

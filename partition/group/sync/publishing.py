@@ -1,8 +1,8 @@
 """Decides when rooms send their fast fields and volatile values, at each room's `send_hz`.
 
-`TickUpdates` sends the changes of ticks, right after them. `Publishing` sends the rest: rooms with the same
-rate are published together in one *round* per slot (see `rooms/updates.py`), so that they share a wake-up.
-There are no rounds while nothing has changed.
+`TickUpdates` sends the changes of ticks right after those ticks. `Publishing` sends the rest: rooms with the
+same rate are published together in one *round* per slot (see `updates`), so that they share a wake-up. There
+are no rounds while nothing changes.
 """
 
 from __future__ import annotations
@@ -23,10 +23,10 @@ from partition.group.sync.updates import slot_at
 from partition.group.turn import TurnBuilder
 
 EARLY_S = 0.0002
-"""A round can begin this much early, with a tick that is due at the same time except for rounding."""
+"""A round may start this early, to coincide with a tick that is due at the same time but for rounding."""
 
 PAUSE_FACTOR = 2
-"""The next round begins no earlier than this many times the duration of a round after its beginning."""
+"""Rounds start at least this many times the last round's duration apart."""
 
 GATHER_S = 0.015
 """How long updates wait for the ticks of further rooms. The primary gathers the outputs of ticks for longer
@@ -109,8 +109,8 @@ class Publishing:
         self._took_s = 0.0
 
     def run(self, guard: CrashGuard, has_time_left: Callable[[], bool]) -> None:
-        """Send what has changed, as long as there is time."""
-        # A round in the middle of the ticks would make what the later ones change wait for the next slot.
+        """Send the changes, until the time slice ends."""
+        # If a round ran in the middle of the ticks, the later ticks' changes would wait for the next slot.
         if self._tick_updates.is_held or not (self._is_busy or self._has_changes):
             return
         started = self.clock()

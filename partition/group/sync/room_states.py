@@ -1,7 +1,7 @@
-"""What the clients in a room have of the shared fields of its object.
+"""Syncs the shared fields of a room's object to the room's clients.
 
-Invariant: a client's copy equals what it may see of the object in the last entry of which it has the outputs.
-Of stored fields nothing is kept for that: the store remembers what a change has changed. `fast_fields` has
+Invariant: a client's copy equals what it may see of the object as of the last entry whose outputs it has
+received. Stored fields need no per-client state, because the store records each change. `fast_fields` handles
 the fields that are not stored.
 """
 
@@ -48,12 +48,14 @@ class RoomStates:
         """The objects of the rooms that are left to publish in this round."""
 
     def load(self) -> None:
-        """Let the first tick send all fast fields: it is unknown which values the clients have."""
+        """Make the first tick send all fast fields, because it is unknown which values the clients have."""
         for room in self.rooms.with_objects():
             self._store.fast_changed(room.object, {})
 
     def gateway_connected(self, gateway: int) -> None:
-        """A gateway has a new connection: updates that were sent on the last one may be lost."""
+        """Resend the fast fields to a gateway's rooms, because updates on its last connection may have been
+        lost.
+        """
         for room in self.rooms.with_objects():
             if gateway in room.connections():
                 room.fast = None
@@ -62,7 +64,7 @@ class RoomStates:
                 self._store.fast_changed(room.object, {})
 
     def plugins_changed(self, former: PluginTable) -> list[int]:
-        """Other plugins are used; returns the objects of rooms whose whole state has another form now."""
+        """Reset the caches, and return the objects of the rooms whose full state has a new shape."""
         plugins, level = self._dispatcher.plugins, self._dispatcher.level
         changed = {
             name
@@ -70,16 +72,16 @@ class RoomStates:
             if _form(former, name, level) != _form(plugins, name, level)
         }
         for room in self.rooms.with_objects():
-            room.fast = room.updates = None  # they have the former classes
+            room.fast = room.updates = None  # they refer to the old classes
             self._store.fast_changed(room.object, {})
         return [room.object for room in self.rooms.with_objects() if room.kind in changed]
 
     # --- stored fields ---
 
     def publish(self, room: Room, kind: Kind, change: SharedChange, newcomers: Set[int]) -> None:
-        """Send what has changed in stored fields, but not to `newcomers`, which get the whole."""
+        """Send a change of stored fields, except to `newcomers`, who get the full state."""
         if room.closing or not room.connections():
-            return  # members keep what they saw last, while `on_leave` runs for one after the other
+            return  # members keep the final state while `on_leave` runs for each in turn
         if change.former is None:
             self.refresh(room, newcomers)
             return
@@ -89,7 +91,7 @@ class RoomStates:
             self._send(connections, {"msg": "room.shared", "room": room.name, **part})
 
     def refresh(self, room: Room, newcomers: Set[int] = frozenset()) -> None:
-        """Send the whole to all clients."""
+        """Send the full state to all clients except `newcomers`."""
         full_states: FullStates = {}
         for viewer in room.viewers.values():
             if viewer.session not in newcomers:
@@ -106,7 +108,7 @@ class RoomStates:
         state = full_states.get(room.oid)
         if state is None:
             state = full_states[room.oid] = self._full_state(room)
-        # also if nothing is shared: a client waits for it, and learns its key, which needs no join
+        # Sent even if nothing is shared: the client waits for it, and learns its key without a join reply.
         key = room.key(viewer.user, viewer.name)
         head: Message = {"msg": "room.shared", "room": room.name, "key": key, "seq": room.history.last}
         updates = self._updates(room)
@@ -132,7 +134,8 @@ class RoomStates:
             if state.fast is None:
                 state.fast = FastFields(kind, live, *self._present(room, kind, live))
                 if sum(map(len, room.connections().values())) == 1:
-                    room.fast = state.fast  # the others, if there are any, get everything with the next tick
+                    # with other clients present, the next tick sends everything instead
+                    room.fast = state.fast
             if room.object in self._store.changed_fast:
                 state.changed = self._present(room, kind, live)[0]
         return state
@@ -154,14 +157,14 @@ class RoomStates:
         return bool(self._queue)
 
     def use_plain_updates(self, name: str, binding: Binding) -> None:
-        """A gateway has said that this connection reads no compact updates of a room."""
+        """Record that a connection cannot read a room's compact updates."""
         room = self.rooms.get(name)
         viewer = room.by_binding.get(binding) if room is not None else None
         if viewer is not None:
             viewer.reads_compact = False
 
     def claim_after_tick(self, room: Room) -> bool:
-        """A tick of this room has just run: return whether it has changes for which an update is due."""
+        """After a room's tick, claim a slot for its changes. Return whether an update is due."""
         if room.object not in self._store.changed_fast and room.name not in self.rooms.moved_views:
             return False
         updates = room.updates or self._updates(room)
@@ -187,7 +190,7 @@ class RoomStates:
             del self.rooms.moved_views[name]
 
     def publish_fast(self, has_time_left: Callable[[], bool]) -> None:
-        """Send the changes of the queued rooms, unless their ticks do that, as long as there is time."""
+        """Send the queued rooms' changes until the time slice ends, skipping those that a tick will send."""
         changed, moved = self._store.changed_fast, self.rooms.moved_views
         while self._queue and has_time_left():
             room = self.rooms.of_object(self._queue.popleft())
@@ -203,7 +206,7 @@ class RoomStates:
 
     def _publish_fast(self, room: Room, updates: Updates, time: float) -> None:
         """Send what has changed in a room's fast fields, views and acknowledgements."""
-        # A newcomer's whole state would otherwise be made by the first output, halfway through this update.
+        # Otherwise the first output would build a newcomer's full state halfway through this update.
         self._turn.send_postponed()
         entries = self._store.changed_fast.pop(room.object, None) or {}
         self.rooms.moved_views.pop(room.name, None)
@@ -240,7 +243,9 @@ class RoomStates:
         return fast.publish(values, entries, room)
 
     def _present(self, room: Room, kind: Kind, live: Object) -> tuple[Message, int]:
-        """The present fast fields and their size; none, and an incident, if they are too large to be sent."""
+        """Return the current fast fields and their size. If they are too large, report it and return them
+        empty.
+        """
         values, size = present(kind, live)
         was_oversized, room.is_oversized = room.is_oversized, size > OBJECT_BYTES
         if not room.is_oversized:
@@ -271,7 +276,7 @@ class RoomStates:
         return room_kind.kind if room_kind is not None else None
 
     def _live(self, room: Room) -> Object | None:
-        """The live object. Reading it finds out whether `Kind.differs`."""
+        """Return the live object. Loading it determines `Kind.differs`."""
         try:
             return self._store.live(room.object)
         except PluginLoadError:
@@ -286,7 +291,7 @@ def _form(plugins: PluginTable, name: str, level: int) -> object:
 
 
 def _timing(room: RoomKind, level: int) -> Message:
-    """What the whole state says about a kind's rates and inputs; nothing unless the kind is real-time."""
+    """Return the rates and input methods for a kind's full state, or nothing unless it is real-time."""
     has_fast_fields = room.kind is not None and room.kind.fast
     if not (has_fast_fields or room.declared.ticks or any(method.fast for method in room.methods.values())):
         return {}
@@ -305,6 +310,6 @@ def _rate(hz: float) -> float:
 
 
 def shared_form(kind: Kind) -> object:
-    """What decides how an object looks to clients; None if they see nothing of it."""
+    """Return everything that determines how clients see objects of a kind, or None if they see nothing."""
     fields = [(field.name, field.shared, field.type.members) for field in (*kind.shared, *kind.fast)]
     return (kind.schema, fields) if fields else None

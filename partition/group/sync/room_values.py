@@ -1,6 +1,6 @@
-"""Volatile values of rooms, on their way to the viewers: see `volatile_values`.
+"""Delivers the volatile values of rooms to their viewers; see `volatile_values`.
 
-They are sent with the ticks of the group, and are not in the log.
+The values are sent with the group's ticks, and are not logged.
 """
 
 from __future__ import annotations
@@ -35,12 +35,12 @@ class RoomValues:
         outcomes.handle(RoomUpdate, self._update)
 
     def _update(self, effect: RoomUpdate, caller: Caller, request: PendingRequest | None) -> None:
-        """Send a value that a plugin sets to the room's home. It may be lost."""
+        """Send a value that a plugin has set to the room's group. It may be lost."""
         update = Update(effect.room, caller.session, caller.sender, effect.key, effect.value, effect.at)
         self._router.send_volatile(named_id("room", effect.room), update)
 
     def _on_update(self, update: Update) -> None:
-        """A member's values are removed when it leaves; those of others belong to the room."""
+        """Set a value. A member's values are removed when it leaves; all others belong to the room."""
         room = self._rooms.get(update.room)
         if room is not None:
             if update.at is not None and not room.has_placed_values:
@@ -60,12 +60,12 @@ class RoomValues:
         return bool(self._queue)
 
     def begin(self, is_due: Callable[[Room], bool]) -> None:
-        """Publish what has changed until now in the rooms that are due."""
+        """Queue the rooms that have changes and are due."""
         changed = self._rooms.changed_values
         self._queue.extend([changed.pop(name) for name in sorted(changed) if is_due(changed[name])])
 
     def publish(self, has_time_left: Callable[[], bool]) -> None:
-        """Send the changes of each room, as long as there is time."""
+        """Send the queued rooms' changes, until the time slice ends."""
         while self._queue and has_time_left():
             room = self._queue.popleft()
             if room.volatile is not None:

@@ -1,7 +1,7 @@
-"""Sends what clients see of rooms and users: the whole to a newcomer, then what has changed.
+"""Sends the shared state of rooms and users: the full state to a newcomer, and deltas after that.
 
-Changes and newcomers of a turn wait for the next output, so that those of a moment travel together. So they
-are in one order with everything else that is sent.
+Changes and newcomers are buffered until the turn's next output. This coalesces simultaneous changes, and
+keeps them in order with everything else that is sent.
 """
 
 from __future__ import annotations
@@ -24,14 +24,15 @@ from partition.group.turn import TurnBuilder
 from partition.objects.shared_change import SharedChange, combined
 
 REFRESHED_PER_TICK = 256
-"""Rooms and users whose clients get the whole in one tick after a change of plugins."""
+"""How many rooms and users are sent their full state per tick after a change of plugins."""
 
 
 class _Newcomer(Struct, frozen=True):
-    """A session that has joined a room, or has another connection.
+    """A session that has joined a room, or has a new connection.
 
-    `has_state`: its client has the state already. `events`: past ones. `reply`: to its join, with the
-    request. `resumed`: the client may have volatile values that were removed since.
+    `has_state` means that its client already has the state. `events` is the history to replay, and `reply` is
+    the join's source and reply. `resumed` means that the client may have volatile values that have since been
+    removed.
     """
 
     room: Room
@@ -63,16 +64,16 @@ class SharedState:
         self._changes: dict[int, list[SharedChange]] = {}
         """What has changed since the last output, by object."""
         self._newcomers: list[_Newcomer] = []
-        """Those since the last output."""
+        """The newcomers since the last output."""
         self._outdated: dict[int, None] = {}
-        """Rooms and users whose clients have what other plugins shared, by object."""
-        self._send_all = self._send  # the same object each time, as `postpone` demands
+        """The objects of rooms and users whose clients still have the state that older plugins shared."""
+        self._send_all = self._send  # `postpone` requires the same function each time
         outcomes.on_shared_change(self._changed)
 
-    # --- what waits for the next output ---
+    # --- buffering until the next output ---
 
     def _changed(self) -> None:
-        """Objects that clients see have changed."""
+        """Buffer the store's changes to shared objects."""
         changes, self._store.shared_changes = self._store.shared_changes, []
         for change in changes:
             self._changes.setdefault(change.image.oid, []).append(change)
@@ -136,16 +137,16 @@ class SharedState:
                 self._turn.output(gateway, [connection], OutputKind.VOLATILE, values)
         self.rates.add(viewer.user, self._turn.size - before)
 
-    # --- other plugins ---
+    # --- plugin changes ---
 
     def plugins_changed(self, former: PluginTable) -> None:
-        """The group uses other plugins: if they share other fields, clients get the whole again."""
+        """Resend the full state wherever the new plugins share different fields."""
         changed = self._room_states.plugins_changed(former) + self.user_states.plugins_changed(former)
         self._outdated.update(dict.fromkeys(changed))
         self.refresh_some()
 
     def inputs_enabled(self, plugins: PluginTable) -> None:
-        """An upgrade has finished: clients learn from the whole state which methods accept inputs."""
+        """Resend the full state after an upgrade, so that clients learn which methods accept inputs."""
         kinds = {name for name, kind in plugins.rooms.items() if kind.inputs}
         self._outdated.update(
             {room.object: None for room in self._rooms.with_objects() if room.kind in kinds}
@@ -157,12 +158,12 @@ class SharedState:
         return bool(self._outdated)
 
     def refresh_some(self) -> None:
-        """Send the whole to some of the clients that have what other plugins shared."""
+        """Send the full state for a batch of outdated objects."""
         for oid in list(itertools.islice(self._outdated, REFRESHED_PER_TICK)):
             self._refresh(oid)
 
     def _refresh(self, oid: int) -> None:
-        """Send the whole to all clients that see an object."""
+        """Send the full state to all clients that see an object."""
         self._outdated.pop(oid, None)
         room = self._rooms.of_object(oid)
         if room is not None:

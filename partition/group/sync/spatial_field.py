@@ -1,4 +1,4 @@
-"""Interest management for fast fields: which entries each subscriber with a view has and gets next."""
+"""Interest management for fast fields: which entries each viewer has, and which it gets next."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from partition.group.sync.visibility import Part, Parts
 
 
 class SpatialField:
-    """The entries of one field with places, for those clients that do not see all of them."""
+    """One fast field whose entries have positions, filtered for the viewers that have a view."""
 
     def __init__(self, field: str, at: tuple[str, str]) -> None:
         self.field = field
@@ -24,7 +24,7 @@ class SpatialField:
         """Whether a client may have only some of the entries."""
 
     def begin(self, entries: Value, viewers: Iterable[Viewer]) -> None:
-        """Some of the viewers have a view, and all of them have all entries."""
+        """Start filtering. Every viewer's client has all entries at this point."""
         assert isinstance(entries, dict)
         self._interest, self.used = InterestTracker(), True
         for key, entry in entries.items():
@@ -33,19 +33,20 @@ class SpatialField:
             self.look(viewer)
 
     def look(self, viewer: Viewer) -> None:
-        """A viewer may have another view."""
+        """Apply a viewer's current view."""
         assert self._interest is not None
         self._interest.set_view(viewer.session, viewer.view)
 
     def leave(self, session: int) -> None:
-        """A viewer has left."""
+        """Forget a viewer that has left."""
         if self._interest is not None:
             self._interest.forget(session)
 
     def add_parts(self, entries: Any, parts: Parts, own: dict[int, list[Part]]) -> None:
-        """Add to `own` the part of a change for each session that sees only some of the entries.
+        """Compute the delta of each session that sees only some of the entries.
 
-        `parts` has the change of the whole field, and gets those parts. Sessions that see the same share one.
+        `parts` holds the delta of the entire field, and receives the filtered deltas. `own` receives their
+        keys by session. Sessions with identical deltas share one.
         """
         interest, field = self._interest, self.field
         assert interest is not None
@@ -87,7 +88,7 @@ class SpatialField:
         self, seen: ViewDelta[str], entries: Message, changed: Message, removed: dict[str, list[Value]]
     ) -> Message:
         field, values = self.field, {}
-        # what the client has of an entry is replaced if that is unknown
+        # If it is unknown what the client has of an entry, replace the entry entirely.
         gone = seen.left | seen.entered if seen.had_all else seen.left
         paths: list[Value] = [[field, key] for key in sorted(gone)] if gone else []
         for key in sorted(seen.entered):
@@ -103,9 +104,10 @@ class SpatialField:
         return difference
 
     def inside(self, session: int, view: View, entries: Value, present: Value) -> Message:
-        """The entries that a viewer gets when it joins or resumes: those in its view.
+        """Return the entries in a viewer's view, for its join or resume.
 
-        `entries`: those of the last tick. `present`: the present ones if they are others, else None.
+        `entries` are those of the last tick. `present` holds the current ones if they differ, and is
+        otherwise None.
         """
         assert isinstance(entries, dict) and self._interest is not None
         self._interest.set_view(session, view, fresh=True)

@@ -99,7 +99,7 @@ class Updates:
         return self._sent_at
 
     def state_time(self, now: float) -> float:
-        """The time of the present state, for a whole state. No later update has an earlier time."""
+        """Return the timestamp for a full state. No later update has an earlier one."""
         time = max(self._sent_at, self._ticked_at)
         is_unsent = self._ticked_at > self._sent_at
         return time if time <= now and (is_unsent or (now - time) * self.send_hz < STALE_SLOTS) else now
@@ -138,8 +138,11 @@ class Updates:
 def _with_acks(
     changes: Sequence[tuple[Connections, Message]], acks: Acks
 ) -> list[tuple[Connections, Message, Acks]]:
-    """Add each acknowledgement to the last change for its connection, because only then does the client have
-    the state that includes the input. Connections without a change get an empty one."""
+    """Attach each acknowledgement to the last change for its connection.
+
+    Only then does the client have the state that includes the input. Connections without a change get an
+    empty one.
+    """
     if not acks:
         return [(connections, change, acks) for connections, change in changes]
     updates: list[tuple[Connections, Message, Acks]] = []

@@ -1,10 +1,10 @@
-"""Carries out `ctx.view` and `ctx.follow`.
+"""Implements `ctx.view` and `ctx.follow`.
 
-A view belongs to a user: all sessions have the same one, in all their rooms, so a second window reveals
-nothing. The sessions' group passes it on to those rooms. A view that a room's own handler sets applies there
-at once, and is not sent back. Following an entry (`rooms.following`) concerns only that room.
+A view belongs to a user. All its sessions share it in all their rooms, so a second window reveals nothing,
+and the sessions' group forwards it to those rooms. A view that a room's own handler sets applies there
+immediately, and is not sent back. Following an entry (see `following`) affects only that room.
 
-These messages are not logged, and can be lost in a failover.
+These operations are not logged, and can be lost in a failover.
 """
 
 from __future__ import annotations

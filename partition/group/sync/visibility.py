@@ -1,8 +1,8 @@
-"""Which viewers see which parts of a room's shared fields.
+"""Decides which viewers see which parts of a room's shared fields.
 
-A change is split into parts: what all see, what those with a role see, and what one member sees. So it is
-computed and packed once for all viewers that see the same, and only those that see something else than all
-others are looked at one by one.
+A delta is split into parts: the one that everyone sees, those that need a role, and those for a single
+member. Each message is then built and packed once for all viewers that see the same parts, and only viewers
+with special visibility are handled individually.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from partition.group.rooms.room import Room, Viewer
 from partition.objects.kinds import Field
 
 Part = tuple[str, Hashable]
-"""(field, key): the key says for whom this part of a field is; "" for all that may see the field."""
+"""(field, key). The key identifies the part's recipients; "" means everyone who may see the field."""
 
 Parts = dict[Part, Message]
 
@@ -30,10 +30,10 @@ Connections = Mapping[int, list[int]]
 
 
 class Audience:
-    """Who sees the given fields."""
+    """The visibility rules of a set of fields."""
 
     def __init__(self, fields: Iterable[Field], apart: Iterable[str] = ()) -> None:
-        """`apart`: the names of fields that are not part of what all see."""
+        """`apart` names the fields to keep out of the common part."""
         self._limited: dict[str, Shared] = {
             field.name: field.shared
             for field in fields
@@ -46,7 +46,7 @@ class Audience:
         return not self._limited
 
     def split(self, change: Message) -> Parts:
-        """The parts of a difference."""
+        """Split a delta into parts."""
         if not self._limited:
             return {COMMON: change} if change else {}
         parts: dict[Part, dict[str, Any]] = {}
@@ -77,10 +77,10 @@ class Audience:
         own: Mapping[int, Sequence[Part]] = NO_PARTS,
         left_out: Set[int] = frozenset(),
     ) -> Iterator[tuple[Connections, Message]]:
-        """What to send to whom: one message for all viewers that see the same parts.
+        """Yield (connections, message), with one message for all viewers that see the same parts.
 
-        `own`: what viewers see of fields with places, by session. Others see all of it if they have no view,
-        else nothing. `left_out`: sessions that get nothing.
+        `own` holds the filtered parts of spatial fields, by session. Any other viewer gets the entire field
+        if it has no view, and nothing otherwise. The sessions in `left_out` get nothing.
         """
         if not (self._limited or left_out):
             if parts:
@@ -133,7 +133,7 @@ class Audience:
         return field not in self._limited
 
     def visible_state(self, state: Message, viewer: Viewer, key: str) -> Message:
-        """All that a viewer sees of a state. `key`: of its user."""
+        """Filter a state for a viewer. `key` is the key of its user."""
         if not self._limited:
             return state
         seen: Message = {}
@@ -153,7 +153,7 @@ def _may_see(field: Shared, viewer: Viewer) -> bool:
 
 
 def _joined(changes: Sequence[Message]) -> Message:
-    """One difference of several, each about other fields."""
+    """Merge deltas that concern different fields."""
     if len(changes) == 1:
         return changes[0]
     joined: dict[str, Any] = {}

@@ -22,10 +22,10 @@ from partition.group.sync.grid import Point, View
 from partition.group.sync.interest import InterestTracker
 
 ROOM_OWNER = 0
-"""The owner of values that no member has set: they belong to the room and stay until they are removed."""
+"""The owner of values that no member has set. They belong to the room, and stay until they are removed."""
 
 Name = tuple[str, str]
-"""(sender, key): the name of a value for clients. It belongs to the session of the user that set it last."""
+"""(sender, key), as clients see it. The value is owned by whichever of the user's sessions set it last."""
 
 Delivery = tuple[list[int] | None, list[bytes]]
 """(sessions, or None for all members without a view; the messages for them)."""
@@ -58,7 +58,8 @@ class RoomValue(Struct):
 class Change(Struct):
     """What has happened to a value since the last tick.
 
-    `sent_to_all`: it had no position, so any client may have it; `was_placed`: it had one.
+    `sent_to_all` means that it had no position, so any client may have it. `was_placed` means that it had
+    one.
     """
 
     value: RoomValue
@@ -134,7 +135,7 @@ class VolatileValues:
             self._interest.drop(number)
 
     def _take_name(self, owner: int, name: Name, former: RoomValue | None) -> int:
-        """Make a name the owner's, new or taken from another; drops the owner's oldest value at the limit."""
+        """Assign a name to an owner. At the owner's limit, its oldest value is dropped."""
         if former is not None:
             self._disown(former)
         owned = self._by_owner.setdefault(owner, {})
@@ -174,19 +175,18 @@ class VolatileValues:
             self._remove(self._values[number])
 
     def set_view(self, session: int, view: View | None, *, fresh: bool = False) -> None:
-        """Change the circle in which a member receives placed values; None: it receives all.
-
-        `fresh`: the member's client has none of the room's values.
+        """Change a member's view. None means that it receives everything, and `fresh` that its client has no
+        values.
         """
         self._interest.set_view(session, view, fresh=fresh)
 
     # --- messages ---
 
     def snapshot(self, session: int, now: float, *, resumed: bool = False) -> list[bytes]:
-        """Messages with all values that a member receives; the first one says that they are complete.
+        """Return messages with all values that a member sees. The first is marked as complete.
 
-        No messages if there are no values; but after a resume (`resumed`) the client may have values that
-        were removed since, and is sent an empty message.
+        Without values there are no messages, except after a resume (`resumed`): the client may then hold
+        values that have since been removed, so it gets an empty message.
         """
         inside = self._interest.snapshot_for(session)
         items = [
@@ -237,10 +237,9 @@ class VolatileValues:
         return tick
 
     def _changes_for(self, session: int, tick: _Tick) -> tuple[bool, list[bytes]]:
-        """What one viewer receives besides `tick.common`; or True and everything that it receives.
+        """Return (False, a viewer's items besides `tick.common`), or (True, its complete set of items).
 
-        Everything is sent if its client has values that it no longer receives and this is shorter than
-        removing them one by one.
+        The complete set is sent if that is shorter than removing the values that left the view one by one.
         """
         seen = self._interest.look(session)
         inside = self._interest.has(session)
@@ -288,7 +287,7 @@ class VolatileValues:
         return b"".join([self._head[2], array_header(len(items)), *items])
 
     def _make_head(self, now: float, complete: bool) -> bytes:
-        """A packed message up to its items; most messages of a tick have the same."""
+        """Pack a message up to its items. Most messages of a tick share this prefix."""
         head: dict[str, Value] = {"msg": "room.state", "room": self._room, "t": round(now, 3)}
         if complete:
             head["all"] = True
