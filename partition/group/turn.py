@@ -86,7 +86,7 @@ class TurnBuilder(Struct):
 
     `now`: the time of everything that happens, in Unix seconds.
     `size`: upper estimate of the entry's size in bytes.
-    `absent_gateways`: boots of gateways taken for crashed; outputs for them are dropped.
+    `absent_gateways`: boots of gateways presumed dead; outputs for them are dropped.
     `end_if_large`: ends the turn if it is large; for loops that can stop between two steps.
     `causes`: why objects have changed; None if no history is kept.
     `writes`: how many images were added, in all turns.

@@ -42,7 +42,7 @@ class Splitter:
         self._first = core.first_partition
         self._oid = object_id(self._first, GROUPS_LOCAL)
         self.known: list[int] = []
-        """What other processes are told: the first partition of each group; empty until one was divided."""
+        """The first partition of each group, as announced to other processes. Empty until the first split."""
 
     def load(self) -> None:
         """Load the stored list of groups."""

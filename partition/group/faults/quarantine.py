@@ -1,9 +1,10 @@
-"""Refuses what has crashed its worker repeatedly, and releases it on an operator's request.
+"""Refuses code that has repeatedly crashed its worker, until an operator releases it.
 
-A quarantined request, login or call of another group gets the error `quarantined`; a timer or another
-timed callback is left out. Everything else in the group continues. The incident says what it was.
-A callback or background function that makes workers hang is refused for the client that causes it
-(`culprits.py`).
+A quarantined request, login or call from another group fails with `quarantined`. A quarantined timer or other
+timed callback is skipped. The rest of the group keeps running, and an incident identifies the cause.
+
+A callback or background function that hangs workers is refused only for the client that triggers it (see
+`culprits`).
 """
 
 from __future__ import annotations
@@ -30,10 +31,10 @@ from partition.group.group import Group
 from partition.group.sessions.pending_requests import pack_reply
 
 StoreIncident = Callable[[str], str]
-"""Stores a text and returns its incident number."""
+"""Stores a description and returns its incident number."""
 
 MAX_REPORTED = 16
-"""Most quarantined items in a worker's report."""
+"""The maximum number of quarantined items in a worker's report."""
 
 CACHED_SOURCES = 16_384
 
@@ -45,7 +46,7 @@ log = telemetry.get_logger(__name__)
 
 
 class Callback(Struct, frozen=True):
-    """The name of a callback, and its plugin as far as that is known."""
+    """The name of a callback, and its plugin if known."""
 
     method: str
     plugin: str = ""
@@ -53,7 +54,7 @@ class Callback(Struct, frozen=True):
 
     @classmethod
     def of(cls, method: str, plugins: PluginTable) -> Callback:
-        """The callback that is called by this name; for a login, all that take part in it."""
+        """Look up a callback by name. For a login, list all plugins that take part in it."""
         methods: list[Method | None] = [plugins.methods.get(method) or plugins.internals.get(method)]
         if method == "login":
             methods = [plugins.login, *plugins.hooks.get("on_join", ())]
@@ -65,7 +66,7 @@ class Callback(Struct, frozen=True):
 
 
 class Quarantine(HangGuard):
-    """Checks requests, parcels and timed callbacks before they run; also a `CrashGuard`."""
+    """Checks requests, outbox messages and timed callbacks before they run. Also implements `CrashGuard`."""
 
     def __init__(
         self, group: Group, note: RunningNote, suspects: Suspects, store_incident: StoreIncident
@@ -83,11 +84,11 @@ class Quarantine(HangGuard):
 
     @property
     def any(self) -> bool:
-        """Whether there are suspects, so that requests must be checked."""
+        """Whether there are any suspects. If not, requests need no check."""
         return self._suspects.any
 
     def request(self, boot: int, connection: int, kind: int, sequence: int, body: bytes) -> bool:
-        """Whether a request is quarantined; then it gets an error."""
+        """Return whether a request is quarantined, and if so reply with an error."""
         suspect = self._suspects.get(boot, connection, sequence)
         if suspect is None or not suspect.quarantined:
             return False
@@ -109,7 +110,9 @@ class Quarantine(HangGuard):
         return True
 
     def outbox_message(self, source: int, number: int, called: Callable[[], str]) -> ClientError | None:
-        """The error for a quarantined parcel; None if it may run. `called` returns the name of its method."""
+        """Return the error for a quarantined message, or None if it may run. `called` returns its method
+        name.
+        """
         suspect = self._suspects.get(0, source + 1, number)
         if suspect is None or not suspect.quarantined:
             return None
@@ -183,7 +186,7 @@ class Quarantine(HangGuard):
         return False
 
     def enter(self, key: int) -> None:
-        """Note which timed callback runs now; 0: none of a plugin."""
+        """Record which timed callback is running. 0 means no plugin code."""
         if key and self._suspects.any:
             self._clear(key)
         self._note.enter(0, 0, key)
@@ -200,7 +203,9 @@ class Quarantine(HangGuard):
             self._suspects.delete(suspect, self._group.system_objects)
 
     def _refused(self, suspect: Suspect, callback: Callback, what: str = "") -> Suspect:
-        """Store what a suspect is when it is refused for the first time. `what`: for the incident."""
+        """Store a suspect's identity and raise an incident at its first refusal. `what` describes the
+        fault.
+        """
         if suspect.method:
             return suspect
         owner = f" of plugin {callback.plugin} {callback.version}" if callback.plugin else ""
@@ -221,7 +226,9 @@ class Quarantine(HangGuard):
         return named
 
     def worker_crashed(self, death: WorkerCrash, op: int) -> bool:
-        """Count a crash that no gossip process saw; False if it is known. `op`: that of this turn's entry."""
+        """Count a crash that no gossip process saw, in the entry `op`. Return False if it was already
+        counted.
+        """
         return self._suspects.count_reported(
             death, self._group.first_partition, op, self._group.system_objects
         )
@@ -229,11 +236,11 @@ class Quarantine(HangGuard):
     # --- for operators ---
 
     def describe(self) -> list[dict[str, Any]]:
-        """What was refused, for `status`."""
+        """Return the refused items, for `status`."""
         return [suspect.describe() for suspect in self._suspects.refused()[:MAX_REPORTED]]
 
     def release(self, incident: str) -> list[dict[str, Any]]:
-        """Let everything run again that is quarantined under this incident; returns it."""
+        """Release everything quarantined under an incident, and return descriptions of it."""
         released = self._suspects.release(incident, self._group.system_objects)
         self._group.timers.release()
         return [suspect.describe() for suspect in released]

@@ -1,9 +1,9 @@
-"""Counts what was running when workers crashed: a request, a parcel, a timer, or another timed callback.
+"""Counts the worker crashes during each request, outbox message, timer or other timed callback.
 
-The gossip process commits what was running with the crash. Every replica counts it into an object of the
-group when it applies that entry; after CRASHES crashes the source is quarantined. A crash that no gossip
-process saw is reported to the primary later, perhaps more than once; each crashed worker process is counted
-once.
+The gossip process commits what was running when a worker crashed, and every replica counts it in a system
+object when it applies that entry. After QUARANTINE_THRESHOLD crashes, the source is quarantined. A crash that
+no gossip process saw is reported to the primary later, possibly more than once, but each crashed worker
+process is counted only once.
 """
 
 from __future__ import annotations
@@ -29,16 +29,16 @@ SUSPECT_LOCAL = 0x3_0000
 """First local id of the suspects in the group's first partition."""
 
 MAX_SUSPECTS = 63
-"""Most that are stored; a new one replaces the one whose last crash is the oldest."""
+"""At this limit, a new suspect replaces the one whose last crash is the oldest."""
 
 QUARANTINE_THRESHOLD = 2
-"""Crashes of a worker while a source was running after which it is quarantined."""
+"""The number of worker crashes after which a source is quarantined."""
 
 MAX_WORKERS = 8
-"""Crashed worker processes that are remembered with a suspect, the last ones."""
+"""How many of the most recently crashed worker processes a suspect remembers."""
 
 NOT_A_CALL: Source = (0, 0, 0)
-"""Timed work that is not a plugin's: counted, but never quarantined."""
+"""The server's own timed work, which is counted but never quarantined."""
 
 
 def key_of(*parts: str) -> int:
@@ -48,10 +48,9 @@ def key_of(*parts: str) -> int:
 
 
 class Suspect(Struct, frozen=True):
-    """What was running when workers crashed, how often, and the op of the entry with the last crash.
+    """A source that was running when workers crashed, with the count and the op of the last crash.
 
-    `method` and the fields after it are empty until it is refused for the first time. The field names are
-    stored.
+    `method` and the following fields are empty until the first refusal. The field names are stored.
     """
 
     oid: int
@@ -120,9 +119,9 @@ def _free(known: dict[int, Suspect], first_partition: int) -> int:
 
 
 def inherited(images: Iterable[Image], first_partition: int) -> list[Image]:
-    """The suspects of a new group. `images`: those of the groups that had its partitions before.
+    """Return the suspects for a new group, given those of the groups that owned its partitions.
 
-    Suspected calls of other groups are left out, because their numbers begin again.
+    Suspected outbox messages are omitted, because their numbering restarts.
     """
     by_source: dict[Source, Suspect] = {}
     for suspect in sorted(_read(images).values(), key=lambda item: (item.quarantined, item.op)):
@@ -146,7 +145,7 @@ def _read(images: Iterable[Image]) -> dict[int, Suspect]:
 
 
 class Suspects:
-    """The suspects that a primary knows: those in the store, and crashes that are reported later."""
+    """A primary's suspects: the stored ones, plus crashes that are reported later."""
 
     def __init__(self, store: Store) -> None:
         self._by_source = {suspect.source: suspect for suspect in _read(store.images(SUSPECT)).values()}
@@ -161,7 +160,7 @@ class Suspects:
         return self._by_source.values()
 
     def refused(self) -> list[Suspect]:
-        """The suspects that were refused, the last one first."""
+        """Return the suspects that have been refused, most recent first."""
         refused = [suspect for suspect in self._by_source.values() if suspect.method]
         return sorted(refused, key=lambda suspect: -suspect.op)
 

@@ -1,9 +1,10 @@
-"""The answers to HTTP requests, stored for requests that come again.
+"""Stores the answers to HTTP requests, so that retries are idempotent.
 
-Payment providers repeat and reorder what they send, so the answer to a request with a key is kept for days.
-Invariant: it is in the log entry that holds what the request has changed. It is stored in the partition of
-the object that answered, at an id that is a hash of the key, so that nothing has to be read when a worker
-starts.
+Payment providers repeat and reorder their webhooks, so the answer to a request with a key is retained for
+days. It is stored in the partition of the object that answered, at an id derived from a hash of the key, so a
+starting worker has no index to load.
+
+Invariant: an answer is in the same log entry as the changes that its request made.
 """
 
 from __future__ import annotations
@@ -27,22 +28,24 @@ from partition.objects.erased_user import ErasedUser
 from partition.objects.store import Store
 
 SLOT_IDS: Final = 8
-"""Ids that the hash of a key selects: the first free one is taken. Named objects are in this half, too."""
+"""The number of ids that a key's hash selects; the first free one is used. Named objects share this range."""
 SCAN_PAGE: Final = 1_024
-"""Answers that are looked through at once, to delete old ones."""
+"""The number of answers that are examined at once for expiry or erasure."""
 SCAN_PAUSE_S: Final = 1.0
+"""The pause between two pages of an expiry scan."""
 SCAN_INTERVAL_S: Final = 3_600.0
-"""Pauses until the next ones are looked through, and until all are again."""
+"""The pause between two complete expiry scans."""
 EMPTY_ANSWER: Final = pack({"msg": "http", "status": 0})
 
 
 class StoredAnswer(StoredRecord):
-    """The answer to a request; without `body` it is in progress. `key`: the rest of the hash. `content`: that
-    of the PendingRequest.
+    """The answer to a request. Without a `body`, the request is still in progress.
 
-    `progress`: what an unfinished request with a key has committed. If there is a `body` too, the request has
-    failed and its next attempt resumes it. That body is only for earlier releases, which ignore `progress`
-    and would otherwise wait for ever.
+    `key` is the rest of the hash, and `content` is copied from the `PendingRequest`.
+
+    `progress` is what an unfinished request with a key has committed. If there is also a `body`, the request
+    has failed and its next attempt resumes it. That body exists only for earlier releases, which ignore
+    `progress` and would otherwise wait forever.
     """
 
     KIND: ClassVar[str] = STORED_ANSWER
@@ -54,46 +57,46 @@ class StoredAnswer(StoredRecord):
     progress: Progress | None = None
 
     def is_expired(self, now: float) -> bool:
-        """Whether its key is as new. Never while an operator can still retry the request's parked call."""
+        """Whether the key may be reused. Never true while an operator can retry the request's parked call."""
         return self.until <= now and not (self.progress is not None and self.progress.parked)
 
 
 class AnswerSlot(NamedTuple):
-    """Where the answer to a request is: the first of its PLACES, and what tells it from others there."""
+    """The location of an answer: the first of its SLOT_IDS ids, and a key that resolves collisions."""
 
     first: int
     key: int
 
 
 def slot_of(partition: int, name: str) -> AnswerSlot:
-    """The place of the request with this key, in the partition that answers it."""
+    """Return the slot for the request with this key, in the partition that answers it."""
     digest = int.from_bytes(blake2b(name.encode(), digest_size=16, person=b"connserver").digest(), "big")
     local = digest >> 64 & (FIRST_NAMED_LOCAL - SLOT_IDS) | FIRST_NAMED_LOCAL
     return AnswerSlot(object_id(partition, local), digest & (1 << 63) - 1)
 
 
 def slot_of_request(request: PendingRequest) -> AnswerSlot:
-    """The place that a pending request carries."""
+    """Return the slot that a pending request carries."""
     assert isinstance(request.key, int)
     return AnswerSlot(request.session, request.key)
 
 
 class HttpAnswers:
-    """The stored answers of a group, and who waits for those that are in progress."""
+    """The stored answers of a group, and the senders waiting for those in progress."""
 
     def __init__(self, objects: SystemObjects, store: Store, turn: TurnBuilder) -> None:
         self._objects = objects
         self._store = store
         self._turn = turn
         self._waiting: dict[AnswerSlot, list[RequestSource]] = {}
-        """Requests in progress, with those that came later with the same key."""
+        """For each request in progress, the duplicates that wait for its answer."""
         self._contents: dict[AnswerSlot, int] = {}
-        """What was sent with those that have begun here."""
+        """The content hash of each request in progress that started on this worker."""
         self._after = 0
         self._due = inf
 
     def load(self) -> None:
-        """Let the answers expire that are stored already."""
+        """Schedule the expiry of stored answers."""
         if self._store.partitions(StoredAnswer.KIND):
             self._due = self._turn.now + SCAN_INTERVAL_S
 
@@ -110,13 +113,13 @@ class HttpAnswers:
         return None
 
     def conflicts(self, slot: AnswerSlot, content: int) -> bool:
-        """Whether the request with this key was sent with something else than this `content`."""
+        """Whether this key was already used for a request with different content."""
         stored = self.find(slot)
         present = self._contents.get(slot, 0) if stored is None else stored.content
         return 0 not in (present, content) and present != content
 
     def join_pending(self, slot: AnswerSlot, source: RequestSource) -> bool:
-        """Whether a request with this key is in progress. Then its answer goes to this source, too."""
+        """If a request with this key is in progress, add `source` to its recipients and return True."""
         stored = self.find(slot)
         if slot not in self._waiting and (stored is None or stored.body is not None):
             return False
@@ -126,19 +129,19 @@ class HttpAnswers:
         return True
 
     def begin(self, request: PendingRequest) -> None:
-        """A request is in progress: its answer comes in a later entry."""
+        """Mark a request as in progress. Its answer follows in a later entry."""
         slot = slot_of_request(request)
         self._waiting.setdefault(slot, [])
         self._contents[slot] = request.content
 
     def end(self, request: PendingRequest) -> list[RequestSource]:
-        """A request has its answer; returns where to send it."""
+        """Mark a request as answered, and return the recipients of the answer."""
         slot = slot_of_request(request)
         self._contents.pop(slot, None)
         return list(dict.fromkeys((request.source, *self._waiting.pop(slot, ()))))
 
     def forget(self, request: PendingRequest) -> None:
-        """Delete what is stored about a request, so that its key is as new."""
+        """Delete a request's stored state, so that its key can be reused."""
         match = self._lookup(slot_of_request(request))
         if match is not None:
             self._objects.delete(match[0], StoredAnswer.KIND)
@@ -151,7 +154,9 @@ class HttpAnswers:
         self._due = min(self._due, until)
 
     def mark(self, slot: AnswerSlot, *, until: float) -> None:
-        """Store only a time, at a place that no request has. Every release deletes it when it has expired."""
+        """Store a bare expiry time in a slot that no request uses. Every release deletes it once it
+        expires.
+        """
         self._put(slot, StoredAnswer(slot.key, until))
 
     def size(self, slot: AnswerSlot) -> int:
@@ -167,7 +172,7 @@ class HttpAnswers:
             if match is not None
             else next((candidate for candidate in ids if candidate not in self._store), 0)
         )
-        if not oid:  # somebody has searched for keys with the same hash
+        if not oid:  # deliberate hash collisions: evict the answer that expires first
             stored = ((self._objects.get(candidate, StoredAnswer), candidate) for candidate in ids)
             _, oid = min((answer.until, candidate) for answer, candidate in stored if answer is not None)
         self._objects.put(oid, record)
@@ -189,7 +194,7 @@ class HttpAnswers:
     # --- timed work ---
 
     def run(self, guard: CrashGuard, has_time_left: Callable[[], bool]) -> None:
-        """Delete answers that were kept for long enough."""
+        """Delete expired answers."""
         now = self._turn.now
         if now < self._due:
             return
@@ -204,5 +209,5 @@ class HttpAnswers:
         self._due = inf if is_empty else now + (SCAN_INTERVAL_S if is_last else SCAN_PAUSE_S)
 
     def next_due(self) -> float:
-        """When to look through the next answers; infinity if there are none."""
+        """Return when to scan the next page, or infinity if there are no answers."""
         return self._due

@@ -63,11 +63,11 @@ class HttpBudgets:
         self._admitted[slot_of_request(request)] = budgets
 
     def cancel(self, request: PendingRequest) -> None:
-        """A request was refused before it ran."""
+        """Forget a request that was refused before it ran."""
         self._admitted.pop(slot_of_request(request), None)
 
     def charge(self, request: PendingRequest, now: float) -> None:
-        """A request has its answer: count what is stored for it."""
+        """Charge the size of a request's stored answer to its sender's budgets."""
         slot = slot_of_request(request)
         budgets, size = self._admitted.pop(slot, []), self._answers.size(slot)
         for budget in budgets if size else ():

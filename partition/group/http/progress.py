@@ -2,7 +2,7 @@
 
 A request is a chain of *steps* on one object: its handler, and the `then` of each call whose `Reply` a step
 returns. A step's *footprint* names what it changed. If a step changes something in the footprint of earlier
-steps and then fails, the plugin has compensated for them, as a refund does. See `http_steps`.
+steps and then fails, the plugin has compensated for them, as a refund does. See `steps`.
 """
 
 from __future__ import annotations
@@ -22,8 +22,7 @@ IRREVERSIBLE: Final = "sent"
 
 
 class Awaited(Record, kw_only=True, omit_defaults=True):
-    """The stored form of the effect for whose result a request waits: a `Call`, or with `room` a `RoomJoin`
-    of the user `target`."""
+    """The stored form of the effect that a request awaits: a `Call` or, if `room` is set, a `RoomJoin`."""
 
     target: int
     origin: int
@@ -53,7 +52,7 @@ class Awaited(Record, kw_only=True, omit_defaults=True):
         return None
 
     def effect(self) -> Call | RoomJoin:
-        """The effect again."""
+        """Rebuild the effect."""
         common: dict[str, Any] = {"origin": self.origin, "then": self.then, "arguments": self.arguments}
         if not self.room:
             return Call(target=self.target, method=self.method, deferred=True, **common)
@@ -71,9 +70,9 @@ class Awaited(Record, kw_only=True, omit_defaults=True):
 class Progress(Record, omit_defaults=True):
     """The state of an unfinished request with an idempotency key.
 
-    `footprint`: that of all committed steps and their calls. `result`: that of the `awaited` call if it has
-    succeeded and committed something, so that it must not be sent again. `parked`: the id of the continuation
-    if its `then` has failed, else 0.
+    `footprint` covers all committed steps and their calls. `result` is set if the `awaited` call has
+    succeeded and committed something, so that it must not be sent again. `parked` is the id of the
+    continuation if its `then` has failed, and otherwise 0.
     """
 
     footprint: frozenset[str]

@@ -1,9 +1,9 @@
-"""HTTP requests that gateways pass on: those that plugins answer, and calls of a user's methods with a token.
+"""Handles HTTP requests from gateways: plugin routes, and calls to a user's methods with a token.
 
-A gateway does not know which object answers a request, so it asks any group. That one runs the `on` and `key`
-of the plugin, and if the object is in another group, it says so, and the gateway sends the request there. So
-a request waits in the gateway until the group that answers it has committed what it changes, like those of
-clients.
+A gateway does not know which object answers a request, so it asks any group. That group runs the plugin's
+`on` and `key` functions and, if the object is elsewhere, redirects the gateway to the right group. Like a
+session's request, an HTTP request therefore stays in the gateway until the answering group has committed its
+changes.
 """
 
 from __future__ import annotations
@@ -41,9 +41,9 @@ HTTP: Final = "http"
 
 DAY_S: Final = 86_400
 PLUGIN_KEY_RETENTION_S: Final = 30 * DAY_S
-"""How long an answer is kept for the key that a plugin finds in a request: providers repeat for weeks."""
+"""Retention for a key that a plugin extracts from a request. Payment providers retry for weeks."""
 HEADER_KEY_RETENTION_S: Final = DAY_S
-"""The same for a key in the header, which programs use for their own retries."""
+"""Retention for an Idempotency-Key header, which programs use for their own retries."""
 OTHER_CONTENT: Final = "this Idempotency-Key was sent with another request before; each one needs its own"
 WEBHOOK_CALLER: Final = replace(SYSTEM_CALLER, http=True)
 """The caller of routes that need no token."""
@@ -52,9 +52,9 @@ _read = record_reader(HttpCall)
 
 
 class Key(NamedTuple):
-    """What identifies a request, and how long its answer is kept.
+    """The identity of a request, and the retention time of its answer.
 
-    `content`: a hash of what came with a key that must not come with anything else, or 0.
+    `content` is a hash of the request if the key must not be reused with other content, and otherwise 0.
     """
 
     text: str
@@ -63,7 +63,7 @@ class Key(NamedTuple):
 
 
 class Target(NamedTuple):
-    """Where a request is answered. `me`: the object, None if there is none. `name`: that of the object."""
+    """Where a request is answered. `me` and `name` identify the object; `me` is None if there is none."""
 
     partition: int
     me: int | None
@@ -81,7 +81,7 @@ class HttpRequests:
         self._steps = HttpSteps(group, answers, self._users, self._budgets)
 
     def request(self, source: RequestSource, body: bytes) -> None:
-        """Answer a request, or say which group does."""
+        """Answer a request, or redirect it to the group that does."""
         http_call, send = _read(body), self._group.reply_sender.send
         try:
             route = self._route(http_call)
@@ -130,18 +130,17 @@ class HttpRequests:
             raise
 
     def _join_earlier(self, slot: AnswerSlot, source: RequestSource) -> bool:
-        """Whether the same request has its answer or is in progress; then `source` gets that answer."""
+        """If this duplicates a finished or running request, give `source` its answer and return True."""
         known = self._answers.find(slot)
         if known is not None and known.body is not None and known.progress is None:
             self._group.reply_sender.send(source, known.body)
             return True
         return self._answers.join_pending(slot, source)
 
-    # --- which object ---
+    # --- routing ---
 
     def _route(self, http_call: HttpCall) -> HttpRoute | HttpResponse | None:
-        """The callback that answers, None for calls of methods, or an answer; ClientError if there is
-        none."""
+        """Return the route, None for a method call, or a response. Raises ClientError for an unknown path."""
         if http_call.call:
             return None
         https, path = self._group.plugins.https, path_of(http_call.target)
@@ -157,7 +156,7 @@ class HttpRequests:
     def _choose(
         self, http_call: HttpCall, route: HttpRoute | None, source: RequestSource
     ) -> tuple[Key, Target]:
-        """What identifies a request, and where it is answered; ClientError if the plugin refuses it."""
+        """Return a request's key and target. Raises ClientError if the plugin rejects the request."""
         group, selection = self._group, dict[str, Any]()
         if route is not None:
             outcome = group.dispatcher.choose(
@@ -195,8 +194,9 @@ class HttpRequests:
         return key, Target(partition_of(me), me, name)
 
     def _elsewhere(self, http_call: HttpCall, target: Target) -> Message | None:
-        """The group that answers, if it is another one; or that the user may have the next form of its
-        name."""
+        """Return a redirect to another group or to the next form of the user's name, or None to answer
+        here.
+        """
         group = self._group
         answering = group.router.groups.of(object_id(target.partition, 0))
         if answering != group.group:
@@ -247,7 +247,7 @@ class HttpRequests:
 
 
 def refusal(error: ClientError) -> bytes:
-    """The packed reply to a request that was not answered."""
+    """Pack the reply to a refused request."""
     return pack_reply(HTTP, None, {**error.fields()})
 
 

@@ -4,7 +4,7 @@ Invariants for a request with an idempotency key:
 
 * Only a success is stored as its answer. A failure is an error, or a response with a status from 400 on.
 * No committed step runs twice. After a failure, the next attempt continues at the call or `then` that failed.
-  It starts over only if nothing was committed, or if the plugin has compensated (`http_progress`).
+  It starts over only if nothing was committed, or if the plugin has compensated (`progress`).
 * A parked `then` runs either for the operator or for the next attempt, whichever comes first.
 
 The progress is written in the same log entry as the step, so all this holds across a failover.

@@ -68,12 +68,12 @@ class HttpUsers:
         return new is not None
 
     def succeeded(self, caller: Caller) -> None:
-        """A request of this user has succeeded."""
+        """Handle a successful request: the user is now permanent."""
         self._new.pop(caller.user, None)
         self._run_hooks(caller)
 
     def failed(self, caller: Caller, request: PendingRequest, *, is_resumable: bool) -> None:
-        """A request of this user has failed. `is_resumable`: a retry needs the user's object."""
+        """Handle a failed request. `is_resumable` means that a retry will need the user's object."""
         if not request.new_user:
             return
         group, new = self._group, self._new.get(caller.user)
@@ -91,7 +91,7 @@ class HttpUsers:
 
     def _run_hooks(self, caller: Caller) -> None:
         group = self._group
-        caller = replace(caller, action=b"", depth=0)  # the hooks are no part of a payment
+        caller = replace(caller, action=b"", depth=0)  # the hooks are not part of a payment
         for method in group.plugins.hooks.get("on_http", ()):
             if group.dispatcher.user_name(caller.user) is not None:  # the request may have deleted its user
                 group.outcomes.apply(group.dispatcher.hook(method, caller.user, caller, group.now), caller)

@@ -1,7 +1,7 @@
 """Keeps one user's expensive inputs from delaying everybody else in the group.
 
-Inputs get no reply, so nothing else slows their sender down. While the worker is behind, it drops the inputs
-of users who have taken more than their share of its time. Times are by the dispatcher's clock.
+Inputs get no reply, so their sender feels no backpressure. While the worker is behind, it drops the inputs of
+users who have used more than their share of its time. Times are on the dispatcher's clock.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ _MAX_LEVEL: Final = 5 * BURST_S / SHARE
 
 
 class InputBudgets:
-    """The time that each user's inputs have taken. `behind_until`: until when it is limited."""
+    """Tracks the time that each user's inputs take. Budgets are enforced only until `behind_until`."""
 
     def __init__(self) -> None:
         self.behind_until = -inf

@@ -8,7 +8,7 @@ from partition.callbacks.batches import Step
 from partition.group.messaging.operations import Binding
 
 MAX_INPUTS_PER_MEMBER: Final = 16
-"""How many inputs of one member wait at most: a quarter of a second at 60 Hz."""
+"""The maximum number of queued inputs per member: a quarter of a second at 60 Hz."""
 
 
 class InputQueue:
@@ -29,7 +29,9 @@ class InputQueue:
         self._counted = 0
 
     def count(self, user: int) -> int:
-        """The number of this user's inputs. Most queues are so short that nobody asks."""
+        """Return the number of a user's inputs. Counted lazily, because most queues are too short to need
+        it.
+        """
         for step in self.steps[self._counted :]:
             self._counts[step.caller.user] = self._counts.get(step.caller.user, 0) + 1
         self._counted = len(self.steps)

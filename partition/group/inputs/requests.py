@@ -1,5 +1,4 @@
-"""Accepts or rejects the inputs that gateways send directly to a room's group
-(`connserver.cluster.messages.inputs`).
+"""Validates the inputs that gateways send directly to a room's group.
 
 Inputs bypass the session's group, so membership, roles and `rate_hz` are checked here, against the room's
 record of the subscriber.
@@ -93,7 +92,7 @@ class InputRequests:
         except ClientError as error:
             self._reject(sender, frame, error)
         else:
-            # It is dropped rather than let it overtake a call to its room that waits behind a join.
+            # Drop the input rather than let it overtake a call to its room that is held behind a join.
             if not (self._held.calls and self._held.mentions(sender, room.name)):
                 step = Step(method, caller, (member, *positional), keywords, frame.render_time)
             if not frame.number:
@@ -142,17 +141,17 @@ class InputRequests:
     # --- telling gateways which methods accept inputs ---
 
     def gateway_connected(self, gateway: int) -> None:
-        """A gateway has opened a stream."""
+        """Announce the input methods on a gateway's new stream."""
         self._gateways.add(gateway)
         if self._announced:
             self._announce_to(gateway)
 
     def gateway_lost(self, gateway: int) -> None:
-        """A gateway has crashed."""
+        """Stop announcing to a crashed gateway."""
         self._gateways.discard(gateway)
 
     def refresh(self) -> None:
-        """Follow a change of the plugins or of the feature level."""
+        """Update the input methods after a change of plugins or of the feature level."""
         self._methods.clear()
         methods = input_methods(self._dispatcher.plugins) if self._dispatcher.level >= Level.INPUTS else {}
         if methods != self._announced:

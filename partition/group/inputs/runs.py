@@ -89,7 +89,7 @@ class InputRuns:
         return True
 
     def release(self, room: Room) -> None:
-        """A room is about to tick: queue the buffered inputs that are due."""
+        """Queue a room's buffered inputs that are due, just before its tick."""
         for buffer in room.jitter_buffers.values():
             self._enqueue(room, buffer.take_due(self._turn.now))
 
@@ -106,7 +106,7 @@ class InputRuns:
                 room.inputs.steps.append(step)
 
     def flush(self, name: str) -> Room | None:
-        """The room with this name, after its waiting inputs have run; they can have closed it."""
+        """Run a room's queued inputs and return the room, or None if it does not exist or they closed it."""
         room = self._rooms.get(name)
         if room is None or room.inputs is None or self._router.quarantined:
             return room
@@ -163,7 +163,8 @@ class InputRuns:
                 self._router.deliver_local()  # if the input has closed the room, the tick must not follow
                 first, end = last + 1, len(steps)
             elif batch.raised:
-                # The steps before it finish on their own, and it begins the next transaction.
+                # Rerun the earlier steps in a transaction of their own. The next one starts at the failed
+                # step.
                 end = last
                 if batch.is_reported:
                     del steps[last]
@@ -182,7 +183,7 @@ class InputRuns:
         return now - began > MAX_RUN_S
 
     def _still_to_run(self, room: Room, steps: list[Step], tick: Step | None, until: float) -> list[Step]:
-        """The steps without those of sessions that have left, and those for which there is no time."""
+        """Filter out the steps of sessions that have left, and those that are over budget."""
         steps = [step for step in steps if step is tick or step.caller.session in room.viewers]
         budgets, now = self.budgets, self._dispatcher.clock()
         if budgets is None:

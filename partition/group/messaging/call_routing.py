@@ -1,8 +1,8 @@
-"""Sends operations to the group of an object: within the group directly, to other groups as parcels.
+"""Routes operations to the group that owns an object: directly if it is local, otherwise through the outbox.
 
-Both happen exactly once: an operation within the group is in the log entry of its cause, and parcels are
-numbered by the outbox. To limit the size of a turn, further operations within the group also become parcels,
-from the group to itself, after HOPS_PER_TURN of them or when the turn is large.
+Both paths are exactly-once. A local operation is in the same log entry as its cause, and the outbox numbers
+its messages. To bound the size of a turn, local operations also go through the outbox after MAX_HOPS_PER_TURN
+of them, or once the turn is large.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ Op = TypeVar("Op", bound=Operation)
 
 
 class CallRouter:
-    """Sends operations to the group of an object, where the handler for their class carries them out."""
+    """Sends operations to an object's group, and runs the handlers of the operations that arrive."""
 
     def __init__(self, group: int, groups: Groups, outbox: Outbox, turn: TurnBuilder) -> None:
         self._group = group
@@ -36,9 +36,9 @@ class CallRouter:
         self._local: deque[Operation] = deque()
         self._hops = 0
         self.without_hooks = False
-        """Whether what runs now has crashed workers with the hooks of rooms, so they are left out."""
+        """Whether to skip room hooks, because the current work has crashed workers when it ran them."""
         self.quarantined: ClientError | None = None
-        """The error to return instead of running the callback of the present operation."""
+        """The error to return instead of running the current operation's callback."""
 
     def handle(self, operation: type[Op], handler: Callable[[Op], None]) -> None:
         """Register the handler for a class of operations."""
@@ -57,20 +57,20 @@ class CallRouter:
             self._local.append(operation)
             return
         if target == self._group:
-            # What was sent before and has not run yet becomes parcels, too, to keep the order.
+            # Move the queued local operations to the outbox first, to preserve the order.
             while self._local:
                 self._outbox.send(target, pack_record(self._local.popleft()))
         self._outbox.send(target, pack_record(operation))
 
     def send_first(self, oid: int, operation: Operation) -> None:
-        """The same, but carry it out now if the object is in this group, before what was sent earlier."""
+        """Like `send`, but run a local operation immediately, ahead of those already queued."""
         if self.is_local(oid):
             self._handlers[type(operation)](operation)
         else:
             self.send(oid, operation)
 
     def send_volatile(self, oid: int, operation: Operation) -> None:
-        """Send an operation that may be lost; it may overtake others."""
+        """Send an operation that may be lost, and that may overtake others."""
         target = self.groups.of(oid)
         if target == self._group:
             self._handlers[type(operation)](operation)
@@ -78,9 +78,9 @@ class CallRouter:
             self._turn.outbox_message(target, 0, pack_record(operation))
 
     def receive(self, source: int, number: int, body: bytes, quarantined: ClientError | None = None) -> None:
-        """Carry out a parcel; a repeated or too early one is ignored.
+        """Execute an outbox message, ignoring duplicates and messages that are out of order.
 
-        `quarantined`: the error to return instead of running a plugin's callback.
+        If `quarantined` is set, that error is returned instead of running a plugin's callback.
         """
         if number and not self._outbox.accept(source, number):
             return
@@ -92,9 +92,9 @@ class CallRouter:
         self.without_hooks = False
 
     def run_timed(self, guard: CrashGuard, key: int, what: str, action: Callable[[], None]) -> None:
-        """Do timed work, and all that follows from it in this group, under one key of the crash guard.
+        """Run timed work and all its local consequences under one crash guard key.
 
-        The work is always done, but without the hooks of rooms if it has crashed workers with them.
+        The work always runs, but without room hooks if it has crashed workers with them.
         """
         self.without_hooks = not guard.allows(key, what, "", "")
         guard.enter(key)
@@ -104,7 +104,7 @@ class CallRouter:
         guard.enter(0)
 
     def deliver_local(self) -> None:
-        """Carry out the operations that were sent within the group, and those that they send, in order."""
+        """Execute the queued local operations in order, including those that they send in turn."""
         while self._local:
             operation = self._local.popleft()
             if self._turn.size > TURN_BYTES:
@@ -113,6 +113,6 @@ class CallRouter:
                 self._handlers[type(operation)](operation)
 
     def new_turn(self) -> None:
-        """Reset the count of operations within the group."""
+        """Reset the count of local operations."""
         assert not self._local
         self._hops = 0

@@ -1,7 +1,9 @@
-"""`ctx.call`, on both sides: running the called method, and its `then` callback with the result.
+"""Both sides of `ctx.call`: running the called method, and then the caller's `then` callback.
 
-A *continuation* is a stored object that says what to do with the result. Invariant: it runs in the entry that
-deletes it; if it fails, it is parked for an operator, never dropped.
+A *continuation* is a stored object that says what to do with the result.
+
+Invariant: a continuation runs in the entry that deletes it. If it fails, it is parked for an operator, never
+dropped.
 """
 
 from __future__ import annotations
@@ -26,7 +28,7 @@ from partition.group.system_objects import Fields, StoredRecord, SystemObjects
 
 
 class Parked(msgspec.Struct):
-    """The result with which a continuation has failed, and why."""
+    """The result on which a continuation failed, and the reason."""
 
     incident: str | None
     reason: str = ""
@@ -36,7 +38,7 @@ class Parked(msgspec.Struct):
 
 
 class Continuation(StoredRecord):
-    """What waits for the result of a call. `parked`: it has failed, with this result."""
+    """The stored callback that awaits a call's result. `parked` is set if it has failed."""
 
     KIND: ClassVar[str] = "cs.call"
 
@@ -49,7 +51,7 @@ class Continuation(StoredRecord):
 
 
 class Calls:
-    """Sends calls and carries out those that arrive."""
+    """Sends calls, and executes incoming calls and results."""
 
     def __init__(self, objects: SystemObjects, router: CallRouter, outcomes: Outcomes) -> None:
         self.parked = 0
@@ -98,9 +100,10 @@ class Calls:
         caller: Caller,
         question: PendingRequest | None = None,
     ) -> int:
-        """Store what waits for a result; returns the id of its continuation, 0 if nothing does.
+        """Store a continuation and return its id, or 0 if nothing awaits the result.
 
-        Callbacks for HTTP requests can have no `origin`. Then it is stored beside the answer.
+        A callback for an HTTP request may have no `origin`. Its continuation is then stored beside the
+        answer.
         """
         if not then and question is None:
             return 0
@@ -185,7 +188,7 @@ class Calls:
             self._objects.delete(oid, Continuation.KIND)
 
     def retry(self, oid: int) -> None:
-        """Run a parked continuation again; ValueError if there is none with this id."""
+        """Run a parked continuation again. Raises ValueError if there is none with this id."""
         record = self._objects.get(oid, Continuation)
         if record is None or record.parked is None:
             raise ValueError(f"no parked call has the id {format_oid(oid)}")

@@ -1,7 +1,8 @@
-"""What partition groups ask of each other: one record for each operation.
+"""The operations that partition groups send each other, one record each.
 
-A record travels as a MessagePack map with its name in `op`. Fields that a later version adds need defaults,
-because parcels are stored until they are confirmed: `read_operation` also reads those of earlier versions.
+A record is encoded as a MessagePack map with its tag in `op`. Outbox messages are stored until they are
+confirmed and must survive an upgrade, so tags and encoded field names never change, and new fields need
+defaults. A field named `question` is the client request that awaits the operation's reply.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ Fields: TypeAlias = dict[str, Any]
 
 
 class Refusal(Record, omit_defaults=True):
-    """A ClientError."""
+    """The serializable form of a ClientError."""
 
     error: str
     reason: str
@@ -32,14 +33,14 @@ class Refusal(Record, omit_defaults=True):
 
     @staticmethod
     def of(error: ClientError | None) -> Refusal | None:
-        """The form in which an error is sent."""
+        """Convert an error for sending."""
         if error is None:
             return None
         return Refusal(error.error, error.reason, error.code, error.retry_after_ms, error.incident)
 
 
 def error_of(refusal: Refusal | None) -> ClientError | None:
-    """The error that was sent."""
+    """Convert a received refusal back to an error."""
     if refusal is None:
         return None
     return ClientError(
@@ -56,7 +57,7 @@ class Operation(Record, tag_field="op", omit_defaults=True):
 
     @property
     def called(self) -> str:
-        """What it runs: a plugin's method, else its own name."""
+        """The name of the plugin method that the operation runs, or else its tag."""
         return str(getattr(self, "method", "") or self.__struct_config__.tag)
 
 
@@ -66,13 +67,17 @@ class Operation(Record, tag_field="op", omit_defaults=True):
 class Join(Operation, tag="room.join", kw_only=True):
     """A session joins a room, or moves its membership to another connection.
 
-    `number`: of this join in its session. `hears`: for a bot, the callback that gets the room's messages.
-    `by`: the values by which the room was searched for, `fields`: all that the client has said.
-    `search`: the id of the search that has chosen the room, 0 if the client has; `create`: it may be new.
-    `present`: rooms of this kind in which the user is; `refused`: those that have not let it in; `left`:
-    those that the session has left since the client sent this. `profile`: what the room may know of the user.
-    `party`: users for whom the room must have seats, too, each with the session that joins, or 0 for all.
-    `continuation`: what waits for the result, or 0.
+    * `number`: the sequence number of this join within its session.
+    * `hears`: for a bot, the callback that receives the room's messages.
+    * `by`: the matchmaking criteria. `fields`: all arguments from the client.
+    * `search`: the id of the search that chose the room, or 0 if the client named it.
+    * `create`: whether the room may be created.
+    * `present`: rooms of this kind that the user is already in.
+    * `refused`: rooms that have refused this join.
+    * `left`: rooms that the session has left since the client sent the join.
+    * `profile`: what the room may know about the user.
+    * `party`: (user, session) for the others who need seats too. Session 0 means all of the user's sessions.
+    * `continuation`: the continuation that awaits the result, or 0.
     """
 
     room: str
@@ -109,10 +114,11 @@ class Join(Operation, tag="room.join", kw_only=True):
 
 
 class Joined(Operation, tag="session.joined"):
-    """The answer to a join, for the session.
+    """A room's answer to a join, sent to the session's group.
 
-    `inside`: whether it is in the room now. `searched`: a search has chosen the room, so the session does not
-    know it yet. `body`: the client's reply. `later`: it says that nothing has run, so it is not kept.
+    `inside` is whether the session is now in the room. `searched` means that a search chose the room, so the
+    session does not know it yet. `body` is the reply to the client. `later` marks a retryable error, which is
+    not cached.
     """
 
     session: int
@@ -128,9 +134,10 @@ class Joined(Operation, tag="session.joined"):
 
 
 class Leave(Operation, tag="room.leave"):
-    """A session leaves a room. `number`: of its last join; a later one that is still on its way counts.
+    """A session leaves a room.
 
-    `removed`: a plugin takes it out, so its client is told.
+    `number` identifies the session's last join, so that the leave cannot cancel a later one. `removed` means
+    that a plugin removed the session, so its client must be notified.
     """
 
     room: str
@@ -141,7 +148,7 @@ class Leave(Operation, tag="room.leave"):
 
 
 class Removed(Operation, tag="room.removed"):
-    """A room has ended a membership, as far as no later join counts."""
+    """A room has ended a membership. Ignored if the session has joined again since join `number`."""
 
     room: str
     session: int
@@ -149,8 +156,11 @@ class Removed(Operation, tag="room.removed"):
 
 
 class Resume(Operation, tag="room.resume", kw_only=True):
-    """A session has another connection or other roles. `seq`: the last event that its client has, SINCE_JOIN
-    for none since it joined, None if it wants none. `profile`: None if an earlier version has sent this."""
+    """A session has a new connection or new roles.
+
+    `seq` is the last event that the client has, SINCE_JOIN if it has none, or None for no replay. `profile`
+    is None if an earlier release sent the operation.
+    """
 
     room: str
     session: int
@@ -173,7 +183,7 @@ class ShowProfile(Operation, tag="room.profile"):
 
 
 class Lose(Operation, tag="room.lost"):
-    """A session in a room has no connection."""
+    """A session in a room has disconnected."""
 
     room: str
     session: int
@@ -186,9 +196,10 @@ class Close(Operation, tag="room.close"):
 
 
 class Move(Operation, tag="room.member"):
-    """A plugin lets all sessions of a user join or leave a room, or only this `session` if it is not 0.
+    """A plugin makes a user join or leave a room. A join applies to `session`, or to all sessions if that is
+    0.
 
-    `party`, `continuation`: as in Join.
+    For `party` and `continuation`, see `Join`.
     """
 
     user: int
@@ -212,7 +223,7 @@ class Find(Operation, tag="search.find"):
 
 
 class Report(Operation, tag="room.places"):
-    """A room has so many free seats. `answered`: it has received a join from this search."""
+    """A room reports its free seats to a search. `answered` is 1 if this answers a join from that search."""
 
     search: int
     kind: str
@@ -221,11 +232,13 @@ class Report(Operation, tag="room.places"):
     answered: int = 0
 
 
-# --- what is said in rooms ------------------------------------------------------------------------------
+# --- messages and calls in rooms -----------------------------------------------------------------------
 
 
 class Send(Operation, tag="room.send"):
-    """An event for all members. `bot`: a bot sends it, so bots do not hear it."""
+    """Broadcast an event to all members. If `bot` is set, the sender is a bot and other bots do not receive
+    it.
+    """
 
     room: str
     sender: str
@@ -235,7 +248,7 @@ class Send(Operation, tag="room.send"):
 
 
 class Who(Operation, tag="room.who"):
-    """A page of the members' names."""
+    """Request a page of the members' names."""
 
     room: str
     after: str = ""
@@ -265,9 +278,8 @@ class Update(Operation, tag="room.update"):
 
 
 class SetRoomView(Operation, tag="room.look"):
-    """Change the circle in which a session of a room receives placed values.
-
-    `is_echo`: that room has set this view itself.
+    """Change a session's view (area of interest) in one room. `is_echo` means that this room set it
+    itself.
     """
 
     room: str
@@ -280,9 +292,9 @@ class SetRoomView(Operation, tag="room.look"):
 
 
 class SetUserView(Operation, tag="session.look"):
-    """Change the view of a user, or else of the user of `session`, in all rooms.
+    """Change the view of `user`, or else of the user of `session`, in all rooms.
 
-    `source`: the room that has set it and applied it already, or "".
+    `source` is the room that set the view and has already applied it, or "".
     """
 
     session: int
@@ -292,7 +304,7 @@ class SetUserView(Operation, tag="session.look"):
 
 
 class KickUser(Operation, tag="session.kick"):
-    """A plugin ends the sessions of a user, except one."""
+    """A plugin ends all sessions of a user except `spared`."""
 
     user: int
     spared: int = 0
@@ -312,15 +324,16 @@ class EventsDropped(Operation, tag="session.lacks"):
 
 
 class InitialStateSent(Operation, tag="session.welcomed"):
-    """A user has received so many bytes by a join or resume."""
+    """A user was sent `size` bytes for a join or a resume, which count against its rate limit."""
 
     user: int
     size: int
 
 
 class Answered(Operation, tag="answered"):
-    """Another group has replied to a request. The session keeps the reply, but not if it is one of NOT_NOW:
-    `later`."""
+    """Another group has replied to a request. The session caches the reply unless it is retryable
+    (`later`).
+    """
 
     question: PendingRequest
     body: bytes
@@ -357,7 +370,7 @@ class UpdateAsBot(Operation, tag="bot.update"):
 
 
 class Hear(Operation, tag="bot.hear"):
-    """A bot gets a message of a room."""
+    """Deliver a room's message to a bot."""
 
     session: int
     room: str
@@ -370,9 +383,9 @@ class Hear(Operation, tag="bot.hear"):
 
 
 class CallObject(Operation, tag="call"):
-    """`ctx.call`. `continuation`: the id of what waits for the result, 0 for nothing.
+    """A `ctx.call`. `continuation` is the id of the continuation that awaits the result, or 0.
 
-    `named`: as in `Call`. Earlier releases ignore it.
+    For `named`, see `Call`. Earlier releases ignore it.
     """
 
     target: int
@@ -397,9 +410,9 @@ class Return(Operation, tag="result"):
 
 
 class Sweep(Operation, tag="sweep"):
-    """`ctx.each`: run a method on all objects of a kind, from a partition on.
+    """A `ctx.each`: run a method on all objects of a kind, starting at `partition`.
 
-    `continuation`: as in CallObject. `objects`, `failed`: those before.
+    `objects` and `failed` are the counts from earlier partitions. For `continuation`, see `CallObject`.
     """
 
     kind: str
@@ -433,11 +446,12 @@ class Reversal(Record, omit_defaults=True):
 
 
 class Undo(Operation, tag="undo"):
-    """An operator's undo, on its way from object to object.
+    """An operator's undo, traveling from object to object.
 
-    On the way there, each object gives back what it has and should not (`present` to `common`). If all have
-    done that, then on the way back each gets what it lacks. If one refuses, the others get theirs again.
-    `record`: the object that gets the result. `at`: the next one; `phase`: TAKE, GIVE or RETURN.
+    On the forward pass (TAKE), each object gives up what it should not have, going from `present` to
+    `common`. If all succeed, the backward pass (GIVE) gives each what it lacks. If one refuses, the backward
+    pass (RETURN) restores the earlier ones. `at` indexes the next reversal, and `record` is the object that
+    gets the result.
     """
 
     action: bytes
@@ -479,7 +493,7 @@ class EventsErased(Operation, tag="erase.events.done"):
 
 
 class Wake(Operation, tag="archive.wake"):
-    """Changes nothing. But that it was received is stored, so the group's archiver connects."""
+    """Does nothing itself, but storing its receipt makes the group's archiver connect."""
 
 
 Known: TypeAlias = (
@@ -495,7 +509,7 @@ _read = record_reader(Known)
 
 
 def read_operation(body: bytes) -> Operation:
-    """The operation in a parcel; WireError if there is none."""
+    """Decode the operation in an outbox message. Raises WireError if it is invalid."""
     try:
         operation: Operation = _read(body)
         return operation
@@ -506,11 +520,11 @@ def read_operation(body: bytes) -> Operation:
         return legacy
 
 
-# --- parcels that earlier versions have stored ----------------------------------------------------------
+# --- messages stored by earlier releases ---------------------------------------------------------------
 
 
 def _legacy(body: bytes) -> Operation | None:
-    """The operation in a parcel of 2b6767f or before whose form has changed since."""
+    """Decode an operation from 2b6767f or earlier whose format has since changed."""
     stored: Any = msgspec.msgpack.decode(body)
     op = stored.get("op") if isinstance(stored, dict) else None
     try:

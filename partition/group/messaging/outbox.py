@@ -1,13 +1,14 @@
-"""Parcels, the calls between groups: numbered when they are sent, and carried out exactly once.
+"""The transactional outbox: messages between groups are numbered when sent and executed exactly once.
 
-* A parcel gets its number in the log entry that causes it.
+* A message gets its number in the log entry that causes it.
 * The target accepts only the number after its *cursor*, and stores the new cursor in the entry with the
   effects.
-* The source deletes a parcel after that entry has committed.
+* The source deletes a message after that entry has committed.
 
-A group that lost its log continues from the archive and may have forgotten its last parcels or cursors. So
-each new stream begins with the target's cursor and the source's first parcel: what one side has forgotten,
-the other skips, and no number is used twice. Parcels wait for this exchange.
+A group that has lost its log restarts from the archive, and may have forgotten its latest messages or
+cursors. Each new stream therefore starts with a handshake that exchanges the target's cursor and the source's
+first message number. Each side skips what the other has forgotten, so no number is used twice. Messages wait
+for this handshake.
 """
 
 from __future__ import annotations
@@ -22,22 +23,24 @@ from partition.group.system_objects import Fields, SystemObjects
 
 OUTBOX_LOCAL = 0x1_0000
 CURSOR_LOCAL = 0x2_0000
-"""First local ids, in the group's first partition, of the last number and the cursor for each other group."""
+"""The first local ids, in the group's first partition, of the counter and the cursor for each other group."""
 
 
 class _Target(Struct):
-    """The parcels to one group. `last`: the last number given; `unconfirmed`: (number, object id, body)."""
+    """The messages to one group. `last` is the last number assigned; `unconfirmed` holds (number, oid,
+    body).
+    """
 
     last: int = 0
     loaded: int = 0
-    """Numbers up to this one were given before this worker became primary."""
+    """The last number that was assigned before this worker became primary."""
     synchronized: bool = False
     """Whether this primary has received the target's cursor."""
     unconfirmed: deque[tuple[int, int, bytes]] = field(default_factory=deque)
 
 
 class Outbox:
-    """All parcels that a group has sent and not got confirmed, and its cursors for those that it receives."""
+    """A group's unconfirmed outgoing messages, and its cursors for incoming ones."""
 
     def __init__(self, objects: SystemObjects, partition: int) -> None:
         self._objects = objects
@@ -46,7 +49,7 @@ class Outbox:
         self._cursors: dict[int, int] = {}
 
     def load(self) -> None:
-        """Load parcels and cursors from the group's objects."""
+        """Load the messages and cursors from the store."""
         for _, stored in self._objects.of_kind(OUTBOX):
             self._targets[stored["target"]] = _Target(stored["last"], stored["last"])
         for _, stored in self._objects.of_kind(CURSOR):
@@ -60,7 +63,7 @@ class Outbox:
     # --- sending ---
 
     def send(self, target: int, body: bytes) -> None:
-        """Number a parcel, store it and send it once this turn has committed."""
+        """Number and store a message. It is sent once this turn has committed."""
         group = self._targets.setdefault(target, _Target())
         group.last += 1
         oid = self._objects.allocate(self._partition)
@@ -78,10 +81,10 @@ class Outbox:
         self._objects.write(counter, OUTBOX, {"target": target, "last": number})
 
     def synchronize(self, target: int, cursor: int) -> bool:
-        """A stream to the target begins, which has carried out all parcels up to `cursor`.
+        """Handle the start of a stream to `target`, which has executed all messages through `cursor`.
 
-        If that is more than this group remembers, an earlier primary gave the numbers up to there, and its
-        log was lost. Then the unconfirmed parcels get new numbers and are sent again in this turn; returns
+        If the cursor is beyond what this group remembers, an earlier primary assigned those numbers and its
+        log was lost. The unconfirmed messages are then renumbered and resent in this turn, and the result is
         True.
         """
         group = self._targets.setdefault(target, _Target())
@@ -102,10 +105,10 @@ class Outbox:
         return renumber
 
     def recall(self, target: int, cursor: int) -> list[bytes]:
-        """A stream to the target begins, which was divided, and carries out nothing that was sent before.
+        """Handle the start of a stream to a target that has split, and rejects everything sent earlier.
 
-        Returns the parcels after `cursor`, the last one that it has carried out. Those that are sent to it
-        from now on get the same numbers.
+        Removes and returns the messages after `cursor`, the last one that it executed. Later messages to the
+        target reuse their numbers.
         """
         group = self._targets.setdefault(target, _Target())
         self.confirmed(target, cursor if group.synchronized else min(cursor, group.loaded))
@@ -116,16 +119,16 @@ class Outbox:
         return bodies
 
     def is_confirmed(self, target: int) -> bool:
-        """Whether the target has confirmed all parcels."""
+        """Whether the target has confirmed all messages."""
         return target not in self._targets or not self._targets[target].unconfirmed
 
     @property
     def all_confirmed(self) -> bool:
-        """Whether all targets have."""
+        """Whether every target has confirmed all messages."""
         return all(map(self.is_confirmed, self._targets))
 
     def unconfirmed(self) -> list[tuple[int, int, bytes]]:
-        """The parcels that a new primary of their target must get again: (target, number, body)."""
+        """Return (target, number, body) for the messages that must be resent to a target's new primary."""
         return [
             (target, number, body)
             for target, group in sorted(self._targets.items())
@@ -133,7 +136,7 @@ class Outbox:
         ]
 
     def confirmed(self, target: int, upto: int) -> None:
-        """The target has committed the effects of all parcels up to this number: delete them."""
+        """Delete the messages through `upto`, whose effects the target has committed."""
         group = self._targets.get(target)
         while group is not None and group.unconfirmed and group.unconfirmed[0][0] <= upto:
             _, oid, _ = group.unconfirmed.popleft()
@@ -142,9 +145,10 @@ class Outbox:
     # --- receiving ---
 
     def skip_forgotten(self, source: int, first: int) -> int:
-        """A stream of the source begins with the parcel `first`: all before it were confirmed.
+        """Handle a stream that starts with message `first`, which implies that all earlier ones were
+        confirmed.
 
-        Moves the cursor there if this group has forgotten some of them; returns how many.
+        Advances the cursor if this group has forgotten some of them, and returns how many.
         """
         forgotten = max(0, first - 1 - self.cursor(source))
         if forgotten:
@@ -152,11 +156,11 @@ class Outbox:
         return forgotten
 
     def cursor(self, source: int) -> int:
-        """The number of the last parcel of a source that was carried out here."""
+        """Return the number of the last message from `source` that was executed here."""
         return self._cursors.get(source, 0)
 
     def accept(self, source: int, number: int) -> bool:
-        """Whether this parcel is the source's next; then the cursor moves to it, in this turn's entry."""
+        """If this is the source's next message, advance the cursor in this turn's entry and return True."""
         cursor = self._cursors.get(source, 0)
         if number <= cursor:
             self._objects.turn.confirm_outbox(source, cursor)
@@ -174,12 +178,12 @@ class Outbox:
         )
 
     def all_received(self, own: int) -> bool:
-        """Whether every parcel of this group to itself was carried out."""
+        """Whether all of this group's messages to itself have been executed."""
         group = self._targets.get(own)
         return group is None or group.last <= self.cursor(own)
 
     def check_invariants(self) -> None:
-        """The unconfirmed numbers for each target have no gaps and end at the last one given."""
+        """Assert that each target's unconfirmed numbers are consecutive and end at the last one assigned."""
         for group in self._targets.values():
             numbers = [number for number, _, _ in group.unconfirmed]
             assert numbers == list(range(group.last - len(numbers) + 1, group.last + 1)), numbers

@@ -1,4 +1,4 @@
-"""Which object an operation is for. It decides which group gets it, also after groups have changed."""
+"""Finds the object that an operation is addressed to, so that it can be rerouted after a split."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from partition.group.messaging import operations as op
 
 
 def receiver_of(operation: op.Operation) -> int | None:
-    """The object to whose group an operation is sent; None for what only concerns the present processes."""
+    """Return the object whose group gets an operation, or None if it is not addressed to an object."""
     match operation:
         case (
             op.Join() | op.Leave() | op.Resume() | op.Lose() | op.Close()
@@ -45,9 +45,9 @@ def receiver_of(operation: op.Operation) -> int | None:
 
 
 def reroute(body: bytes, groups: Groups, former: int) -> Iterator[tuple[int, bytes]]:
-    """The groups that get a parcel which was for a group that was divided, each with its part of it.
+    """Yield (group, body) for each new recipient of a message to a group that has split.
 
-    What is for no object stays with the `former` one.
+    A message that is not addressed to an object stays with the `former` group.
     """
     operation = op.read_operation(body)
     if isinstance(operation, op.EventsDropped):

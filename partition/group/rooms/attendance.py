@@ -35,7 +35,9 @@ class Attendance:
 
     @contextmanager
     def joining(self, join: Join, secret: str) -> Iterator[Member]:
-        """The user of a join, whose `on_join` runs: for the plugin it is in the room already."""
+        """Treat a user as a member while its `on_join` runs, so that the plugin already sees it in the
+        room.
+        """
         member = self.newcomer(join, secret)
         self._joining = join.room, member
         try:
@@ -61,7 +63,7 @@ class Attendance:
         return sorted(members, key=lambda member: (member.name, member.user))
 
     def member(self, name: str, user: int) -> Member | None:
-        """A member of a room, also if its `on_join` runs; None if the user is not in it."""
+        """Return a member of a room, including one whose `on_join` is running, or None."""
         room = self._rooms.get(name)
         if room is not None and user in room.users:
             return room.member(user)

@@ -33,7 +33,7 @@ class Seats:
         return self._outcomes.plugins.rooms.get(room.kind) if room.kind else PLAIN
 
     def free(self, room: Room, kind: RoomKind) -> int:
-        """How many users a room would let in, if its kind limits them."""
+        """Return how many more users a room would admit, or 0 if its kind has no limit."""
         declared = kind.declared
         if declared.max_members is None or room.closing or (room.started and not declared.late):
             return 0

@@ -117,10 +117,9 @@ class Timers:
         return self._queue[0][0] if self._queue else inf
 
     def due(self, now: float, may_run: Callable[[Timer], bool]) -> Iterator[Timer]:
-        """Remove and return the timers that are due, one by one, so that each runs in the entry of its
-        removal.
+        """Remove and yield the due timers one at a time, so that each runs in the entry that deletes it.
 
-        One that may not run is held until `release`.
+        A timer that may not run is held until `release`.
         """
         due_now: deque[tuple[float, int]] = deque()
         while self._queue and self._queue[0][0] <= now:

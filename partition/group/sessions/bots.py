@@ -2,7 +2,7 @@
 
 A bot is stored like other sessions, in the group of its user, so rooms and failover need no special case.
 Only its own plugin controls it. Bots do not get the messages of bots, so that two of them cannot answer each
-other for ever.
+other forever.
 """
 
 from __future__ import annotations

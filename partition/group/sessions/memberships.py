@@ -73,9 +73,9 @@ class Memberships:
         party: list[tuple[int, int]] | None = None,
         continuation: int = 0,
     ) -> None:
-        """Join a room, or find one of this kind. `fields`: what else the join says, for the plugin.
+        """Join a room, or find one of a kind. Raises ClientError if the matchmaking criteria are invalid.
 
-        `party`, `continuation`: see Join. ClientError if the fields by which rooms are found are wrong.
+        `fields` are the join's arguments for the plugin. For `party` and `continuation`, see `Join`.
         """
         kind = self._outcomes.plugins.room_kind(room)
         fields = kind.said(fields)
@@ -119,7 +119,7 @@ class Memberships:
         searches = sum(search.kind == kind.name for other in sessions for search in other.searches.values())
         if room in rooms or len(rooms) + searches < MATCHES_PER_USER:
             return
-        if any(kind.kind in every.kinds for every in self._outcomes.plugins.periodic_tasks.values()):
+        if any(kind.kind in every.kinds forevery in self._outcomes.plugins.periodic_tasks.values()):
             reason = f"this user is in {MATCHES_PER_USER} rooms of the kind {kind.name}: leave one first"
             raise ClientError("conflict", reason)
 
@@ -217,9 +217,9 @@ class Memberships:
     def leave(
         self, session: Session, room: str, request: PendingRequest | None = None, *, removed: bool = False
     ) -> None:
-        """Leave a room, also one that has not answered the join yet; ClientError if there is none.
+        """Leave a room, even one that has not answered the join yet. Raises ClientError if there is none.
 
-        `removed`: a plugin takes the session out, so its client is told.
+        `removed` means that a plugin is removing the session, so its client is notified.
         """
         if room not in session.rooms:
             if self._cancel_searches(session, room):
@@ -277,10 +277,10 @@ class Memberships:
         return sorted(room for room in session.rooms if kind_of(room).kind is not None)
 
     def resume(self, session: Session, seen: dict[str, int] | None) -> None:
-        """The session has another connection: its rooms send their events there and replay what it missed.
+        """Redirect the session's rooms to its new connection, and have them replay missed events.
 
-        `seen`: the newest seq that the client has, by room. A room that is not in it replays everything since
-        the join; if it is None, no room replays anything.
+        `seen` maps rooms to the last `seq` that the client has. A room that is missing from it replays
+        everything since the join. If `seen` is None, nothing is replayed.
         """
         profile = self._profiles.of(session) if self.rooms_tracking_presence(session) else {}
         for room in sorted(session.rooms):
@@ -307,7 +307,7 @@ class Memberships:
     def call(
         self, session: Session, room: str, request: PendingRequest, message: Message, method: Method
     ) -> None:
-        """Call a method of a room. If the reply does not wait for the call, it is sent at once."""
+        """Call a room method. A fast method is acknowledged immediately, without waiting for its result."""
         caller = caller_of_session(session)
         refusal = self._outcomes.dispatcher.refusal(method, caller, self._outcomes.now)
         if refusal is not None:

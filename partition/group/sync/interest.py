@@ -230,7 +230,7 @@ class InterestTracker(Generic[K]):
         return sessions
 
     def look(self, session: int) -> ViewDelta[K]:
-        """What this tick changes for a viewer."""
+        """Compute this tick's delta for a viewer, and record it as sent."""
         look, touched = self._viewers[session], self._touched
         had = look.had
         if look.view is None:

@@ -141,7 +141,7 @@ class RoomStates:
         return state
 
     def size_of(self, room: Room) -> int:
-        """About how large the whole is."""
+        """Return the approximate size of the full state."""
         return self._store.size_of(room.object)
 
     # --- fast fields ---
