@@ -1,7 +1,7 @@
 """The most recent events of a room, or direct events of a session, for replay after a resume.
 
 Invariant: event numbers have no gaps, even across a failover. Events are stored in consecutive objects and
-loaded lazily, so that a failover does not have to read them forevery room and session.
+loaded lazily, so that a failover does not have to read them for every room and session.
 """
 
 from __future__ import annotations

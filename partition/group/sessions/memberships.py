@@ -119,7 +119,7 @@ class Memberships:
         searches = sum(search.kind == kind.name for other in sessions for search in other.searches.values())
         if room in rooms or len(rooms) + searches < MATCHES_PER_USER:
             return
-        if any(kind.kind in every.kinds forevery in self._outcomes.plugins.periodic_tasks.values()):
+        if any(kind.kind in every.kinds for every in self._outcomes.plugins.periodic_tasks.values()):
             reason = f"this user is in {MATCHES_PER_USER} rooms of the kind {kind.name}: leave one first"
             raise ClientError("conflict", reason)
 

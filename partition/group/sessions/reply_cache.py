@@ -7,7 +7,7 @@ When the cache is full, the oldest reply is evicted. Requests that the client re
 `hello`) are spared, because it will resend them after a disconnect.
 
 A session owns a block of 256 ids: the session at offset 0, replies at 1-128 and events at 129-255. Replies
-and events are loaded lazily, so that a failover does not have to read them forevery session.
+and events are loaded lazily, so that a failover does not have to read them for every session.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ size. Otherwise a duplicate runs again, as it would after a failover.
 """
 
 RequestSource = tuple[int, int, int]
-"""The origin of a request, which is the same forevery retransmission: (gateway boot, connection,
+"""The origin of a request, which is the same for every retransmission: (gateway boot, connection,
 sequence).
 """
 

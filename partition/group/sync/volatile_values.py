@@ -77,7 +77,7 @@ class _Tick(Struct):
 
     changes: dict[int, Change]
     common: list[bytes] = field(default_factory=list)
-    """Items forevery member."""
+    """Items for every member."""
     unplaced: set[int] = field(default_factory=set)
     """Numbers of the values in `common`."""
     newly_placed: list[Change] = field(default_factory=list)
