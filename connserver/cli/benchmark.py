@@ -257,7 +257,7 @@ def _find_gateways(
     config: ClusterConfig | None, addresses: Sequence[str]
 ) -> tuple[list[tuple[str, int]], ServerProcesses]:
     """Return the gateways' addresses, and their cluster's processes if those are known."""
-    from connserver.cli.drill.command import full_status
+    from connserver.cluster.admin_api.status import GetStatus
     from connserver.config import Endpoint, Locations
     from connserver.devtools.bench.cost import ServerProcesses, of_cluster
 
@@ -269,14 +269,13 @@ def _find_gateways(
     try:
         if config is not None:
             with Admin(config, Locations(config)) as cluster:
-                status = full_status(cluster)
+                status = cluster.call(GetStatus())
             hosts = {node.name: node.host for node in config.nodes}
             reported = [
-                _reachable(Endpoint.parse(row["endpoint"]), hosts.get(row["node"]))
-                for row in status["gateways"]
+                _reachable(Endpoint.parse(row.endpoint), hosts.get(row.node)) for row in status.gateways
             ]
             if not endpoints or set(endpoints) <= set(reported):
-                processes = of_cluster(status["processes"])
+                processes = of_cluster(status.processes)
     except ClusterError:
         if not endpoints:
             raise

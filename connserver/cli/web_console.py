@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import socket
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 import click
 
@@ -15,7 +15,8 @@ from connserver.errors import ClusterError
 from connserver.protocol.names import user_name_problem
 
 if TYPE_CHECKING:
-    from connserver.config import ClusterConfig, Endpoint
+    from connserver.admin.client import Admin
+    from connserver.config import Endpoint
 
 START_TIMEOUT_S: Final = 20.0
 ROLES: Final = ("viewer", "moderator", "operator")
@@ -65,19 +66,14 @@ def console_command(context: click.Context, name: str | None, role: str, stop: b
     name = name or login_name() or "operator"
     if problem := user_name_problem(name):
         raise click.BadParameter(problem, param_hint="--as")
-    with admin(context) as cluster:  # first, so that nothing is written if the cluster does not run
-        present = read_wanted(folder)
-        listen = config.console.listen or (present.listen if present else f"{LOOPBACK}:{_free_port()}")
+    with admin(context) as cluster:  # connect first, so that nothing is written if the cluster is down
+        previous = read_wanted(folder)
+        listen = config.console.listen or (previous.listen if previous else f"{LOOPBACK}:{_free_port()}")
         wanted = want(folder, listen)
-
-        def state() -> str:
-            row = _process(cluster.ask("status", verbose=True), config, listen)
-            return row["reason"] or row["state"] if row and row["state"] != "starting" else ""
-
-        state_now = until(state, START_TIMEOUT_S) or "starting"
-    if state_now != "ready":
+        state = until(lambda: _settled_state(cluster, listen), START_TIMEOUT_S) or "starting"
+    if state != "ready":
         raise ClusterError(
-            f"the console is not ready: {state_now}. `cs-cluster logs --process console` shows more"
+            f"the console is not ready: {state}. `cs-cluster logs --process console` shows more"
         )
     token = Access(wanted.key).token(Operator(name, role))
     address = f"{_origin(Endpoint.parse(listen))}/#token={token}"
@@ -88,18 +84,15 @@ def console_command(context: click.Context, name: str | None, role: str, stop: b
         open_page(address)
 
 
-def _process(status: dict[str, Any], config: ClusterConfig, listen: str) -> dict[str, Any] | None:
-    """The row of the console of this host, once it is the one that listens there."""
-    rows: list[dict[str, Any]] = status["processes"]
-    nodes = {node.name for node in config.host_nodes}
-    return next(
-        (
-            row
-            for row in rows
-            if row["role"] == "console" and row["node"] in nodes and row["endpoint"] == listen
-        ),
-        None,
-    )
+def _settled_state(cluster: Admin, listen: str) -> str | None:
+    """Return the state or failure reason of this host's console on `listen`, or None while it is starting."""
+    from connserver.cluster.admin_api.status import GetStatus
+
+    nodes = {node.name for node in cluster.config.host_nodes}
+    for process in cluster.call(GetStatus()).processes:
+        if process.role == "console" and process.node in nodes and process.endpoint == listen:
+            return None if process.state == "starting" else process.reason or process.state
+    return None
 
 
 def _origin(listen: Endpoint) -> str:

@@ -1,4 +1,4 @@
-"""What the operations of the console are given: the cluster, and the operator who calls them."""
+"""The context of a console request: the console's shared state, and the operator who is calling."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeAlias
 from connserver.admin.client import Admin
 from connserver.admin.operator_log import OperatorLog
 from connserver.admin.roles import Operator
+from connserver.cluster.admin_api.status import GetStatus, Status
 from connserver.console.jobs import Job, Jobs
 from connserver.console.live import LiveStatus
 from connserver.console.undo_plans import UndoPlans
@@ -19,12 +20,12 @@ if TYPE_CHECKING:
 
 Answer: TypeAlias = Mapping[str, Any]
 
-STATUS_S: Final = 2.0
-"""Timeout of the status. A gossip process that hangs is not asked again, and the page needs it soon."""
+STATUS_TIMEOUT_S: Final = 2.0
+"""Short, so that a hung gossip process delays the page only briefly. The next poll may reach another one."""
 
 
 class Console:
-    """What all calls share."""
+    """The state that all requests share."""
 
     def __init__(self, config: ClusterConfig, locations: Locations) -> None:
         self.config = config
@@ -32,27 +33,26 @@ class Console:
         self.jobs = Jobs()
         self.undo_plans = UndoPlans()
         self.log = OperatorLog(locations.log_file("operators"), config.host_nodes[0].name)
-        self.status = LiveStatus(self._status)
+        self.status = LiveStatus(self._read_status)
 
-    def _status(self) -> dict[str, Any]:
-        with Admin(self.config, self.locations) as cluster:
-            found: dict[str, Any] = cluster.ask_within(STATUS_S, "status", verbose=True)
-            return found
+    def _read_status(self) -> Status:
+        with Admin(self.config, self.locations) as admin:
+            return admin.call(GetStatus(), timeout_s=STATUS_TIMEOUT_S)
 
 
 @dataclass(frozen=True, slots=True)
 class Caller:
-    """Who calls an operation, and where."""
+    """The operator who made a request, and the console that serves it."""
 
     console: Console
     operator: Operator
 
     @contextmanager
     def cluster(self) -> Iterator[Admin]:
-        """This operator's connection to the cluster, which is opened by the first request."""
+        """Yield an `Admin` for this operator, which connects on its first request."""
         with Admin(self.console.config, self.console.locations, self.operator, lazy=True) as cluster:
             yield cluster
 
     def start(self, operation: str, work: Callable[[Job], Any]) -> Answer:
-        """Begin a job."""
+        """Start a background job in this operator's name."""
         return self.console.jobs.start(operation, self.operator, work)

@@ -19,7 +19,7 @@ DRILL_S: Final = 60
 """Longest drill, because its whole course is sent to the page once a second."""
 
 
-def status(caller: Caller) -> Answer:
+def status(caller: Caller) -> object:
     return caller.console.status.get()
 
 

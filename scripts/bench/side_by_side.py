@@ -13,6 +13,9 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+import msgspec
+
+from connserver.cluster.admin_api.status import ProcessSummary
 from connserver.devtools.bench.cost import ServerProcesses, of_cluster
 
 PACKAGES = (
@@ -71,6 +74,6 @@ def cluster(file: Path) -> Iterator[ServerProcesses]:
     """Run the cluster of this file."""
     cs_cluster(file, "up", "--detach")
     try:
-        yield of_cluster(status(file)["processes"])
+        yield of_cluster(msgspec.convert(status(file)["processes"], list[ProcessSummary]))
     finally:
         cs_cluster(file, "down")

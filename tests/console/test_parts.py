@@ -22,11 +22,11 @@ ANNA = Operator("anna", OPERATOR)
 
 def test_rates_are_averaged_over_a_sliding_window() -> None:
     rates = Rates()
-    assert rates.update([{"id": 0, "commit": 100}], 10.0) == {0: 0.0}
-    assert rates.update([{"id": 0, "commit": 150}], 11.0) == {0: 50.0}
-    assert rates.update([{"id": 0, "commit": 150}], 12.0) == {0: 25.0}
-    assert rates.update([{"id": 0, "commit": 10}], 13.0) == {0: 0.0}, "a new era"
-    assert rates.update([{"id": 0, "commit": 500}], 999.0) == {0: 0.0}, "nobody has looked meanwhile"
+    assert rates.update({0: 100}, 10.0) == {0: 0.0}
+    assert rates.update({0: 150}, 11.0) == {0: 50.0}
+    assert rates.update({0: 150}, 12.0) == {0: 25.0}
+    assert rates.update({0: 10}, 13.0) == {0: 0.0}, "a new era"
+    assert rates.update({0: 500}, 999.0) == {0: 0.0}, "no page has polled in the meantime"
 
 
 def test_a_job_runs_in_the_background_and_reports_progress() -> None:

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from typing import Any, Final
+from typing import Final
 
 import psutil
 
+from connserver.cluster.admin_api.status import ProcessSummary
 from connserver.system import runs_here
 
 KINDS: Final = ("gateway", "worker", "gossip", "storage")
@@ -48,12 +49,12 @@ class ServerProcesses:
         return total
 
 
-def of_cluster(rows: Iterable[Mapping[str, Any]]) -> ServerProcesses:
-    """The processes of a cluster's `status` that run on this machine; none if some run elsewhere."""
+def of_cluster(rows: Iterable[ProcessSummary]) -> ServerProcesses:
+    """Return a cluster's processes, or an empty set if any of them runs on another machine."""
     pids = {}
     for row in rows:
-        if row["pid"] and row["role"] in KINDS:
-            if not runs_here(row["name"], row["pid"]):
+        if row.pid and row.role in KINDS:
+            if not runs_here(row.name, row.pid):
                 return ServerProcesses({})
-            pids[row["pid"]] = row["role"]
+            pids[row.pid] = row.role
     return ServerProcesses(pids)
