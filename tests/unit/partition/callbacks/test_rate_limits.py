@@ -85,7 +85,7 @@ def test_the_sessions_of_a_user_share_the_number_of_rooms(
 
 def test_new_users_are_limited_per_address(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(
-        "partition.group.group.new_user_limit",
+        "partition.group.sessions.services.new_user_limit",
         lambda limits, groups: new_user_limit(Limits(new_users_per_hour=3), groups),
     )
     world = TestWorld([plugin], partitions=1)
