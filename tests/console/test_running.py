@@ -122,6 +122,23 @@ def test_commands_and_console_actions_share_the_audit_log(page: Page, running: C
     assert kick["operation"] == "session.kick" and "has no session" in kick["error"]
 
 
+def test_an_undo_on_the_command_line_is_audited_once_with_its_options(page: Page, running: Cluster) -> None:
+    oid = running.ask("object", "put", "new", "--kind", "player", '{"gold": 5}')["oid"]
+    (change,) = running.ask("object", "history", oid)["changes"]
+    assert running.ask("undo", "--action", change["action"], "--yes")["complete"]
+    undo, put, *_ = page.call("operator.history")["operations"]
+    assert (undo["operation"], undo["arguments"]) == ("undo", {"action": change["action"]})
+    assert put["operation"] == "object.put"
+
+
+def test_kicking_a_user_without_a_session_is_not_an_error_for_scripts(page: Page, running: Cluster) -> None:
+    assert running.ask("session", "kick", "nobody") == {"user": "nobody", "sessions": 0}
+    assert page.ask("session.kick", user="nobody") == (
+        409,
+        {"error": "nobody has no session", "code": "refused"},
+    )
+
+
 def test_a_room_is_closed_from_both_sides_with_one_audit_entry_each(page: Page, running: Cluster) -> None:
     with login(running.gateways[0], "Ivo") as ivo, login(running.gateways[0], "Ines") as ines:
         ivo.good("chat.join", room="one", id=1)
