@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Hashable, Iterable, Set
 from itertools import product
 from math import floor, frexp
-from typing import Any, Generic, TypeVar
+from typing import Generic, TypeVar
 
 K = TypeVar("K", bound=Hashable)
 
@@ -22,11 +22,6 @@ Cell = tuple[int, int]
 
 MIN_CELL_SIZE = 2.0**-20
 """Lower bound, so that radius 0 does not give cells of size 0."""
-
-
-def view_of(stored: Any) -> View | None:
-    """A view as it is stored and sent between groups: a list of three numbers, or nothing."""
-    return (stored[0], stored[1], stored[2]) if stored else None
 
 
 def cell_size(radius: float) -> float:

@@ -140,10 +140,6 @@ class RoomStates:
                 state.changed = self._present(room, kind, live)[0]
         return state
 
-    def size_of(self, room: Room) -> int:
-        """Return the approximate size of the full state."""
-        return self._store.size_of(room.object)
-
     # --- fast fields ---
 
     @property
