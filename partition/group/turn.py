@@ -198,8 +198,8 @@ class TurnBuilder(Struct):
             outputs = [batch for batch in outputs if batch.gateway not in self.absent_gateways]
         entry = None
         if self._images:
-            kept = list(filter(None, map(without_volatile, outputs)))
-            entry = Entry(list(self._images.values()), kept)
+            logged = list(filter(None, map(without_volatile, outputs)))
+            entry = Entry(list(self._images.values()), logged)
             causes = self.causes.take(ENTRY_BYTES // 2 - self.size) if self.causes is not None else None
             if causes:
                 entry = RecordedEntry(entry.images, entry.outputs, causes=causes)

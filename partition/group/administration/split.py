@@ -98,7 +98,7 @@ class Splitter:
         known = tuple(stored["firsts"]) if stored is not None else groups.firsts[:-1]
         if groups.firsts not in (known, (*known, groups.firsts[-1])):
             at = known[-1]
-            raise ValueError(f"another division, at partition {at}, is not finished: repeat that one first")
+            raise ValueError(f"another split, at partition {at}, is not finished: repeat that one first")
         self._rounds.enter(2)  # workers of the new group follow the archive by rounds
         self._objects.write(object_id(0, NEXT_LOCAL), NEXT, {"firsts": [*groups.firsts]})
 
@@ -116,13 +116,13 @@ class Splitter:
         """
         is_split = False
         while len(self._router.groups) < len(firsts):
-            following = Groups(tuple(firsts[: len(self._router.groups) + 1]))
-            divided = self._router.groups.of(object_id(following.firsts[-1], 0))
-            if divided == target:
+            layout = Groups(tuple(firsts[: len(self._router.groups) + 1]))
+            source = self._router.groups.of(object_id(layout.firsts[-1], 0))
+            if source == target:
                 is_split = True
-            elif not self._outbox.is_confirmed(divided):
+            elif not self._outbox.is_confirmed(source):
                 break  # its cursor is needed first, to know which messages to recall
-            self._use(following)
+            self._use(layout)
         if is_split:
             for body in self._outbox.recall(target, cursor):
                 for group, part in reroute(body, self._router.groups, target):

@@ -177,9 +177,9 @@ class Members:
             )
             if self._refuse_large_party(effect, continuation):
                 return
-            home = self._rooms.of_object(effect.origin) if effect.others else None
-            party = [(user, _session_of(home, user)) for user in effect.others]
-            session = caller.session if effect.deferred else _session_of(home, effect.user)
+            origin_room = self._rooms.of_object(effect.origin) if effect.others else None
+            party = [(user, _session_of(origin_room, user)) for user in effect.others]
+            session = caller.session if effect.deferred else _session_of(origin_room, effect.user)
             self._router.send_first(
                 effect.user,
                 Move(effect.user, effect.room, effect.join, effect.fields, party, continuation, session),

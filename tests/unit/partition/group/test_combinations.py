@@ -99,7 +99,7 @@ def test_a_later_object_with_the_same_name_gets_no_transient_fields() -> None:
     ann.call("meet.boss", act="wake")
     world.crash_after(1)
     ann.call("meet.boss", act="wake")
-    assert [one["hp"] for one in world.all(Boss).values()] == [100]
+    assert [boss["hp"] for boss in world.all(Boss).values()] == [100]
 
 
 def test_a_user_moved_into_a_room_gets_its_volatile_values() -> None:
@@ -110,8 +110,8 @@ def test_a_user_moved_into_a_room_gets_its_volatile_values() -> None:
     world.advance(1)
     bob.call("meet.enter", room="hall")
     world.advance(1)
-    told = [event for event in bob.events() if event["msg"] == "room.state"]
-    assert [change["value"] for event in told for change in event["changes"]] == [[1, 2]]
+    updates = [event for event in bob.events() if event["msg"] == "room.state"]
+    assert [change["value"] for event in updates for change in event["changes"]] == [[1, 2]]
 
 
 def test_a_timer_is_held_while_its_callback_takes_other_arguments() -> None:

@@ -54,14 +54,14 @@ def lived() -> Shards:
 KINDS = sorted({image.kind for group in lived().members for image in group.store if SYSTEM in image.kind})
 
 
-def test_there_is_an_object_of_every_important_kind() -> None:
+def test_the_fixture_covers_every_important_kind() -> None:
     assert {"cs.session", "cs.room", "cs.member", "cs.outbox", "cs.cursor", "cs.parcel", "cs.timer"} <= set(
         KINDS
     )
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_a_group_starts_without(kind: str) -> None:
+def test_a_group_starts_despite_a_damaged_object(kind: str) -> None:
     shards = lived()
     for number, group in enumerate(shards.members):
         for image in list(group.store.images(kind)):

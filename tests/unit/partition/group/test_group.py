@@ -89,7 +89,7 @@ def test_hello_after_the_login_returns_the_limits() -> None:
     assert shards.call(1, "hello", protocol=0)["error"] == "bad_argument"
 
 
-def test_a_client_says_which_requests_are_open_to_get_their_replies_later() -> None:
+def test_replies_to_requests_reported_as_pending_stay_cached() -> None:
     shards = empty()
     shards.login(1, "alice")
     pay = shards.call(1, "room.join", room="lobby", id=1)
@@ -256,7 +256,7 @@ def test_resume_on_another_connection_replays_what_was_missed() -> None:
     assert [event["text"] for event in shards.events(7)] == ["live"]
 
 
-def test_a_resume_replays_rooms_of_which_the_client_says_nothing() -> None:
+def test_a_resume_replays_rooms_that_the_client_omits() -> None:
     shards = empty()
     token = shards.login(1, user_in(0))["resume"]
     shards.login(2, user_in(1))
@@ -283,7 +283,7 @@ def test_a_resume_replays_rooms_of_which_the_client_says_nothing() -> None:
         shards.reload(1)
 
 
-def test_a_resume_says_from_which_direct_event_on_it_replays() -> None:
+def test_a_resume_reports_where_its_replay_of_direct_events_starts() -> None:
     """The gateway passes it on after a failover, so that earlier events are not sent again."""
     shards = empty()
     token = shards.login(1, "alice")["resume"]

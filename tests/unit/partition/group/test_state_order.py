@@ -159,7 +159,7 @@ class Scenario:
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_the_whole_state_comes_first_in_any_order_of_events(
+def test_the_full_state_comes_first_in_any_order_of_events(
     seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     if seed % 2:  # as in a large room

@@ -176,7 +176,7 @@ def test_a_snapshot_that_shrinks_is_one_object_again(world: TestWorld) -> None:
     assert after_restart(world, ann) == {"name": "", "x": 2, "wake": [2], "target": ann.oid, "nets": {}}
 
 
-def test_a_large_snapshot_stays_whole_until_the_upgrade_is_finished(world: TestWorld) -> None:
+def test_a_large_snapshot_is_not_paged_until_the_upgrade_is_finished(world: TestWorld) -> None:
     world._cluster.set_level(Level.PRIVACY)
     ann = world.login("ann")
     ann.call("boat.cast", first=0, count=10_000)

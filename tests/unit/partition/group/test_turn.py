@@ -41,7 +41,7 @@ def test_only_turns_that_send_state_need_a_barrier(turn: Turn, tells: bool) -> N
     assert turn.needs_barrier is tells
 
 
-def test_a_reply_that_says_nothing_needs_no_barrier() -> None:
+def test_a_reply_that_reveals_no_state_needs_no_barrier() -> None:
     turn = TurnBuilder()
     turn.output(70, [1], REPLY, b"received", 9, reads=False)
     turn.output(70, [1], VOLATILE, b"state")

@@ -30,8 +30,8 @@ def test_no_coin_is_lost_or_doubled(seed: int) -> None:
     mesh.drain()
     assert sorted(coin for purse in bank.purses() for coin in purse["coins"]) == list(range(9))
     replies = [reply for player in bank.players for reply in player.replies.values()]
-    given = [reply for reply in replies if reply["msg"] == "bank.give" and reply["status"] == 0]
-    assert len(given) == sum(len(purse["receipts"]) for purse in bank.purses()) > 9
+    transfers = [reply for reply in replies if reply["msg"] == "bank.give" and reply["status"] == 0]
+    assert len(transfers) == sum(len(purse["receipts"]) for purse in bank.purses()) > 9
     assert not any(player.asked for player in bank.players), "every request is answered"
 
 
@@ -46,7 +46,7 @@ def test_rooms_and_their_members_agree(seed: int) -> None:
     evening.check()
 
 
-def test_players_notice_nothing() -> None:
+def test_a_split_is_invisible_to_players() -> None:
     dice = random.Random(1)
     world = TestWorld([plugin], partitions=1)
     players = [world.login(f"user{number}") for number in range(9)]
@@ -67,7 +67,7 @@ def test_players_notice_nothing() -> None:
     }
 
 
-def test_a_divided_world_begins_again_with_any_number_of_groups() -> None:
+def test_a_split_world_restarts_with_any_number_of_groups() -> None:
     bank = Bank(2, groups=2)
     bank.mesh.split(0)
     bank.give_all()
@@ -88,7 +88,7 @@ def test_two_groups_cannot_get_the_same_number() -> None:
     splitter.reserve(Groups((0, 32_768, 16_384, 49_152)))
 
 
-def test_nothing_may_be_on_its_way() -> None:
+def test_a_split_is_refused_while_messages_are_in_flight() -> None:
     bank = Bank(3, groups=2)
     bank.give_all()
     group = bank.mesh.members[0]
@@ -104,11 +104,11 @@ def test_quarantined_callbacks_stay_quarantined_but_other_calls_get_the_same_num
     mesh = Bank(1, groups=2).mesh
     timer, request, call = (0, 0, 77), (11, 1, 7), (0, 2, 1)
     for op in (1, 2):
-        count_crashes(mesh.members[0].store, 0, [[*one] for one in (timer, request, call)], op)
+        count_crashes(mesh.members[0].store, 0, [[*source] for source in (timer, request, call)], op)
     mesh.split(0)
     old, new = (Suspects(mesh.members[group].store) for group in (0, 2))
-    assert [one for one in (timer, request, call) if old.get(*one)] == [timer, request, call]
-    assert [one for one in (timer, request, call) if new.get(*one)] == [timer, request]
+    assert [source for source in (timer, request, call) if old.get(*source)] == [timer, request, call]
+    assert [source for source in (timer, request, call) if new.get(*source)] == [timer, request]
 
 
 def test_a_group_learns_of_others_only_when_it_needs_them() -> None:

@@ -61,14 +61,14 @@ def game() -> Plugin:
     return plugin
 
 
-def story(divided_at: int) -> dict[str, Any]:
+def story(split_at: int) -> dict[str, Any]:
     """What is there in the end, if the groups are divided before this step."""
     world = TestWorld([game()], partitions=1, now=MIDNIGHT - 180)
     steps = 0
 
     def step() -> None:
         nonlocal steps
-        if steps == divided_at:
+        if steps == split_at:
             for group in (0, 1):
                 world._cluster.split(group)
         steps += 1
@@ -113,7 +113,7 @@ def story(divided_at: int) -> dict[str, Any]:
     }
 
 
-def test_it_ends_as_if_nothing_had_happened() -> None:
+def test_a_split_does_not_change_the_outcome_of_a_game() -> None:
     expected = story(-1)
     assert {player["gold"] for player in expected["players"].values()} > {1_101, 10_101}
     for step in range(0, expected["steps"], 2):

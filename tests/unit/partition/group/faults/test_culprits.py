@@ -33,7 +33,9 @@ class Game:
         self._numbers = count(1)
         self._results: SimpleQueue[Callable[[], None]] = SimpleQueue()
         for name in ("call_soon", "call_soon_threadsafe"):
-            vars(self.worker.loop)[name] = lambda call, *given: self._results.put(partial(call, *given))
+            vars(self.worker.loop)[name] = lambda call, *arguments: self._results.put(
+                partial(call, *arguments)
+            )
 
     def _plugin(self) -> Plugin:
         plugin = Plugin("game", "1")
@@ -107,7 +109,7 @@ def test_two_hangs_quarantine_the_method_for_that_user_only(game: Game, msg: str
     assert shown["plugin"] == "game" and shown["method"].endswith(msg.partition(".")[2])
 
 
-def test_another_message_does_not_help(game: Game) -> None:
+def test_changing_the_message_does_not_evade_quarantine(game: Game) -> None:
     game.hang("mallory", "game.think", text="a")
     game.hang("mallory", "game.think", text="b")
     assert game.call("mallory", "game.think", text="c") == "quarantined"
@@ -122,7 +124,7 @@ def test_a_fast_method_of_a_room_is_not_blocked_for_other_members(game: Game) ->
     assert len(game.blamed) == 1
 
 
-def test_ever_new_users_get_their_address_blocked_for_a_while(game: Game) -> None:
+def test_hangs_from_many_new_users_block_their_address_temporarily(game: Game) -> None:
     for number in range(ADDRESS_HANGS):
         game.hang(f"guest-{number}", "game.think")
     assert game.call("guest-new", "game.think") == "quarantined"

@@ -64,8 +64,10 @@ def test_a_crash_reported_later_counts_once_for_each_worker_process() -> None:
     store, turn = Store(), TurnBuilder()
     count_crashes(store, FIRST, [[11, 1, 7]], 5)
     suspects, objects = Suspects(store), SystemObjects(store, turn)
-    told = [suspects.count_reported(WorkerCrash(0, (11, 1, 7), life), FIRST, 6, objects) for life in (1, 1)]
-    assert told == [True, False]
+    counted = [
+        suspects.count_reported(WorkerCrash(0, (11, 1, 7), life), FIRST, 6, objects) for life in (1, 1)
+    ]
+    assert counted == [True, False]
     for known in (suspects, Suspects(store)):
         suspect = known.get(11, 1, 7)
         assert suspect is not None and (suspect.deaths, suspect.quarantined) == (2, True)

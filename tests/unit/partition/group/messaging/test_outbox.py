@@ -26,7 +26,7 @@ class Side:
 
 
 @pytest.mark.parametrize("seed", range(40))
-def test_each_parcel_takes_effect_once_and_in_order(seed: int) -> None:
+def test_each_message_takes_effect_once_and_in_order(seed: int) -> None:
     dice = random.Random(seed)
     source, target = Side(0), Side(30000)
     for number in range(60):
@@ -61,7 +61,7 @@ def test_only_the_next_number_is_accepted() -> None:
     assert target.kept.turn.finish().confirmations == [(5, 2)]
 
 
-def test_a_target_that_lost_its_cursor_continues_with_the_next_parcel() -> None:
+def test_a_target_that_lost_its_cursor_continues_with_the_next_message() -> None:
     source, target = Side(0), Side(1)
     for number in range(1, 6):
         source.outbox.send(1, b"%d" % number)
@@ -76,7 +76,7 @@ def test_a_target_that_lost_its_cursor_continues_with_the_next_parcel() -> None:
     assert not loaded.outbox.accept(0, 8)
 
 
-def test_a_source_that_lost_its_last_parcels_does_not_reuse_their_numbers() -> None:
+def test_a_source_that_lost_its_last_messages_does_not_reuse_their_numbers() -> None:
     source, target = Side(0), Side(1)
     source.outbox.send(1, b"1")
     source.reload()  # what followed was not archived

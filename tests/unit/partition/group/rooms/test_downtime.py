@@ -83,7 +83,7 @@ def test_a_crash_between_two_commits_changes_no_deadline() -> None:
     world.check()
 
 
-def test_a_division_changes_no_deadline() -> None:
+def test_a_split_changes_no_deadline() -> None:
     world = TestWorld([quiz()], partitions=1)
     for name in ("ann", "bob"):
         client = world.login(name)
@@ -97,7 +97,7 @@ def test_a_division_changes_no_deadline() -> None:
         assert client.shared("quiz")["ends"] == ends
 
 
-def test_rooms_wait_for_members_that_are_still_away_but_not_for_ever() -> None:
+def test_rooms_wait_a_limited_time_for_members_to_reconnect() -> None:
     world = TestWorld([quiz()])
     ann, bob = asked(world)
     world.advance(4)

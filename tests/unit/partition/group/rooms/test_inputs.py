@@ -204,7 +204,7 @@ def test_a_failing_input_is_rolled_back_alone_and_reported_once(
     assert all(incident in text and "race.drive" in text for text in incidents)
 
 
-def test_many_failing_inputs_do_not_repeat_the_others_again_and_again(race: Setup) -> None:
+def test_many_failing_inputs_cause_a_bounded_number_of_reruns(race: Setup) -> None:
     race.drive(*[(name, by, "refuse" * (name == "bob")) for by in range(10) for name in ("ann", "bob")])
     race.tick()
     assert max(map(ran.count, ran)) == 2 and ran.count("tick") == 1

@@ -12,7 +12,7 @@ from tests.unit.partition.mesh import Mesh, Player
 
 
 @pytest.mark.parametrize("seed", range(16))
-def test_everybody_agrees_about_who_is_where(seed: int) -> None:
+def test_rooms_and_sessions_agree_on_memberships(seed: int) -> None:
     evening = Evening(seed)
     for _ in range(8):
         for _ in range(12):
@@ -39,13 +39,13 @@ def test_two_joins_at_once_are_one_membership(seed: int) -> None:
 
 
 @pytest.mark.parametrize("room", ROOMS)
-def test_the_last_of_joins_and_leaves_counts(room: str) -> None:
+def test_the_latest_join_or_leave_wins(room: str) -> None:
     for seed in range(5):
         mesh = Mesh(assemble([plugin]), 3, seed)
         player = mesh.enter("ann")
         ask_all(mesh, player, ("room.join", room), ("room.leave", room))
         assert player.rooms == {}
-        assert not any(one.users for group in mesh.members for one in group.rooms.all())
+        assert not any(room.users for group in mesh.members for room in group.rooms.all())
         ask_all(mesh, player, ("room.join", room), ("room.leave", room), ("room.join", room))
         assert len(player.rooms) == 1
-        assert sum(len(one.users) for group in mesh.members for one in group.rooms.all()) == 1
+        assert sum(len(room.users) for group in mesh.members for room in group.rooms.all()) == 1

@@ -32,7 +32,7 @@ class Match(RoomObject):
         if color == "blue":
             raise Refused("taken", "blue is taken")
         self.pawns[member.key] = 0
-        self.log.append(f"join {member.name} of {','.join(one.name for one in ctx.room().members())}")
+        self.log.append(f"join {member.name} of {','.join(other.name for other in ctx.room().members())}")
         ctx.room().send(text=f"welcome {member.name}")
 
     def on_start(self, ctx: Context) -> None:
@@ -208,7 +208,7 @@ def test_clients_cannot_speak_for_the_game(world: TestWorld) -> None:
         assert reply["error"] == "forbidden" and "match.step" in str(reply["reason"])
 
 
-def test_a_removed_member_and_those_of_a_closed_room_are_told(world: TestWorld) -> None:
+def test_members_are_notified_of_removal_and_closing(world: TestWorld) -> None:
     ann, bob = world.login("ann"), world.login("bob")
     for client in (ann, bob):
         client.call("room.join", room="match")
@@ -238,7 +238,7 @@ def test_a_room_whose_object_is_deleted_is_closed(world: TestWorld) -> None:
 
 
 @pytest.mark.parametrize("name", ["match", "plain"])
-def test_a_large_room_is_closed_in_portions(
+def test_a_large_room_is_closed_in_batches(
     world: TestWorld, name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     clients = [world.login(f"user{number}") for number in range(4)]
@@ -291,7 +291,7 @@ def test_one_room_that_fails_stops_no_other(world: TestWorld) -> None:
     assert max(match["ticks"] for match in world.all("match").values()) == 10
 
 
-def test_fast_calls_and_ticks_that_change_nothing_lasting_cost_no_commit() -> None:
+def test_fast_calls_and_ticks_without_durable_changes_need_no_commit() -> None:
     plugin = Plugin("game", "1")
 
     @plugin.room("field")
@@ -417,7 +417,7 @@ def test_a_search_fills_rooms_of_the_same_criteria(world: TestWorld) -> None:
     world.check()
 
 
-def test_waits_go_on_after_a_failover(world: TestWorld) -> None:
+def test_the_wait_for_members_survives_a_failover(world: TestWorld) -> None:
     world.login("ann").join("arena", mode="duel")
     bob = world.login("bob")
     for step in world.steps_of(lambda: bob.join("arena", mode="duel")):
@@ -433,7 +433,7 @@ def test_waits_go_on_after_a_failover(world: TestWorld) -> None:
     assert world.fields(bob)["log"] == ["lost False"]
 
 
-def test_a_place_that_becomes_free_is_found(world: TestWorld) -> None:
+def test_a_search_finds_a_freed_seat(world: TestWorld) -> None:
     clients = [world.login(name) for name in ("ann", "bob")]
     (room,) = {client.call("room.join", room="arena", mode="duel")["room"] for client in clients}
     clients[0].call("room.leave", room=room)
@@ -459,10 +459,10 @@ def test_a_user_comes_back_to_its_room(world: TestWorld) -> None:
 
 
 def test_a_user_that_logs_out_is_online_only_in_other_sessions(world: TestWorld) -> None:
-    one, other = world.login("ann"), world.login("ann")
-    for client in (one, other):
+    room, other = world.login("ann"), world.login("ann")
+    for client in (room, other):
         assert client.call("logout")["status"] == 0
-    assert world.fields(one)["log"] == ["left True", "left False"]
+    assert world.fields(room)["log"] == ["left True", "left False"]
 
 
 def test_a_room_with_another_mode_is_refused_also_to_its_members(world: TestWorld) -> None:
@@ -519,7 +519,7 @@ def test_a_room_whose_wait_ends_while_its_plugin_is_not_attached_starts_when_it_
     assert arena["log"] == ["ann", "bob", "start"]
 
 
-def test_ticks_do_not_go_through_rooms_in_which_nothing_happens() -> None:
+def test_ticks_skip_idle_rooms() -> None:
     def calls(rooms: int) -> int:
         """The Python functions that two seconds of ticks call while there are so many rooms."""
         world, found = TestWorld([game()], partitions=1), 0
@@ -571,12 +571,12 @@ def test_each_step_happens_once_whichever_worker_crashes(world: TestWorld, gatew
         client.call("match.step", room="match")
 
     def state() -> tuple[Any, ...]:
-        matches = [(one["pawns"], one["log"]) for one in world.all("match").values()]
+        matches = [(room["pawns"], room["log"]) for room in world.all("match").values()]
         if gateway:  # members that resume are lost for a moment
             matches = [
                 (pawns, [line for line in log if line[:4] not in ("lost", "back")]) for pawns, log in matches
             ]
-        arenas = [one["log"] for one in world.all("arena").values()]
+        arenas = [room["log"] for room in world.all("arena").values()]
         noted = [line for line in world.fields(ann)["log"] if line == "scored"]
         return sorted(matches, key=repr), arenas, noted
 
@@ -589,7 +589,7 @@ def test_each_step_happens_once_whichever_worker_crashes(world: TestWorld, gatew
         assert expected is not None
 
 
-def test_a_kind_can_keep_the_names_of_its_members_to_itself() -> None:
+def test_a_kind_can_hide_the_names_of_its_members() -> None:
     plugin = Plugin("quiz", "1")
 
     @plugin.room("quiz", names=False)
@@ -605,8 +605,8 @@ def test_a_kind_can_keep_the_names_of_its_members_to_itself() -> None:
     keys = [client.call("room.join", room="quiz")["key"] for client in (ann, bob)]
     assert bob.shared("quiz") == {"points": {keys[0]: 15, keys[1]: 3}}
     assert bob.call("room.who", room="quiz")["members"] == sorted(keys)
-    told = str([event for event in (*ann.events(), *bob.events()) if event["msg"] != "session.shared"])
-    assert "ann" not in told and "bob" not in told and keys[0] in told
+    received = str([event for event in (*ann.events(), *bob.events()) if event["msg"] != "session.shared"])
+    assert "ann" not in received and "bob" not in received and keys[0] in received
     ann.call("room.leave", room="quiz")
     assert ann.call("room.join", room="quiz")["key"] == keys[0]
 
@@ -620,7 +620,7 @@ def test_members_know_each_other_by_their_keys(world: TestWorld) -> None:
     assert bob.call("room.who", room="match")["members"] == ["bob", key]
 
 
-def test_a_match_begins_without_those_who_have_gone() -> None:
+def test_a_match_starts_without_its_lost_members() -> None:
     plugin = Plugin("game", "1")
 
     @plugin.room("duel", members=(2, 2), late=False)
@@ -646,7 +646,7 @@ def test_a_match_begins_without_those_who_have_gone() -> None:
     assert world.login("dan").call("room.join", room=room)["code"] == "started"
 
 
-def test_a_search_goes_on_if_a_room_refuses_one_player() -> None:
+def test_a_search_continues_if_a_room_refuses_one_player() -> None:
     plugin = Plugin("game", "1")
 
     @plugin.room("team", members=(1, 4))

@@ -74,7 +74,7 @@ def found(client: Client) -> Any:
     return client.shared("party")["found"]
 
 
-def test_friends_come_into_one_match_and_begin_together() -> None:
+def test_a_party_joins_one_match_and_starts_together() -> None:
     world = TestWorld([game()], partitions=3)
     strangers = [world.login(name) for name in ("s1", "s2")]
     ann, bob, cid = party(world, "ann", "bob", "cid")
@@ -86,7 +86,7 @@ def test_friends_come_into_one_match_and_begin_together() -> None:
     world.check()
 
 
-def test_other_windows_stay_where_they_are() -> None:
+def test_other_sessions_of_party_members_do_not_join() -> None:
     world = TestWorld([game()])
     elsewhere = world.login("bob")
     ann, bob = party(world, "ann", "bob")
@@ -97,7 +97,7 @@ def test_other_windows_stay_where_they_are() -> None:
     world.check()
 
 
-def test_a_match_needs_seats_for_all_of_them() -> None:
+def test_a_match_needs_seats_for_the_entire_party() -> None:
     world = TestWorld([game(wait_s=30)])
     first, second = world.login("s1").join("match"), world.login("s2").join("match")
     assert first == second
@@ -119,7 +119,7 @@ def test_friends_are_not_separated_by_a_room_with_a_seat_for_one() -> None:
     world.check()
 
 
-def test_seats_of_friends_are_kept_for_a_while() -> None:
+def test_seats_for_a_party_are_reserved_temporarily() -> None:
     world = TestWorld([game(wait_s=1)])
     ann, bob, cheat = party(world, "ann", "bob", "cheat")
     bob.call("logout")
@@ -132,7 +132,7 @@ def test_seats_of_friends_are_kept_for_a_while() -> None:
     world.check()
 
 
-def test_a_plugin_knows_why_nobody_came() -> None:
+def test_a_plugin_learns_why_a_party_could_not_join() -> None:
     world = TestWorld([game()])
     (ann,) = party(world, "ann")
     for step in world.steps_of(lambda: ann.call("party.search", mode="golf")):
@@ -158,7 +158,7 @@ def test_clients_cannot_create_matches_by_name_but_plugins_can() -> None:
     world.check()
 
 
-def test_a_party_with_more_friends_than_seats_is_told() -> None:
+def test_a_party_larger_than_the_room_is_refused() -> None:
     world = TestWorld([game()])
     ann = party(world, "ann", "bob", "cid", "dot", "eve")[0]
     ann.call("party.search")

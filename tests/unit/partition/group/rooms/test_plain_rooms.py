@@ -70,7 +70,7 @@ def test_leaving_after_a_failover_removes_values_from_before_it(world: TestWorld
         world._cluster._replace(number, group.store.images())
     ann.call("room.leave", room="lobby")
     world.advance(0.1)
-    assert [(one["all"], one["changes"]) for one in of_room(bob, "room.state")] == [(True, [])]
+    assert [(update["all"], update["changes"]) for update in of_room(bob, "room.state")] == [(True, [])]
 
 
 def test_a_room_without_members_is_deleted_with_its_history(world: TestWorld) -> None:
@@ -84,7 +84,7 @@ def test_a_room_without_members_is_deleted_with_its_history(world: TestWorld) ->
     assert not {"cs.room", "cs.room.event", "cs.member"} & stored(world)
 
 
-def test_pages_of_members() -> None:
+def test_member_lists_are_paginated() -> None:
     names = [f"user{number}" for number in range(10)]
     assert page_of(names, "", 4) == (["user0", "user1", "user2", "user3"], True)
     assert page_of(names, "user7", 4) == (["user8", "user9"], False)

@@ -45,7 +45,7 @@ def game() -> Plugin:
             if fee < 1:
                 raise Refused("fee", "it costs 1")
             self.log.append(f"{member.name} watches {len(ctx.room().members())}")
-            assert [one.name for one in ctx.room().spectators()] == []
+            assert [spectator.name for spectator in ctx.room().spectators()] == []
 
         def on_start(self, ctx: Context) -> None:
             self.log.append("start")
@@ -74,7 +74,7 @@ def game() -> Plugin:
             self.log.append(f"paid {result['result']}")
 
         def note(self, ctx: Context, text: str) -> None:
-            self.log.append(text + "".join(f" {one.name}" for one in ctx.room().spectators()))
+            self.log.append(text + "".join(f" {spectator.name}" for spectator in ctx.room().spectators()))
 
     @plugin.room("poker", members=(1, 2), wait_s=None, late=False)
     class Poker(Table):
@@ -99,7 +99,7 @@ def log(client: Client, room: str) -> Any:
     return client.shared(room)["log"]
 
 
-def test_a_room_starts_when_its_method_says_so_and_again() -> None:
+def test_a_method_can_start_and_restart_its_room() -> None:
     world = TestWorld([game()])
     ann, bob, eve = world.login("ann"), world.login("bob"), world.login("eve")
     room = ann.join("poker")
@@ -117,7 +117,7 @@ def test_a_room_starts_when_its_method_says_so_and_again() -> None:
     world.check()
 
 
-def test_the_end_comes_once_after_the_last_member() -> None:
+def test_on_end_runs_once_after_the_last_member_leaves() -> None:
     world = TestWorld([game()])
     ann, bob = world.login("ann"), world.login("bob", apart_from=world.login("ann"))
     room = ann.join("poker")

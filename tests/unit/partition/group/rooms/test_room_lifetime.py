@@ -61,7 +61,7 @@ def test_fast_fields_that_no_longer_fit_are_reset_with_a_message() -> None:
     assert ann.shared("race")["cars"] == {}
 
 
-def test_an_every_that_hangs_leaves_time_for_others_until_it_is_repaired() -> None:
+def test_a_hanging_periodic_task_does_not_starve_others() -> None:
     runs: list[str] = []
 
     def hang() -> None:

@@ -154,7 +154,9 @@ class Game:
         radius = self.radius.get(client.user)
         if radius:
             seen["pawns"] = {
-                key: one for key, one in seen["pawns"].items() if one["x"] ** 2 + one["y"] ** 2 <= radius**2
+                key: other
+                for key, other in seen["pawns"].items()
+                if other["x"] ** 2 + other["y"] ** 2 <= radius**2
             }
         return seen
 
@@ -162,7 +164,7 @@ class Game:
         """Every member's state is what it may see."""
         if self.world.crashed is not self.crashed:
             self.crashed, self.outdated = self.world.crashed, set(self.radius)
-        for client in [one for one in self.states if one.connected and one.user in self.outdated]:
+        for client in [other for other in self.states if other.connected and other.user in self.outdated]:
             client.call("match.look", room="match", radius=self.radius[client.user])
             self.outdated.discard(client.user)
         self.world.advance(0.1)
@@ -229,7 +231,7 @@ def test_a_new_role_shows_a_member_more() -> None:
         assert states["match"].get("votes") == ({"ann": 1} if add else None)
 
 
-def test_fast_fields_that_were_lost_on_the_way_are_sent_again() -> None:
+def test_fast_fields_lost_in_transit_are_resent() -> None:
     world = TestWorld([plugin])
     client, states = world.login("bob"), dict[str, Any]()
     client.call("room.join", room="match")

@@ -48,12 +48,12 @@ NAMES = (user_in(0, beginning="seer"), user_in(1, beginning="mover"), user_in(0,
 
 @pytest.fixture
 def shards() -> Shards:
-    found = Shards(assemble([plugin]))
+    shards = Shards(assemble([plugin]))
     for connection, name in enumerate(NAMES, start=1):
-        found.login(connection, name)
-        found.call(connection, "room.join", room="field", id=1)
-        found.events(connection)
-    return found
+        shards.login(connection, name)
+        shards.call(connection, "room.join", room="field", id=1)
+        shards.events(connection)
+    return shards
 
 
 def seen(shards: Shards, connection: int) -> dict[str, Any]:

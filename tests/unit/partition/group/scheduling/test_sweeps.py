@@ -44,7 +44,9 @@ def running(world: TestWorld) -> int:
 
 
 @pytest.mark.parametrize("partitions", [1, 3])
-def test_each_player_gets_it_once_whatever_crashes(monkeypatch: pytest.MonkeyPatch, partitions: int) -> None:
+def test_a_sweep_visits_each_object_once_despite_crashes(
+    monkeypatch: pytest.MonkeyPatch, partitions: int
+) -> None:
     monkeypatch.setattr(sweeps, "PAGE", 4)
     world = TestWorld([plugin], partitions=partitions)
     clients = [world.login(f"u{number}") for number in range(12)]
@@ -65,7 +67,7 @@ def test_each_player_gets_it_once_whatever_crashes(monkeypatch: pytest.MonkeyPat
 
 
 @pytest.mark.parametrize("done", range(0, 12, 2))
-def test_each_player_gets_it_once_if_the_group_is_divided(monkeypatch: pytest.MonkeyPatch, done: int) -> None:
+def test_a_sweep_visits_each_object_once_across_a_split(monkeypatch: pytest.MonkeyPatch, done: int) -> None:
     run = sweeps.Sweeps.run
     monkeypatch.setattr(
         sweeps.Sweeps, "run", lambda self, guard, has_time_left: run(self, guard, lambda: False)
@@ -82,7 +84,7 @@ def test_each_player_gets_it_once_if_the_group_is_divided(monkeypatch: pytest.Mo
     assert world.fields(clients[0])["told"] == [5, 12, 1] and not running(world)
 
 
-def test_it_waits_for_its_plugin() -> None:
+def test_a_sweep_waits_for_its_plugin() -> None:
     world = TestWorld([plugin])
     ann = world.login("ann")
     other = Plugin("game", "1.1")

@@ -106,7 +106,7 @@ def test_a_tick_ends_a_limited_number_of_sessions(tmp_path: Path) -> None:
     assert group.turn_size < 1 << 20, "more would be taken for a hang"
 
 
-def test_an_every_that_returns_its_call_writes_into_its_own_group() -> None:
+def test_a_periodic_task_that_returns_its_call_writes_into_its_own_group() -> None:
     game = Plugin("game", version="1")
 
     @game.kind("thing")
@@ -167,7 +167,7 @@ def test_a_timer_can_cancel_a_later_one_and_an_invalid_time_stops_none() -> None
     assert world.fields(other)["state"] == "defused"
 
 
-def test_volatile_values_are_sent_less_often_if_that_takes_long(
+def test_slow_publishing_lowers_the_rate_of_volatile_values(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     group, told = PrimaryHarness(tmp_path).group, []
@@ -224,7 +224,7 @@ def test_a_large_tick_continues_after_the_end_of_its_turn(
     assert live is not None and live.__dict__["said"] >= 6
 
 
-def test_every_runs_on_each_object_and_one_that_fails_stops_no_other() -> None:
+def test_a_periodic_task_continues_after_one_object_fails() -> None:
     plugin = Plugin("wood", version="1")
 
     @plugin.kind("tree", index=["alive"])
@@ -250,7 +250,7 @@ def test_every_runs_on_each_object_and_one_that_fails_stops_no_other() -> None:
     assert dead not in world.all(Tree) and len(world.incidents) == 2
 
 
-def test_a_quiet_day_takes_no_longer_than_what_happens_in_it() -> None:
+def test_advancing_time_skips_idle_periods() -> None:
     """A test can wait for a timer of tomorrow."""
     alarm = Plugin("alarm", version="1")
 
@@ -285,7 +285,7 @@ def test_a_quiet_day_takes_no_longer_than_what_happens_in_it() -> None:
     assert world.fields(clock)["rings"] == 25 and ticks < 200
 
 
-def test_all_rooms_get_their_turn_and_requests_too_if_there_is_too_much_to_do() -> None:
+def test_overload_starves_neither_rooms_nor_requests() -> None:
     game = Plugin("game", version="1")
     runs: dict[str, list[float]] = {}
 

@@ -64,9 +64,9 @@ def wrong(ctx: Context, me: Keeper, colour: str) -> None: ...
 
 @plugin.every(hz=2, kind=Cage)
 def beat(ctx: Context) -> None:
-    for one in ctx.objects.where(Cage):
-        one.beats += 1
-        ctx.bot("parrot").send("den", text=f"beat {one.beats}")
+    for cage in ctx.objects.where(Cage):
+        cage.beats += 1
+        ctx.bot("parrot").send("den", text=f"beat {cage.beats}")
 
 
 @pytest.fixture
@@ -91,9 +91,9 @@ def kept(world: TestWorld) -> list[tuple[str, str]]:
     world.crash_after(10**9)
     late = world.login(f"late{len(world.steps)}")
     late.call("room.join", room="den", history=256)
-    found = said(late)
+    messages = said(late)
     late.call("logout")
-    return found
+    return messages
 
 
 def test_a_bot_is_a_member_and_sends_under_its_own_name(world: TestWorld, ann: Client) -> None:

@@ -43,7 +43,7 @@ def join_and_leave(bob: Client, room: str) -> None:
 
 
 @pytest.mark.parametrize("room", ["a", "b"])  # in another group than the user, and in the same
-def test_joins_again_and_again_have_to_wait(world: TestWorld, room: str) -> None:
+def test_repeated_joins_are_throttled(world: TestWorld, room: str) -> None:
     fill(world, room, 10_000)
     bob, size = world.login("bob"), 0
     for _ in range(20):
@@ -51,8 +51,8 @@ def test_joins_again_and_again_have_to_wait(world: TestWorld, room: str) -> None
         size += received(bob)
         world.login("eve").join(room)
         world.advance(1)
-    most = INITIAL_STATE_BURST_BYTES + 20 * INITIAL_STATE_BYTES_PER_S
-    assert most / 2 < size < most + 2 * REPLAY_BYTES
+    max_bytes = INITIAL_STATE_BURST_BYTES + 20 * INITIAL_STATE_BYTES_PER_S
+    assert max_bytes / 2 < size < max_bytes + 2 * REPLAY_BYTES
 
 
 def test_calls_behind_a_join_that_waits_run_once_and_in_order(world: TestWorld) -> None:
@@ -95,7 +95,7 @@ def test_joins_wait_while_the_log_is_behind(world: TestWorld) -> None:
     assert bob.call("room.send", room="a")["seq"] == 1
 
 
-def test_resumes_again_and_again_are_refused(world: TestWorld) -> None:
+def test_repeated_resumes_are_refused(world: TestWorld) -> None:
     bob, count = world.login("bob"), 0
     bob.join("world")
     with pytest.raises(ClientError, match="rate_limited"):

@@ -28,9 +28,9 @@ def world() -> Shards:
     @plugin.method("gate.open", roles=["porter"])
     def opened(ctx: Context, me: Object) -> None: ...
 
-    made = Shards(assemble([plugin]))
-    made.home |= dict.fromkeys(range(10), 0)
-    return made
+    shards = Shards(assemble([plugin]))
+    shards.home |= dict.fromkeys(range(10), 0)
+    return shards
 
 
 def log_in(world: Shards, connection: int = 1, *, lasts_s: float = HOUR_S, **more: Any) -> dict[str, Any]:
@@ -77,7 +77,7 @@ def test_a_newer_token_can_have_fewer_roles_but_no_other_user(world: Shards) -> 
     assert world.call(1, "login", user=ANN, roles=["porter"])["error"] == "rate_limited"
 
 
-def test_a_guest_stays_one_so_that_its_object_is_deleted(world: Shards) -> None:
+def test_the_guest_role_never_expires(world: Shards) -> None:
     log_in(world, roles=["porter", "guest"], lasts_s=60)
     wait(world, 60)
     assert world.call(1, "login", user=ANN, roles=["porter"])["status"] == 0

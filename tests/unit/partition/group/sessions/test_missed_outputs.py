@@ -19,35 +19,35 @@ def store() -> Store:
     return Store()
 
 
-def over(store: Store) -> MissedOutputs:
+def reloaded(store: Store) -> MissedOutputs:
     """The state as the next primary loads it."""
-    found = MissedOutputs(SystemObjects(store, TurnBuilder()), 16_384)
-    found.load()
-    found.check_invariants()
-    return found
+    loaded = MissedOutputs(SystemObjects(store, TurnBuilder()), 16_384)
+    loaded.load()
+    loaded.check_invariants()
+    return loaded
 
 
 def test_every_later_primary_knows_which_outputs_were_dropped(store: Store) -> None:
-    first = over(store)
+    first = reloaded(store)
     first.dropped(70, 9)
     first.dropped(71, ALL_OUTPUTS)
-    for one in (first, over(store)):
-        assert one.has_missed(70, 8) and not one.has_missed(70, 9)
-        assert one.has_missed(71, 1 << 40) and not one.has_missed(72, 0)
-    second = over(store)
+    for state in (first, reloaded(store)):
+        assert state.has_missed(70, 8) and not state.has_missed(70, 9)
+        assert state.has_missed(71, 1 << 40) and not state.has_missed(72, 0)
+    second = reloaded(store)
     second.mark_present(71)
     assert second.has_missed(71, 5), "its clients have not been told"
     second.clear_missed(71)
     second.clear_missed(72)
-    assert not over(store).has_missed(71, 5) and over(store).has_missed(70, 8)
+    assert not reloaded(store).has_missed(71, 5) and reloaded(store).has_missed(70, 8)
 
 
 def test_the_number_of_remembered_gateways_is_limited(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(missed_outputs, "MAX_GATEWAYS", 2)
-    known = over(store)
+    known = reloaded(store)
     for boot in (1, 2, 1, 3):
         known.dropped(boot, ALL_OUTPUTS)
-    assert [over(store).has_missed(boot, 0) for boot in (1, 2, 3)] == [True, False, True]
+    assert [reloaded(store).has_missed(boot, 0) for boot in (1, 2, 3)] == [True, False, True]
     known.check_invariants()
 
 

@@ -25,14 +25,14 @@ class Counting(Store):
     read = 0
 
     def image(self, oid: int) -> Image | None:
-        found = super().image(oid)
-        self.read += found is not None
-        return found
+        image = super().image(oid)
+        self.read += image is not None
+        return image
 
     def images(self, kind: str = "") -> Iterator[Image]:
-        found = list(super().images(kind))
-        self.read += len(found)
-        return iter(found)
+        images = list(super().images(kind))
+        self.read += len(images)
+        return iter(images)
 
 
 def sessions_of(kept: Kept) -> SessionRegistry:
@@ -85,7 +85,7 @@ def test_everything_about_a_session_survives_a_reload(kept: Kept, sessions: Sess
     again.check_invariants()
 
 
-def test_ids_expire_when_their_replies_are_dropped(kept: Kept, sessions: SessionRegistry) -> None:
+def test_ids_expire_when_their_replies_are_evicted(kept: Kept, sessions: SessionRegistry) -> None:
     session = opened(sessions)
     for number in range(1, KEPT_REPLIES + 11):
         session.replies.keep(number, b"%d" % number, durable=True)
@@ -145,7 +145,7 @@ def test_an_ended_session_is_deleted_with_its_replies_and_events(
     assert len(sessions) == 0
 
 
-def test_direct_events_are_numbered_sent_and_kept(kept: Kept, sessions: SessionRegistry) -> None:
+def test_direct_events_are_numbered_sent_and_stored(kept: Kept, sessions: SessionRegistry) -> None:
     session = opened(sessions)
     for _ in range(MAX_DIRECT_EVENTS + 5):
         sessions.send_event(session, {"msg": "tick"})
@@ -180,10 +180,10 @@ def test_a_request_in_progress_is_not_dropped_for_later_ones(kept: Kept, session
     for number in range(1, 3 * KEPT_REPLIES):
         session.replies.keep(number, b"done", durable=True)
     for known in (sessions, sessions_of(kept.reopen())):
-        found = known.get(session.oid)
-        assert found is not None and (11, 1, 3) in found.replies
-        assert found.replies[(11, 1, 3)] is None
-        assert found.replies.is_expired(KEPT_REPLIES) and 3 * KEPT_REPLIES - 1 in found.replies
+        reloaded = known.get(session.oid)
+        assert reloaded is not None and (11, 1, 3) in reloaded.replies
+        assert reloaded.replies[(11, 1, 3)] is None
+        assert reloaded.replies.is_expired(KEPT_REPLIES) and 3 * KEPT_REPLIES - 1 in reloaded.replies
         known.check_invariants()
 
 
@@ -194,28 +194,28 @@ def test_the_oldest_request_is_dropped_if_all_are_in_progress(sessions: SessionR
     assert session.replies.is_expired(1) and len(session.replies) == KEPT_REPLIES
 
 
-def test_replies_that_the_client_lacks_are_kept_longest(kept: Kept, sessions: SessionRegistry) -> None:
+def test_replies_that_the_client_lacks_are_evicted_last(kept: Kept, sessions: SessionRegistry) -> None:
     session = opened(sessions)
     for number in range(1, 5 * KEPT_REPLIES):
         session.replies.keep(number, b"%d" % number, durable=number != 9)
         if number == 10:
             session.replies.set_pending_ids(frozenset({3, 9, 10}))
     for known in (sessions, sessions_of(kept.reopen())):
-        found = known.get(session.oid)
-        assert found is not None and found.replies[3] == b"3" and found.replies[10] == b"10"
-        assert found.replies.is_expired(4) and len(found.replies) >= KEPT_REPLIES - 1
+        reloaded = known.get(session.oid)
+        assert reloaded is not None and reloaded.replies[3] == b"3" and reloaded.replies[10] == b"10"
+        assert reloaded.replies.is_expired(4) and len(reloaded.replies) >= KEPT_REPLIES - 1
         known.check_invariants()
         # after a failover it is still known which ones are open
         for number in range(5 * KEPT_REPLIES, 7 * KEPT_REPLIES):
-            found.replies.keep(number, b"x", durable=True)
-        assert found.replies[3] == b"3"
+            reloaded.replies.keep(number, b"x", durable=True)
+        assert reloaded.replies[3] == b"3"
     session.replies.set_pending_ids(frozenset())
     for number in range(7 * KEPT_REPLIES, 9 * KEPT_REPLIES):
         session.replies.keep(number, b"x", durable=True)
     assert session.replies.is_expired(3)
 
 
-def test_open_replies_do_not_make_a_session_grow(sessions: SessionRegistry) -> None:
+def test_pending_ids_do_not_grow_the_reply_cache(sessions: SessionRegistry) -> None:
     session = opened(sessions)
     session.replies.keep(1, None, durable=True)
     session.replies.set_pending_ids(frozenset(range(1, 3 * KEPT_REPLIES)))

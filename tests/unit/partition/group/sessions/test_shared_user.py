@@ -76,7 +76,7 @@ def test_a_crash_after_any_commit_leaves_all_clients_current() -> None:
             }, step
 
 
-def test_a_change_of_plugins_that_share_nothing_is_not_told() -> None:
+def test_changing_plugins_without_shared_fields_sends_nothing() -> None:
     def version(schema: int) -> Plugin:
         plugin = Plugin("game", version=str(schema))
 

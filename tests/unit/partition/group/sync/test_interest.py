@@ -16,7 +16,7 @@ def looked_at(sight: InterestTracker[int]) -> list[int]:
     return due
 
 
-def test_only_viewers_near_a_change_are_looked_at() -> None:
+def test_only_viewers_near_a_change_are_examined() -> None:
     sight = InterestTracker[int]()
     for number in range(100):
         sight.put(number, (number * 100.0, 0.0))

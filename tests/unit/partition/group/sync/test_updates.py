@@ -210,7 +210,7 @@ def test_an_invalid_send_rate_is_refused(send_hz: Any) -> None:
 # --- the whole state ---
 
 
-def test_the_whole_state_of_a_real_time_room_has_its_rates_and_inputs() -> None:
+def test_the_full_state_of_a_real_time_room_has_its_rates_and_inputs() -> None:
     world, _ = joined(game(49, send_hz=30), "ann")
     world.advance(0.03)
     world._cluster.now += 0.005
@@ -236,7 +236,7 @@ def test_a_join_in_the_turn_of_a_tick_reveals_no_key_outside_the_view() -> None:
     assert received[0]["all"] and "hidden" not in str(received)
 
 
-def test_a_reload_sends_the_whole_state_if_it_changes_a_rate() -> None:
+def test_a_reload_sends_the_full_state_if_it_changes_a_rate() -> None:
     world, ann = joined(game(20), "ann")
     for plugin, rates in (
         (game(20, send_hz=20), []),
@@ -257,8 +257,8 @@ def test_gateways_get_nothing_new_during_an_upgrade(monkeypatch: pytest.MonkeyPa
     ann, rows = world.login("ann"), recorded_outputs(world, monkeypatch)
     ann.join("match")
     world.advance(0.2)
-    whole, *changes = updates(ann)
-    assert "inputs" not in whole and changes[-1]["set"]["counts"]["ticks"] == 4
+    full_state, *changes = updates(ann)
+    assert "inputs" not in full_state and changes[-1]["set"]["counts"]["ticks"] == 4
     assert OutputKind.STATE not in dict(rows)
 
 
@@ -365,7 +365,7 @@ def test_an_acknowledgement_comes_with_the_last_part_of_an_update() -> None:
     assert (own["ack"], own["set"]) == (1, {"counts": {"bob": 1}})
 
 
-def test_the_whole_state_and_a_new_link_repeat_the_acknowledgement() -> None:
+def test_the_full_state_and_a_new_link_repeat_the_acknowledgement() -> None:
     world, ann = joined(game(), "ann")
     ann.input("match.wait", room="match")
     world.advance(0.1)

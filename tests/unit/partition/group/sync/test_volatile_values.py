@@ -33,13 +33,13 @@ class Screen:
                 self.values[key] = change["value"]
 
 
-def told(published: list[Delivery], session: int, room: VolatileValues) -> list[bytes]:
+def messages_for(published: list[Delivery], session: int, room: VolatileValues) -> list[bytes]:
     """The messages for one member, in order."""
-    found: list[bytes] = []
+    bodies: list[bytes] = []
     for sessions, messages in published:
         mine = session not in room._interest if sessions is None else session in sessions
-        found += messages if mine else []
-    return found
+        bodies += messages if mine else []
+    return bodies
 
 
 def changes(bodies: list[bytes]) -> list[object]:
@@ -50,15 +50,19 @@ def test_a_value_is_sent_while_it_is_in_view_and_then_removed() -> None:
     room = VolatileValues("field")
     room.set_view(2, (0.0, 0.0, 10.0), fresh=True)
     room.update(1, "ann", "pos", {"x": 50}, (50.0, 0.0))
-    assert told(room.publish(1.0), 2, room) == []
+    assert messages_for(room.publish(1.0), 2, room) == []
     room.update(1, "ann", "pos", {"x": 5}, (5.0, 0.0))
-    assert changes(told(room.publish(1.1), 2, room)) == [{"from": "ann", "key": "pos", "value": {"x": 5}}]
+    assert changes(messages_for(room.publish(1.1), 2, room)) == [
+        {"from": "ann", "key": "pos", "value": {"x": 5}}
+    ]
     room.update(1, "ann", "pos", {"x": 6}, (6.0, 0.0))
-    assert changes(told(room.publish(1.2), 2, room)) == [{"from": "ann", "key": "pos", "value": {"x": 6}}]
+    assert changes(messages_for(room.publish(1.2), 2, room)) == [
+        {"from": "ann", "key": "pos", "value": {"x": 6}}
+    ]
     room.update(1, "ann", "pos", {"x": 11}, (11.0, 0.0))
-    assert changes(told(room.publish(1.3), 2, room)) == [{"from": "ann", "key": "pos", "value": None}]
+    assert changes(messages_for(room.publish(1.3), 2, room)) == [{"from": "ann", "key": "pos", "value": None}]
     room.update(1, "ann", "pos", {"x": 12}, (12.0, 0.0))
-    assert told(room.publish(1.4), 2, room) == []
+    assert messages_for(room.publish(1.4), 2, room) == []
     room.check_invariants()
 
 
@@ -68,14 +72,14 @@ def test_moving_the_view_sends_new_values_and_removes_others() -> None:
     room.update(1, "ann", "pos", 1, (0.0, 0.0))
     room.update(2, "bob", "pos", 2, (100.0, 0.0))
     room.update(2, "bob", "mood", "good", None)
-    assert [change["from"] for change in changes(told(room.publish(1.0), 3, room))] == ["bob", "ann"]  # type: ignore[index]
+    assert [change["from"] for change in changes(messages_for(room.publish(1.0), 3, room))] == ["bob", "ann"]  # type: ignore[index]
     room.set_view(3, (100.0, 0.0, 10.0))
-    assert changes(told(room.publish(1.1), 3, room)) == [
+    assert changes(messages_for(room.publish(1.1), 3, room)) == [
         {"from": "ann", "key": "pos", "value": None},
         {"from": "bob", "key": "pos", "value": 2},
     ]
     room.set_view(3, None)
-    assert changes(told(room.publish(1.2), 3, room)) == [{"from": "ann", "key": "pos", "value": 1}]
+    assert changes(messages_for(room.publish(1.2), 3, room)) == [{"from": "ann", "key": "pos", "value": 1}]
     assert room.publish(1.3) == []
 
 
@@ -89,7 +93,7 @@ def test_a_first_view_gets_one_complete_message_instead_of_many_removals() -> No
         room.set_view(session, (session * 100.0, 0.0, 10.0))
     published = room.publish(1.1)
     for session in crowd:
-        (body,) = told(published, session, room)
+        (body,) = messages_for(published, session, room)
         message = unpack(body)
         assert message["all"] is True
         assert message["changes"] == [{"from": f"user{session}", "key": "pos", "value": session}]
@@ -112,7 +116,7 @@ def test_leaving_removes_a_members_values_and_their_number_is_limited() -> None:
     room.update(1, "ann", "pos", 1, None)
     room.publish(1.0)
     room.leave(1)
-    assert changes(told(room.publish(1.1), 9, room)) == [{"from": "ann", "key": "pos", "value": None}]
+    assert changes(messages_for(room.publish(1.1), 9, room)) == [{"from": "ann", "key": "pos", "value": None}]
     for number in range(ROOM_VALUES_PER_MEMBER + 5):
         room.update(1, "ann", f"key{number}", number, None)
     for number in range(ROOM_OWN_VALUES + 5):
@@ -133,9 +137,9 @@ def test_the_first_message_after_a_failover_is_complete() -> None:
     room.update(1, "ann", "pos", 1, (500.0, 0.0))
     published = room.publish(1.0)
     for session in (4, 5):
-        (body,) = told(published, session, room)
+        (body,) = messages_for(published, session, room)
         assert unpack(body)["all"] is True
-    assert changes(told(published, 5, room)) == []
+    assert changes(messages_for(published, 5, room)) == []
     room.update(1, "ann", "pos", 2, (1.0, 0.0))
     assert all("all" not in unpack(body) for _, bodies in room.publish(1.1) for body in bodies)
 
@@ -145,9 +149,9 @@ def test_a_value_set_last_by_another_session_of_the_user_stays() -> None:
     room.update(1, "ann", "pos", 1, None)
     room.update(2, "ann", "pos", 2, None)
     room.leave(1)
-    assert changes(told(room.publish(1.0), 9, room)) == [{"from": "ann", "key": "pos", "value": 2}]
+    assert changes(messages_for(room.publish(1.0), 9, room)) == [{"from": "ann", "key": "pos", "value": 2}]
     room.leave(2)
-    assert changes(told(room.publish(1.1), 9, room)) == [{"from": "ann", "key": "pos", "value": None}]
+    assert changes(messages_for(room.publish(1.1), 9, room)) == [{"from": "ann", "key": "pos", "value": None}]
 
 
 def test_values_of_the_room_are_stored_by_sender() -> None:
@@ -203,7 +207,7 @@ def test_every_client_has_the_values_in_its_view_after_random_changes(seed: int)
             room.check_invariants()
         published = room.publish(float(tick))
         for session, view in views.items():
-            for body in told(published, session, room):
+            for body in messages_for(published, session, room):
                 screens[session].read(body)
             assert screens[session].values == {
                 name: value
