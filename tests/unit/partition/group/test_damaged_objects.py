@@ -1,4 +1,4 @@
-"""A damaged system object is as good as a missing one: its group starts, and serves everything else."""
+"""A damaged system object is treated as missing: its group starts, and serves everything else."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The whole state reaches a connection before any change of it, and the changes keep the copy right."""
+"""A connection gets the full state before any delta, and the deltas keep its copy correct."""
 
 from __future__ import annotations
 
@@ -80,7 +80,7 @@ class Hall(RoomObject):
 
 
 class Scenario:
-    """Clients whose requests, the ends of turns, ticks and messages between groups come in any order."""
+    """Clients whose requests are interleaved at random with turn ends, ticks and messages between groups."""
 
     def __init__(self, seed: int) -> None:
         self.random = random.Random(seed)

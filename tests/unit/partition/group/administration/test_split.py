@@ -1,4 +1,4 @@
-"""Groups are divided while calls between them are on their way."""
+"""Groups split while calls between them are in flight."""
 
 from __future__ import annotations
 

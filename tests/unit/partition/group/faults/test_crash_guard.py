@@ -32,7 +32,7 @@ class Notes:
 
 
 def world(*names: str) -> tuple[Shards, Notes, list[tuple[str, str]]]:
-    """Plugins of these names in one group; records what ran, and under which key."""
+    """Build one group with these plugins, and record what ran under which key."""
     notes, ran = Notes(), list[tuple[str, str]]()
     shards = Shards(assemble([clockwork(name, notes, ran) for name in names]), groups=1)
     shards.members[0].scheduler.ticks.crash_guard = notes

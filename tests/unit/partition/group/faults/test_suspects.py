@@ -89,7 +89,7 @@ def test_a_suspect_reported_later_replaces_the_oldest() -> None:
 
 
 def test_a_timed_callback_is_cleared_after_enough_runs_without_a_crash(tmp_path: Path) -> None:
-    """Else a frequent callback would be quarantined after any two crashes, however far apart."""
+    """Otherwise a frequent callback would be quarantined after any two crashes, however far apart."""
     primary = PrimaryHarness(tmp_path)
     tick = key_of("every", "turn", "game", "1.0")
 

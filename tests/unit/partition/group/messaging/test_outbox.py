@@ -1,6 +1,4 @@
-"""Outbox messages between groups: exactly once, though messages are lost and repeated and groups are loaded
-again.
-"""
+"""Outbox messages take effect exactly once, despite loss, duplication and failovers."""
 
 import random
 
@@ -11,7 +9,7 @@ from tests.unit.partition.worlds import Kept
 
 
 class Side:
-    """One group: its outbox, and the parcels that it has carried out."""
+    """One group: its outbox, and the messages that it has executed."""
 
     def __init__(self, partition: int) -> None:
         self.partition = partition

@@ -1,4 +1,4 @@
-"""Deadlines of rooms wait while the cluster stands still."""
+"""Room deadlines pause during an outage."""
 
 # Without `from __future__ import annotations`, because `quiz` has classes that callbacks are annotated with.
 

@@ -433,7 +433,7 @@ def test_a_batch_has_the_result_of_running_its_inputs_one_by_one(seed: int) -> N
 
 
 def with_budgets(race: Setup, seconds: dict[str, float]) -> None:
-    """Let each input of these users take so long."""
+    """Enable input budgets, with a simulated duration for each input of these users."""
     race.group.input_runs.budgets = InputBudgets()
     race.group.dispatcher.clock = lambda: race.cluster.now + sum(seconds.get(name[:3], 0) for name in ran)
 

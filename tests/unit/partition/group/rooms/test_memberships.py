@@ -1,4 +1,4 @@
-"""Joins, leaves, losses, kicks, reloads and crashes that overlap, with messages that take any time."""
+"""Overlapping joins, leaves, disconnects, kicks, reloads and crashes, with arbitrary message delays."""
 
 from __future__ import annotations
 

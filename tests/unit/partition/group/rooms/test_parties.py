@@ -1,4 +1,4 @@
-"""Users who come to a room together, and the results of joins that a plugin asks for."""
+"""Parties that join a room together, and the results of plugin-initiated joins."""
 
 # Without `from __future__ import annotations`, because `game` has classes that callbacks are annotated with.
 

@@ -1,4 +1,4 @@
-"""The course of a room: started by its own methods, with timers and spectators, until its end."""
+"""A room's lifecycle: starting from its own methods, timers, spectators, and its end."""
 
 # Without `from __future__ import annotations`, because `game` has classes that callbacks are annotated with.
 

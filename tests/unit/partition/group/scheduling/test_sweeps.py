@@ -1,4 +1,4 @@
-"""`ctx.each`: once on each object of a kind, in all groups, whatever crashes."""
+"""`ctx.each` visits each object of a kind exactly once, across groups and crashes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a user can cause by joins and resumes: an attacker is limited, and ordinary clients are not."""
+"""The rate limit on joins and resumes throttles an attacker, but not ordinary clients."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def received(client: Client) -> int:
 
 
 def join_and_leave(bob: Client, room: str) -> None:
-    """Do so until a join has to wait."""
+    """Join and leave repeatedly, until a join is held."""
     with pytest.raises(TimeoutError):
         while True:
             bob.call("room.join", room=room, history=ROOM_HISTORY)

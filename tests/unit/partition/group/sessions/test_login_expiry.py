@@ -1,4 +1,4 @@
-"""Sessions end some time after their last login, and the roles of a token with the token."""
+"""A session expires some time after its last login, and a token's roles expire with the token."""
 
 from __future__ import annotations
 

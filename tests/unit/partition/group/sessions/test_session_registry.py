@@ -1,4 +1,4 @@
-"""Sessions: binding, resume, kept replies, direct events, and loading all of it again."""
+"""Sessions: binding, resume, the reply cache, direct events, and reloading after a failover."""
 
 from collections.abc import Iterator
 from math import inf
@@ -161,7 +161,7 @@ def test_direct_events_are_numbered_sent_and_stored(kept: Kept, sessions: Sessio
 def test_a_late_resume_leaves_the_clients_token_valid(
     sessions: SessionRegistry,
 ) -> None:
-    """The client gave up a resume at one gateway and got a reply at another; then the first one runs."""
+    """The client abandons a resume at one gateway and succeeds at another; then the first resume arrives."""
     session = opened(sessions)
     assert sessions.resume(session.oid, "first", "newest", THERE) is not None
     assert sessions.resume(session.oid, "first", "late", (33, 1)) is not None
@@ -174,7 +174,7 @@ def test_a_late_resume_leaves_the_clients_token_valid(
 
 
 def test_a_request_in_progress_is_not_dropped_for_later_ones(kept: Kept, sessions: SessionRegistry) -> None:
-    """Else it would run again when it is repeated."""
+    """Otherwise a duplicate would run again."""
     session = opened(sessions)
     session.replies.keep((11, 1, 3), None, durable=True)
     for number in range(1, 3 * KEPT_REPLIES):

@@ -1,4 +1,4 @@
-"""A tick looks only at viewers that it concerns. `test_volatile_values` shows that they get what they see."""
+"""A tick examines only the affected viewers. `test_volatile_values` checks what they receive."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""When rooms send state updates, and what the updates and the whole state say about time and inputs."""
+"""When rooms send state updates, and what updates and the full state report about time and inputs."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A group is divided while a game goes on: everything in it ends as if nothing had happened."""
+"""A group splits during a game, which ends exactly as it would have without the split."""
 
 # Without `from __future__ import annotations`, because `game` has classes that callbacks are annotated with.
 
@@ -62,7 +62,7 @@ def game() -> Plugin:
 
 
 def story(split_at: int) -> dict[str, Any]:
-    """What is there in the end, if the groups are divided before this step."""
+    """Play the game with a split before this step, and return the final state."""
     world = TestWorld([game()], partitions=1, now=MIDNIGHT - 180)
     steps = 0
 
