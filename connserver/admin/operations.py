@@ -80,6 +80,7 @@ class Operation(Generic[P, ResultT]):
     effect: Effect
     in_console: bool
     function: Callable[Concatenate[Admin, P], ResultT]
+    console_check: Callable[..., None] | None = None
 
     def __post_init__(self) -> None:
         if self.role == VIEWER and self.effect is not Effect.READS:
@@ -101,14 +102,23 @@ _OPERATIONS: dict[str, Operation[..., object]] = {}
 
 
 def operation(
-    name: str, role: str, effect: Effect, *, in_console: bool = True
+    name: str,
+    role: str,
+    effect: Effect,
+    *,
+    in_console: bool = True,
+    console_check: Callable[..., None] | None = None,
 ) -> Callable[[Callable[Concatenate[Admin, P], ResultT]], Operation[P, ResultT]]:
-    """Declare an operation. With `in_console=False`, only the command line offers it."""
+    """Declare an operation. With `in_console=False`, only the command line offers it.
+
+    The console passes the arguments of a long operation to `console_check` before it starts the job. The
+    check rejects them by raising ValueError.
+    """
 
     def declare(function: Callable[Concatenate[Admin, P], ResultT]) -> Operation[P, ResultT]:
         if name in _OPERATIONS:
             raise ValueError(f"operation {name} is declared twice; give one of them another name")
-        declared = Operation(name, role, effect, in_console, function)
+        declared = Operation(name, role, effect, in_console, function, console_check)
         _OPERATIONS[name] = declared
         return declared
 

@@ -99,9 +99,6 @@ COMMANDS: Final = {name: entry for section in SECTIONS.values() for name, entry 
 """Command → its module and its one-line summary."""
 
 CHANGING: Final[dict[str, tuple[str, ...]]] = {
-    "apply": (),
-    "upgrade": (),
-    "down": (),
     "node": ("add", "remove", "replace"),
     "group": ("split",),
     "drill": (),

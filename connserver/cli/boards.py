@@ -14,13 +14,13 @@ from connserver.cli.output import (
     Column,
     TerminalProgress,
     console,
-    counted,
     echo,
     json_option,
     print_json,
     record_table,
 )
 from connserver.cli.waiting import confirm
+from connserver.util.quantities import counted
 
 COLUMNS: Final[list[Column[BoardRow]]] = [
     ("place", lambda row: row.place),

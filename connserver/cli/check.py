@@ -2,52 +2,12 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 import click
 
-from connserver.admin.host.prerequisites import (
-    certificate_problem,
-    exposed_secrets,
-    few_nodes,
-    file_faults,
-    provider_problem,
-    storage_problem,
-)
-from connserver.admin.plugins.check import plugin_problem
 from connserver.cli.find import load
-from connserver.cli.group_ports import described, next_ports
-from connserver.cli.host.deletions import deletions_at_start
-from connserver.cli.host.kept_state import database_problem, missing_nodes_problem, state_problem
-from connserver.cli.output import echo, json_option, print_json
-from connserver.errors import ConfigError, Fault
-
-if TYPE_CHECKING:
-    from connserver.config import ClusterConfig
-
-
-def examine(config: ClusterConfig) -> list[str]:
-    """Like `validate`, with notes on the data that a start with this configuration would delete."""
-    return [*validate(config), *deletions_at_start(config)]
-
-
-def validate(config: ClusterConfig) -> list[str]:
-    """Check what a configuration needs outside its file; returns notes. ConfigError with all faults."""
-    from connserver.runtime.web_files.problems import files_problem
-
-    found = file_faults(config)
-    looks = (
-        *(certificate_problem, exposed_secrets, storage_problem, provider_problem),
-        *(state_problem, database_problem, few_nodes, files_problem),
-    )
-    checked = [] if found else [look(config) for look in looks]
-    problems = [problem for problem, _ in checked if problem]
-    if config.plugins and not found:
-        problems += filter(None, [plugin_problem(config)])
-    found += [Fault(config.file.name, 0, problem) for problem in problems]
-    if found:
-        raise ConfigError(found)
-    return [note for _, note in checked if note]
+from connserver.cli.group_ports import described
+from connserver.cli.output import ChangingText, echo, json_option, print_json
+from connserver.errors import ConfigError
 
 
 @click.command("check")
@@ -69,46 +29,37 @@ def check_command(context: click.Context, file: str | None, as_json: bool) -> in
     Example:
       cs-cluster check cluster.toml
     """
-    from connserver.config import is_one_machine, node_ports, ranges
+    from connserver.admin.client import Admin
+    from connserver.admin.host.check import CheckResult, ConfigFault, check_config
+    from connserver.config import Locations
     from connserver.config.groups import present_groups
 
     try:
         config = load(context, file)
-        notes = examine(config)
-        # Not in `examine`, because an outdated file is no obstacle to an upgrade.
-        problem, note = missing_nodes_problem(config)
-        if problem:
-            raise ConfigError([Fault(config.file.name, 0, problem)])
-        notes += [note] if note else []
+        with Admin(config, Locations(config), lazy=True) as cluster:
+            result = check_config(cluster, ChangingText().show)
     except ConfigError as error:
         if as_json:
-            faults = [
-                {"file": fault.file, "line": fault.line, "message": fault.message} for fault in error.faults
-            ]
-            print_json({"faults": faults})
+            print_json(
+                CheckResult([ConfigFault(each.file, each.line, each.message) for each in error.faults])
+            )
         else:
             for fault in error.faults:
                 echo(str(fault))
         return 1
-    is_alone = is_one_machine(config.nodes)
-    groups = present_groups(config)
-    ports = {
-        node.name: ranges(node_ports(config, node.name, groups)) for node in config.nodes if not is_alone
-    }
-    further = next_ports(config, groups)
     if as_json:
-        more = {"ports": ports, "next_ports": further, "notes": notes}
-        print_json({"faults": [], **{key: value for key, value in more.items() if value}})
-    else:
-        gateways = sum(len(node.gateways) for node in config.nodes)
-        echo(
-            f"{config.file.name}: no faults ({config.cluster.name}: {len(config.nodes)} nodes, "
-            f"{gateways} gateways, {groups} partition groups)"
-        )
-        for note in notes:
-            echo(f"  {note}")
-        for name, used in ports.items():
-            echo(f"  {name}: other nodes connect to {config.node(name).host}, TCP ports {used}")
-        if further:
-            echo(f"  the next group that `cs-cluster group split` makes needs TCP port {described(further)}")
+        print_json(result)
+        return 0
+    gateways = sum(len(node.gateways) for node in config.nodes)
+    echo(
+        f"{config.file.name}: no faults ({config.cluster.name}: {len(config.nodes)} nodes, "
+        f"{gateways} gateways, {present_groups(config)} partition groups)"
+    )
+    for note in result.notes:
+        echo(f"  {note}")
+    for name, ports in result.ports.items():
+        echo(f"  {name}: other nodes connect to {config.node(name).host}, TCP ports {ports}")
+    if result.next_ports:
+        port = described(result.next_ports)
+        echo(f"  the next group that `cs-cluster group split` makes needs TCP port {port}")
     return 0

@@ -18,10 +18,10 @@ import click
 from connserver.admin.host.database import is_running
 from connserver.admin.host.prerequisites import other_game
 from connserver.admin.host.startup_progress import progress
+from connserver.admin.host.supervision import run_supervisor
 from connserver.cli.find import load
 from connserver.cli.host.deletions import confirm_start, yes_option
 from connserver.cli.host.reporters import TerminalReporter
-from connserver.cli.host.watch import run_supervisor
 from connserver.cli.output import console, echo, json_option, print_json, words
 from connserver.cli.typed_lines import can_answer, typed_lines
 from connserver.cluster.messages import ProcessRecord

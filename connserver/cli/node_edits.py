@@ -18,10 +18,10 @@ import click
 
 from connserver.admin.host.ports import refuse_taken_endpoints
 from connserver.admin.host.prerequisites import storage_problem
+from connserver.admin.host.settings import on_this_host
 from connserver.admin.output_files import save
 from connserver.admin.polling import until
 from connserver.cli.find import load
-from connserver.cli.host.apply import on_this_host
 from connserver.cli.host.settings import Change, RunningSettings
 from connserver.cli.node_outlook import refuse_lost_groups
 from connserver.cli.output import echo

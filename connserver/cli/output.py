@@ -49,16 +49,6 @@ def on_one_line(value: object) -> str:
     return escaped(str(value)).replace("\n", "\\n").replace("\t", "\\t")
 
 
-def counted(number: int, noun: str) -> str:
-    """A number with its noun, such as "1 room" or "25,000 rooms"."""
-    return f"{number:,} {noun}{'' if number == 1 else 's'}"
-
-
-def megabytes(size: int) -> str:
-    """A number of bytes, such as "12.3 MB"."""
-    return f"{size / 1e6:,.1f} MB" if size >= 100_000 else "less than 0.1 MB"
-
-
 def echo(text: str = "", *, nl: bool = True, err: bool = False) -> None:
     """Print a string, escaped. `nl` and `err` are those of `click.echo`."""
     click.echo(escaped(text), nl=nl, err=err)

@@ -27,7 +27,6 @@ from connserver.errors import ClusterError
 
 if TYPE_CHECKING:
     from connserver.cluster.admin_api.plugins import SecretRow
-    from connserver.config import ClusterConfig
 
 COLUMNS: Final[Sequence[Column[SecretRow]]] = (
     ("name", lambda secret: secret.name),
@@ -152,22 +151,3 @@ def _read_value(name: str, file: Path | None) -> str:
     if not value:
         raise ClusterError(f"the value of {name} is empty; pass it on standard input or with --file")
     return value
-
-
-def warn_if_unreadable(config: ClusterConfig, dsn: str) -> None:
-    """Say what to do about the secrets of a restored world that this machine cannot decrypt."""
-    from connserver.admin.backup.loading import BOUNDS
-    from connserver.plugin.secret_cipher import decrypt, key_file
-    from connserver.plugin.secrets import SecretUnavailable
-    from connserver.protocol.records import record_reader
-    from connserver.storage.connection import connect, storage_errors
-    from partition.group.administration.plugin_secrets import StoredSecrets
-
-    with connect(dsn, "restore", BOUNDS) as connection, storage_errors(dsn):
-        query = "SELECT data FROM objects WHERE kind = %s LIMIT 1"
-        row = connection.execute(query, (StoredSecrets.KIND,)).fetchone()
-    for name, secret in record_reader(StoredSecrets)(row[0]).secrets.items() if row else ():
-        try:
-            decrypt(key_file(config), name, secret.ciphertext)
-        except SecretUnavailable as error:
-            echo(f"Warning: {error}.", err=True)

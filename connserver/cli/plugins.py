@@ -341,8 +341,8 @@ def print_pending_reloads(config: ClusterConfig, reload_command: str) -> None:
 
 def _announcing_losses(config: ClusterConfig, *, yes: bool) -> DataLossHandlers:
     """Return handlers that print which data a change loses, and ask for confirmation at a terminal."""
+    from connserver.admin.host.deletions import room_deletions
     from connserver.admin.plugins.change import DataLossHandlers
-    from connserver.cli.host.deletions import room_deletions
 
     def on_shorter_retention(kinds: list[ShorterRetention]) -> None:
         deletions = room_deletions(config, kinds)

@@ -7,12 +7,13 @@ from typing import TYPE_CHECKING
 
 import click
 
+from connserver.admin.host.deletions import counting
 from connserver.admin.recovery.recover import PartlyRecovered, Recovered, RecoveryPlan, recover
 from connserver.cli.find import admin
-from connserver.cli.host.deletions import counting
-from connserver.cli.output import counted, echo, json_option, print_json
+from connserver.cli.output import echo, json_option, print_json
 from connserver.cli.waiting import confirm
 from connserver.errors import ClusterError, StorageError
+from connserver.util.quantities import counted
 
 if TYPE_CHECKING:
     from connserver.config import ClusterConfig

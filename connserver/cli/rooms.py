@@ -8,7 +8,8 @@ import click
 
 from connserver.admin.rooms import Room, all_members, all_rooms, close_room, get_room
 from connserver.cli.find import admin
-from connserver.cli.output import Column, console, counted, echo, json_option, print_json, record_table
+from connserver.cli.output import Column, console, echo, json_option, print_json, record_table
+from connserver.util.quantities import counted
 
 COLUMNS: Final[list[Column[Room]]] = [
     ("room", lambda room: room.room),

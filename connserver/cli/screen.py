@@ -50,22 +50,22 @@ class Screen:
         self._printed: set[str] = set()
         self._since: dict[str, float] = {}
 
-    def show(self, records: Sequence[ProcessRecord], outlook: Sequence[str] = ()) -> Progress:
-        """Show and return the progress of a start. `outlook`: why it will not end by itself."""
+    def show(self, records: Sequence[ProcessRecord], blockers: Sequence[str] = ()) -> Progress:
+        """Show and return the progress of a start. `blockers`: why it will not end by itself."""
         now = progress(records)
         if self._quiet:
             return now
         if now.steps != self._steps:
             self._steps, self._advanced_at = now.steps, time.monotonic()
-        is_slow = now.waits and not outlook and time.monotonic() - self._begun >= SLOW_S
+        is_slow = now.waits and not blockers and time.monotonic() - self._begun >= SLOW_S
         hint = [self._hint] if is_slow else []
         if time.monotonic() - self._advanced_at >= SLOW_S:
             hint += now.stuck
         if at_terminal():
-            waits = "".join(f"\n  {line}" for line in (*outlook, *now.waits[:5], *hint))
+            waits = "".join(f"\n  {line}" for line in (*blockers, *now.waits[:5], *hint))
             self._text.show(f"{self._title}: {' · '.join(now.steps)}{waits}")
         else:
-            for line in (*now.reached, *outlook, *self._lasting(now.waits), *hint):
+            for line in (*now.reached, *blockers, *self._lasting(now.waits), *hint):
                 self._print_once(line)
         return now
 

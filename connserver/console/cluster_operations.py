@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-from pathlib import Path
 from typing import Annotated, Any, Final, Literal
 
 import msgspec
 
 from connserver.admin.client import Admin
-from connserver.admin.operations import Group, Limit, Name
+from connserver.admin.operations import Group, Limit
 from connserver.cluster.admin_api.base import to_document
 from connserver.cluster.admin_api.status import GetWorkerUsage, ListRoutes
 from connserver.console.caller import Answer, Caller
@@ -49,17 +48,6 @@ def method_list(caller: Caller) -> Answer:
         return {"methods": methods_of(_worker_usage(cluster))}
 
 
-def backup(caller: Caller, file: Name) -> Answer:
-    from connserver.cli.host.backup import write_backup
-
-    path = Path(file)
-    if not path.is_absolute():
-        raise ValueError(
-            f"`file` must be an absolute path on the console's machine, such as /srv/{path.name}"
-        )
-    return caller.start("backup", lambda job: write_backup(caller.console.config, file, job.show, job.say))
-
-
 def drill(
     caller: Caller,
     kill: Literal["worker", "gossip", "node", "gateway"],
@@ -72,27 +60,6 @@ def drill(
 
     plan, victim = prepare(caller.console.config, kill, group, load, seconds)
     return caller.start("drill", lambda job: carry_out(plan, victim, job))
-
-
-def incident_list(caller: Caller, limit: Limit = 100) -> Answer:
-    from connserver.cli.logs import incidents
-
-    return {"incidents": incidents(caller.console.locations.log_dir, limit)}
-
-
-def logs_incident(caller: Caller, incident: Name) -> Answer:
-    from connserver.cli.logs import incident_lines
-
-    line, fields = incident_lines(caller.console.locations.log_dir, incident)[0]
-    return {"traceback": "", **fields, "process": line.process}
-
-
-def logs(caller: Caller, process: Name | None = None, lines: Limit = 100) -> Answer:
-    from connserver.admin.log_files import parse
-    from connserver.cli.logs import last_lines
-
-    found = last_lines(caller.console.locations.log_dir, (process,) if process else (), lines)
-    return {"lines": [{"time": line.time, **parse(line.text), "process": line.process} for line in found]}
 
 
 def operator_history(caller: Caller, limit: Limit = 100) -> Answer:

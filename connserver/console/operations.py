@@ -64,6 +64,8 @@ def console_operation(operation: Operation[..., object]) -> ConsoleOperation:
             return operation.function(admin, **arguments)  # the server writes the audit log
 
     def start_job(caller: Caller, /, **arguments: object) -> object:
+        if operation.console_check is not None:
+            operation.console_check(**arguments)
         return caller.start(operation.name, lambda job: run(caller, **arguments, progress=job))
 
     is_long = "progress" in inspect.signature(operation.function).parameters
@@ -95,11 +97,7 @@ _LOCAL: Final = (
     _local("live", VIEWER, on_cluster.live),
     _local("resources", VIEWER, on_cluster.resources),
     _local("method.list", VIEWER, on_cluster.method_list),
-    _local("incident.list", VIEWER, on_cluster.incident_list),
-    _local("logs.incident", VIEWER, on_cluster.logs_incident),
-    _local("logs", VIEWER, on_cluster.logs),
     _local("operator.history", VIEWER, on_cluster.operator_history),
-    _local("backup", OPERATOR, on_cluster.backup),
     _local("drill", OPERATOR, on_cluster.drill, harms=True),
 )
 _SHARED: Final = [console_operation(operation) for operation in all_operations() if operation.in_console]

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 import yaml
 
-from connserver.cli.host.down import STOP_S
+from connserver.admin.host.down import SHUTDOWN_TIMEOUT_S
 from connserver.config import ClusterConfig, load_cluster
 from tests.deploy.dockerfile import DOCKERFILE, ROOT, is_ignored, stages
 
@@ -78,7 +78,7 @@ def test_compose_runs_the_nodes_of_its_configuration(tmp_path: Path) -> None:
         service = services[node.host]
         assert service["environment"]["CS_NODE"] == node.name
         assert service["ports"][0].split(":")[1] == str(node.gateways[0].port)
-        assert seconds(service["stop_grace_period"]) > STOP_S
+        assert seconds(service["stop_grace_period"]) > SHUTDOWN_TIMEOUT_S
 
 
 @pytest.fixture(scope="module")
@@ -111,7 +111,7 @@ def test_kubernetes_runs_the_nodes_of_its_configuration(tmp_path: Path, manifest
     (gossip_port,) = {node.gossip_port for node in config.nodes}
     assert ports(nodes) == EXPOSED | {gossip_port}
     assert manifests[f"Service {service}"]["spec"]["ports"][0]["port"] == gossip_port
-    assert nodes["spec"]["template"]["spec"]["terminationGracePeriodSeconds"] > STOP_S
+    assert nodes["spec"]["template"]["spec"]["terminationGracePeriodSeconds"] > SHUTDOWN_TIMEOUT_S
 
 
 def test_clients_reach_all_gateways_of_kubernetes(manifests: dict[str, Any]) -> None:

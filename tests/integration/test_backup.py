@@ -20,9 +20,11 @@ import psycopg
 import pytest
 from psycopg.conninfo import make_conninfo
 
-from connserver.cli.host.backup import dump_database, write_backup
-from connserver.cli.host.from_backup import NOTE, begin_from, begins_from_backup
-from connserver.cli.host.kept_state import database_problem
+from connserver.admin.backup.restore import MARKER_FILE, load_new_world, pending_restore
+from connserver.admin.backup.write import WrittenBackup, dump_database, write_backup
+from connserver.admin.client import Admin
+from connserver.admin.host.stored_state import database_problem
+from connserver.cli.output import TerminalProgress
 from connserver.client import Client
 from connserver.cluster.feature_levels import KNOWN, stored_level
 from connserver.config import ClusterConfig, Locations, Overrides, load_cluster
@@ -146,7 +148,9 @@ def test_a_world_continues_elsewhere(tmp_path: Path) -> None:
         with trading(second) as market:
             wait_for("trade in the new cluster", lambda: market.given > 20)
         assert coins(second) == Counter(COINS)
-        wait_for("the end of the beginning", lambda: not (second.folder / "state" / "other" / NOTE).exists())
+        wait_for(
+            "the end of the beginning", lambda: not (second.folder / "state" / "other" / MARKER_FILE).exists()
+        )
         assert second.down() == 0
         refused = second.cli("up", "--from", str(file))
         assert refused.returncode == 1 and "has a world already" in refused.stderr
@@ -218,7 +222,7 @@ def test_files_that_are_refused(postgres: str, backup: Path, tmp_path: Path) -> 
                 checked = cluster.cli("backup", "check", str(file))
                 assert checked.returncode == 1 and reason in checked.stderr, checked.stderr
                 assert len(checked.stderr.splitlines()) == 1
-        assert not (cluster.folder / "state" / "test" / NOTE).exists()
+        assert not (cluster.folder / "state" / "test" / MARKER_FILE).exists()
 
 
 def test_an_interrupted_start_can_be_repeated(
@@ -229,17 +233,17 @@ def test_an_interrupted_start_can_be_repeated(
             return connection.execute("SELECT oid FROM objects WHERE kind = 'thing'").fetchall()
 
     with new_world(postgres) as (cluster, config):
-        assert begins_from_backup(config) is None
+        assert pending_restore(config) is None
         with monkeypatch.context() as patched:
             patched.setattr(NodeFolder, "keep_placement", Mock(side_effect=KeyboardInterrupt))
             with pytest.raises(KeyboardInterrupt):
-                begin_from(config, backup, quiet=True)
+                load_new_world(config, backup)
         assert objects() == [(7,)]
         refused = cluster.cli("up")
         assert refused.returncode == 1 and "was not loaded completely: repeat" in refused.stderr
-        begin_from(config, backup, quiet=True)
+        load_new_world(config, backup)
         assert objects() == [(7,)]
-        assert begins_from_backup(config) is not None, "each start continues from here"
+        assert pending_restore(config) is not None, "each start continues from here"
         (node,) = config.nodes
         assert stored_level([Locations(config).node_dir(node.name)]) == KNOWN, (
             "it can do what a new cluster can"
@@ -272,7 +276,7 @@ def test_a_backup_of_an_earlier_version(postgres: str, tmp_path: Path, schema: s
     with psycopg.connect(postgres) as connection:
         drop_tables(connection)
     with new_world(postgres) as (_, config):
-        begin_from(config, file, quiet=True)
+        load_new_world(config, file)
     ensure_schema(postgres, "test", 2)
     with psycopg.connect(postgres) as connection:
         rows = connection.execute("SELECT era, view, archived_op FROM partition_groups").fetchall()
@@ -281,7 +285,14 @@ def test_a_backup_of_an_earlier_version(postgres: str, tmp_path: Path, schema: s
         assert things == [(-7, b"\x80")]
 
 
-def test_only_an_earlier_backup_is_overwritten(postgres: str, backup: Path, tmp_path: Path) -> None:
+def back_up(config: ClusterConfig, target: Path | str) -> WrittenBackup:
+    with Admin(config, Locations(config), lazy=True) as admin:
+        return write_backup(admin, str(target), progress=TerminalProgress())
+
+
+def test_only_an_earlier_backup_is_overwritten(
+    postgres: str, backup: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     foreign, link, pipe = tmp_path / "shop.dump", tmp_path / "link", tmp_path / "pipe"
     dump_everything(postgres, foreign)
     (tmp_path / "empty").touch(mode=0o644)
@@ -300,7 +311,7 @@ def test_only_an_earlier_backup_is_overwritten(postgres: str, backup: Path, tmp_
             (backup, "has no world to back up"),
         ):
             with pytest.raises(ClusterError, match=reason):
-                write_backup(config, str(target), print, print)
+                back_up(config, target)
         assert {file: file.read_bytes() for file in contents} == contents
         assert not list(tmp_path.glob(".*")), "no temporary file is left"
         without_file = cluster.cli("backup", "check")
@@ -308,12 +319,13 @@ def test_only_an_earlier_backup_is_overwritten(postgres: str, backup: Path, tmp_
 
         ensure_schema(postgres, "test", 2)
         backup.write_bytes(contents[backup][:50_000])  # a damaged backup is still a backup
-        said: list[str] = []
+        capsys.readouterr()
         targets = (backup, tmp_path / "empty", tmp_path, tmp_path)
-        results = [write_backup(config, str(target), print, said.append) for target in targets]
-    assert [result["replaced_bytes"] for result in results] == [50_000, 0, 0, 0]
+        results = [back_up(config, target) for target in targets]
+    assert [result.replaced_bytes for result in results] == [50_000, 0, 0, 0]
+    said = capsys.readouterr().out.splitlines()
     assert len(said) == 1 and f"replaces the earlier backup in {backup}" in said[0]
-    files = {Path(result["file"]) for result in results}
+    files = {Path(result.file) for result in results}
     assert len(files) == 4 and {file.parent for file in files} == {tmp_path}
     assert {file.stat().st_mode & 0o777 for file in files} == {0o600}
     assert {BackupFile.open(file, programs(tmp_path)).name for file in files} == {"test"}
@@ -356,7 +368,7 @@ def test_tables_of_other_applications_are_left_alone(
     with new_world(dsn) as (cluster, config):
         assert database_problem(config) == ("", "")
         assert cluster.ask("backup", "check", str(file))["objects"] == {"thing": 1}
-        begin_from(config, file, quiet=True)
+        load_new_world(config, file)
     with psycopg.connect(dsn) as connection:
         assert connection.execute("SELECT oid FROM objects WHERE kind = 'thing'").fetchall() == [(7,)]
     assert len(foreign_rows(postgres, "storage")) == len(foreign_rows(postgres, "public")) == 5
@@ -403,8 +415,8 @@ def test_a_refused_backup_keeps_the_note_of_an_interrupted_start(
     with new_world(postgres) as (_, config):
         monkeypatch.setattr(NodeFolder, "keep_placement", Mock(side_effect=KeyboardInterrupt))
         with pytest.raises(KeyboardInterrupt):
-            begin_from(config, backup, quiet=True)
-        note = (Locations(config).cluster_dir / NOTE).read_text()
+            load_new_world(config, backup)
+        note = (Locations(config).cluster_dir / MARKER_FILE).read_text()
         with pytest.raises(ClusterError, match="has a world already"):
-            begin_from(config, Path(shutil.copy(backup, tmp_path / "copy")), quiet=True)
-        assert (Locations(config).cluster_dir / NOTE).read_text() == note
+            load_new_world(config, Path(shutil.copy(backup, tmp_path / "copy")))
+        assert (Locations(config).cluster_dir / MARKER_FILE).read_text() == note

@@ -16,8 +16,9 @@ import psycopg
 import pytest
 from click.testing import CliRunner, Result
 
+from connserver.admin.host.check import examine
+from connserver.admin.host.deletions import deletions_at_start
 from connserver.cli import dev, group, plugins
-from connserver.cli.check import examine
 from connserver.cli.host import deletions, service, up
 from connserver.cli.recover import describe_deletion
 from connserver.cluster.messages import Image
@@ -109,15 +110,15 @@ def test_each_shortened_setting_reports_its_amount(host: Host) -> None:
 
 def test_an_unreachable_database_does_not_hide_the_deletion(host: Host, tmp_path: Path) -> None:
     host.dsn = f"host={tmp_path}"
-    sentence, reason = deletions.deletions_at_start(host.edit(history_days=7))
+    sentence, reason = deletions_at_start(host.edit(history_days=7))
     assert "deletes an unknown number of rows" in sentence and "cannot be reached" in reason
 
 
 def test_an_outdated_file_deletes_nothing_except_with_dev(host: Host) -> None:
     outdated = host.edit(history_days=0)
     host.remember_file(outdated)
-    assert deletions.deletions_at_start(outdated) == []
-    assert deletions.deletions_at_start(replace(outdated, local=replace(outdated.local, open_login=True)))
+    assert deletions_at_start(outdated) == []
+    assert deletions_at_start(replace(outdated, local=replace(outdated.local, open_login=True)))
 
 
 @pytest.mark.parametrize("words", [("up",), ("dev",), ("service", "install")], ids=" ".join)

@@ -7,8 +7,8 @@ from pathlib import Path
 import psycopg
 import pytest
 
+from connserver.admin.backup.restore import warn_of_unreadable_secrets
 from connserver.cli import keygen
-from connserver.cli.plugin_secrets import warn_if_unreadable
 from connserver.config import load_cluster
 from connserver.plugin.secret_cipher import encrypt
 from connserver.protocol.records import pack_record
@@ -27,8 +27,8 @@ def test_a_restore_without_the_key_says_what_to_do(
     with psycopg.connect(postgres) as connection:
         connection.execute("CREATE TABLE objects (kind text, data bytea)")
         connection.execute("INSERT INTO objects VALUES (%s, %s)", (stored.KIND, pack_record(stored)))
-    warn_if_unreadable(config, postgres)
-    assert "`cs-cluster secret set PAY_SECRET` again" in capsys.readouterr().err
+    warn_of_unreadable_secrets(config, postgres, print)
+    assert "`cs-cluster secret set PAY_SECRET` again" in capsys.readouterr().out
     original.rename(tmp_path / "cluster.secret")
-    warn_if_unreadable(config, postgres)
-    assert not capsys.readouterr().err
+    warn_of_unreadable_secrets(config, postgres, print)
+    assert not capsys.readouterr().out

@@ -8,7 +8,7 @@ from graphlib import CycleError, TopologicalSorter
 
 from tests.support.source_tree import source_files, syntax_tree
 
-KNOWN_CYCLES = {("connserver.cli.host.backup", "connserver.cli.host.backup_check")}
+KNOWN_CYCLES = set[tuple[str, ...]]()
 """Imports, as (importer, imported), that close a cycle and are yet to be removed."""
 
 

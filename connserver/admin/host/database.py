@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 from connserver.errors import ClusterError
 
 if TYPE_CHECKING:
     from connserver.config import ClusterConfig, Locations
+    from connserver.storage.account import Account
 
 
 def is_running(config: ClusterConfig) -> bool:
@@ -53,3 +55,13 @@ def existing_database(config: ClusterConfig) -> Iterator[str]:
             yield dsn
     else:
         raise ClusterError(f"there is no database in {folder}")
+
+
+def postgres_programs(account: Account, folder: Path, show: Callable[[str], None]) -> Path:
+    """Return the directory of PostgreSQL's programs. `show` receives the progress of any download."""
+    from connserver.storage.programs import find_programs
+
+    try:
+        return find_programs(account, folder, show)
+    finally:
+        show("")

@@ -11,6 +11,7 @@ from msgspec import UNSET, UnsetType, field
 from msgspec.structs import replace
 
 from connserver.admin.client import Admin
+from connserver.admin.host.deletions import room_deletions
 from connserver.admin.operations import Effect, Name, ignore, operation
 from connserver.admin.plugins.change import (
     NO_HANDLERS,
@@ -23,7 +24,6 @@ from connserver.admin.plugins.change import (
 )
 from connserver.admin.plugins.folders import describe_modified_sources, find_folder, pack_folder, plan_reload
 from connserver.admin.roles import OPERATOR, VIEWER
-from connserver.cli.host.deletions import room_deletions
 from connserver.cluster.admin_api.base import AdminRecord
 from connserver.cluster.admin_api.plugins import (
     ClusterPlugins,

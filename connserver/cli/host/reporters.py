@@ -1,14 +1,17 @@
-"""Shows the state of a supervisor on the terminal, or sends it to the `up --detach` that has started it."""
+"""Shows the state of a supervisor on the terminal, or reports it to systemd."""
 
 from __future__ import annotations
 
-import json
+import contextlib
 import os
+import socket
 import threading
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
-from connserver.cli.host.outlook import Outlook
+from connserver.admin.host.blockers import StartupBlockers
+from connserver.admin.host.startup_progress import progress
+from connserver.admin.host.supervision import TASK_FAILED, Reporter
 from connserver.cli.output import echo, print_json
 from connserver.cli.screen import Screen, command, show_table
 from connserver.cluster.messages import ProcessRecord
@@ -17,43 +20,13 @@ from connserver.protocol.records import asdict
 if TYPE_CHECKING:
     from connserver.config import ClusterConfig
 
-TASK_FAILED: Final = "supervisor.task_failed"
+NOTIFY_SOCKET: Final = "NOTIFY_SOCKET"
 CRASHES: Final = {
     "process.died": "{} crashed and is restarting: {}",
     "process.left_down": "{} {}",
     TASK_FAILED: "{1}",
 }
 """Log events of the supervisor that are also shown on the terminal, with their texts."""
-
-
-class Reporter:
-    """Receives the state of a supervisor, to show it or pass it on."""
-
-    def starting(self, records: Sequence[ProcessRecord]) -> bool:
-        """The table has changed during the start; returns whether the start is complete."""
-        raise NotImplementedError
-
-    def start_failure(self, records: Sequence[ProcessRecord]) -> str:
-        """Why this command gives up a start that the cluster itself would continue; "" if it does not."""
-        return ""
-
-    def cannot_serve(self, records: Sequence[ProcessRecord], outlook: Outlook) -> None:
-        """The processes run, and the start will not end before something changes on other hosts."""
-
-    def up(self, records: Sequence[ProcessRecord]) -> None:
-        """The start is complete: every process is ready or has failed."""
-
-    def note(self, event: str, name: str, detail: str) -> None:
-        """A log event of the supervisor about a process."""
-
-    def alive(self) -> None:
-        """The supervisor works; called every FOLDER_S after the start."""
-
-    def stopping(self, records: Sequence[ProcessRecord]) -> None:
-        """The table has changed during the stop."""
-
-    def end(self, failure: str) -> None:
-        """All processes have stopped; `failure` is the reason, or "" if the user has stopped them."""
 
 
 class TerminalReporter(Reporter):
@@ -64,16 +37,16 @@ class TerminalReporter(Reporter):
         self._as_json = as_json
         self._screen = Screen(config.cluster.name, config.file, quiet=as_json)
         self._is_up = False
-        self._outlook = Outlook()
+        self._blockers = StartupBlockers()
         self._reload = command("plugin reload", config.file)
 
     def starting(self, records: Sequence[ProcessRecord]) -> bool:
         """See Reporter."""
-        return self._screen.show(records, self._outlook.lines).ready
+        return self._screen.show(records, self._blockers.lines).ready
 
-    def cannot_serve(self, records: Sequence[ProcessRecord], outlook: Outlook) -> None:
+    def cannot_serve(self, records: Sequence[ProcessRecord], blockers: StartupBlockers) -> None:
         """See Reporter."""
-        self._outlook = outlook
+        self._blockers = blockers
 
     def up(self, records: Sequence[ProcessRecord]) -> None:
         """See Reporter."""
@@ -85,7 +58,7 @@ class TerminalReporter(Reporter):
             print_json({"processes": [asdict(record) for record in records]}, pretty=False)
         else:
             show_table(records, self._config.file, foreground=True)
-            # In a thread, because the supervisor needs this one.
+            # In another thread, so that the supervisor's event loop is not blocked.
             arguments = self._config, self._reload
             threading.Thread(target=print_pending_reloads, args=arguments, daemon=True).start()
 
@@ -105,44 +78,57 @@ class TerminalReporter(Reporter):
             echo(f"{self._config.cluster.name} has stopped.")
 
 
-class PipeReporter(Reporter):
-    """Sends the state to the `up --detach` that has started this supervisor, as lines of JSON on a pipe."""
+class ServiceReporter(Reporter):
+    """Reports the progress of the start as the status of the service, and crashes to its journal.
 
-    def __init__(self, descriptor: int) -> None:
-        self._descriptor = descriptor
+    The service counts as started when all processes are ready, or when they only wait for other hosts, which
+    may be started later. Messages are datagrams of `NAME=value` lines; see sd_notify(3).
+    """
+
+    def __init__(self, config: ClusterConfig) -> None:
+        self._name = config.cluster.name
+        self._blockers = StartupBlockers()
+        address = os.environ.pop(NOTIFY_SOCKET)  # so that no plugin finds it
+        self._address = "\0" + address[1:] if address.startswith("@") else address
+        self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
 
     def starting(self, records: Sequence[ProcessRecord]) -> bool:
         """See Reporter."""
-        from connserver.admin.host.startup_progress import progress
+        now = progress(records)
+        waits = "; ".join([*self._blockers.lines, *now.waits[:1]])
+        self._notify(f"STATUS={waits or ', '.join(now.steps)}", "WATCHDOG=1")
+        return now.ready
 
-        self._send({"starting": [asdict(record) for record in records]})
-        return progress(records).ready
-
-    def cannot_serve(self, records: Sequence[ProcessRecord], outlook: Outlook) -> None:
+    def cannot_serve(self, records: Sequence[ProcessRecord], blockers: StartupBlockers) -> None:
         """See Reporter."""
-        if outlook != Outlook():
-            self._send({"up": [asdict(record) for record in records], **asdict(outlook)})
-            self._close()
+        if blockers != self._blockers:
+            self._blockers = blockers
+            self._notify("READY=1")
+            for line in blockers.lines:
+                echo(line)
 
     def up(self, records: Sequence[ProcessRecord]) -> None:
         """See Reporter."""
-        self._send({"up": [asdict(record) for record in records]})
-        self._close()
+        failed = [f"{record.name}: {record.reason}" for record in records if record.state == "failed"]
+        self._notify("READY=1", f"STATUS={'; '.join(failed) or 'all processes run'}")
+        for line in failed or [f"{self._name} is ready"]:
+            echo(line)
 
-    def end(self, failure: str) -> None:
+    def note(self, event: str, name: str, detail: str) -> None:
         """See Reporter."""
-        self._send({"failed": failure})
-        self._close()
+        if event in CRASHES:
+            echo(CRASHES[event].format(name, detail))
 
-    def _send(self, document: dict[str, Any]) -> None:
-        if self._descriptor < 0:
-            return
-        try:
-            os.write(self._descriptor, json.dumps(document).encode() + b"\n")
-        except OSError:
-            self._close()  # `up --detach` was interrupted; the cluster keeps running
+    def alive(self) -> None:
+        """See Reporter."""
+        self._notify("WATCHDOG=1")
 
-    def _close(self) -> None:
-        if self._descriptor >= 0:
-            os.close(self._descriptor)
-            self._descriptor = -1
+    def stopping(self, records: Sequence[ProcessRecord]) -> None:
+        """See Reporter."""
+        left = sum(bool(record.pid) for record in records if record.role != "supervisor")
+        self._notify("STOPPING=1", f"STATUS=stopping: {left} processes left")
+
+    def _notify(self, *lines: str) -> None:
+        text = "\n".join(line.replace("\n", " ") for line in lines)
+        with contextlib.suppress(OSError):  # systemd is being restarted, for example
+            self._socket.sendto(text.encode(), socket.MSG_DONTWAIT, self._address)

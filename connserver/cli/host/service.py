@@ -2,76 +2,17 @@
 
 from __future__ import annotations
 
-import os
-import shutil
-import subprocess
-import sys
-from itertools import count
-from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import click
 
-from connserver.admin.output_files import save
+from connserver.admin.host.service import install, remove, unit
 from connserver.cli.find import load
 from connserver.cli.host.deletions import confirm_start, yes_option
 from connserver.cli.output import echo
-from connserver.errors import ClusterError
-
-if TYPE_CHECKING:
-    from connserver.config import ClusterConfig
 
 ACCOUNT: Final = "connserver"
 """The system account that runs the service, unless another is chosen."""
-BOOTED: Final = Path("/run/systemd/system")
-"""This folder exists if systemd has started the machine."""
-PRIVILEGED_PORTS: Final = 1024
-IN_COMMAND: Final = ("CS_NODE", "CS_STATE_DIR")
-"""Variables whose values are written into the unit's command line."""
-
-MARKER: Final = b"# Written by `cs-cluster service install`"
-"""The beginning of UNIT."""
-UNIT: Final = """\
-# Written by `cs-cluster service install`, which replaces it when it is run again.
-# Put your changes into a drop-in: systemctl {scope}edit {name}
-[Unit]
-Description=ConnServer cluster {cluster}
-{order}StartLimitIntervalSec=0
-
-[Service]
-Type=notify
-ExecStart={command}
-ExecReload=/bin/kill -HUP $MAINPID
-{owner}Restart=on-failure
-RestartSec=5
-TimeoutStartSec=infinity
-# The supervisor stops its processes in order, within 45 seconds; systemd ends only what is left after that.
-KillMode=mixed
-TimeoutStopSec=60
-WatchdogSec=60
-OOMPolicy=continue
-LimitNOFILE=524288
-
-[Install]
-WantedBy={target}
-"""
-
-ORDER: Final = """\
-Wants=network-online.target
-After=network-online.target
-"""
-
-OWNER: Final = """\
-User={account}
-CacheDirectory={name}
-Environment=CS_NATIVE_CACHE=%C/{name}
-NoNewPrivileges=yes
-ProtectSystem=full
-ProtectControlGroups=yes
-ProtectKernelModules=yes
-ProtectKernelTunables=yes
-RestrictSUIDSGID=yes
-"""
 
 
 @click.group("service")
@@ -123,39 +64,7 @@ def install_command(
         echo(unit(config, None if for_user else account), nl=False)
     else:
         confirm_start(config, yes=yes)
-        install(config, None if for_user else account)
-
-
-def install(config: ClusterConfig, account: str | None) -> None:
-    """Write the unit, and start the service again with it. `account`: who runs it, None for a service of a
-    user."""
-    _refuse_variables()
-    for_user = account is None
-    text = unit(config, account)
-    file = unit_file(config, for_user=for_user)
-    if account is not None:
-        prepare_account(config, account)
-    elif not file.exists():
-        from connserver.storage.lock import StateLock
-
-        StateLock(config.local.state_dir / config.cluster.name).acquire().release()  # or `up` has started it
-    file.parent.mkdir(parents=True, exist_ok=True)
-    keep_foreign_unit(file)
-    save(file, text.encode())
-    echo(f"wrote {file}")
-    if not BOOTED.exists():
-        echo(
-            "systemd does not run here, so nothing was started. Start this machine with systemd and run: "
-            f"systemctl {'--user ' if for_user else ''}enable --now {file.stem}"
-        )
-        return
-    scope = ["--user"] if for_user else []
-    _run("systemctl", *scope, "daemon-reload")
-    _run("systemctl", *scope, "enable", file.stem)
-    _run("systemctl", *scope, "restart", file.stem)
-    if for_user:
-        _run("loginctl", "enable-linger")  # or it would stop when the user logs out
-    echo(f"{file.stem} runs; see `systemctl {' '.join([*scope, 'status', file.stem])}`")
+        install(config, None if for_user else account, echo)
 
 
 @service_command.command("remove")
@@ -170,166 +79,4 @@ def remove_command(context: click.Context, for_user: bool) -> None:
     Example:
       sudo cs-cluster service remove
     """
-    config = load(context)
-    file = unit_file(config, for_user=for_user)
-    if not file.exists():
-        raise ClusterError(f"there is no service for this cluster: {file} does not exist")
-    scope = ["--user"] if for_user else []
-    if BOOTED.exists():
-        _run("systemctl", *scope, "disable", "--now", file.stem)
-    keep_foreign_unit(file)
-    file.unlink()
-    if BOOTED.exists():
-        _run("systemctl", *scope, "daemon-reload")
-    echo(f"removed {file}; the state stays in {config.local.state_dir / config.cluster.name}")
-
-
-# --- the unit -----------------------------------------------------------------------------------
-
-
-def keep_foreign_unit(file: Path) -> None:
-    """Copy a unit that was written by hand to a name that systemd ignores, before it is replaced."""
-    if not file.is_file() or file.read_bytes().startswith(MARKER):
-        return
-    names = (file.with_name(f"{file.name}.saved-{number}") for number in count(1))
-    copy = next(name for name in names if not name.exists())
-    shutil.copy2(file, copy)
-    echo(f"{file} was not written by `cs-cluster service install`; it is kept as {copy.name}")
-
-
-def unit_name(config: ClusterConfig) -> str:
-    """The name of the unit without `.service`; the names of clusters need no escapes."""
-    return f"connserver-{config.cluster.name}"
-
-
-def unit(config: ClusterConfig, account: str | None) -> str:
-    """The text of the unit; `account`: who runs it, None for a service of a user."""
-    name = unit_name(config)
-    if set(sys.executable) & set("\"'\\"):
-        raise ClusterError(
-            f"{sys.executable}: systemd runs no program whose path contains quotes or backslashes; install "
-            "ConnServer in another folder"
-        )
-    words = ["-P", "-m", "connserver.cli", "--cluster", str(config.file)]
-    words += ["--state-dir", str(config.local.state_dir)]
-    words += ["--node", config.local.node] if config.local.node else []
-    command = [quoted(sys.executable), *(quoted(word).replace("$", "$$") for word in [*words, "up"])]
-    owner = OWNER.format(account=account, name=name) if account else ""
-    if account and any(end.port < PRIVILEGED_PORTS for node in config.host_nodes for end in node.gateways):
-        owner += "AmbientCapabilities=CAP_NET_BIND_SERVICE\n"
-    return UNIT.format(
-        name=name,
-        scope="" if account else "--user ",
-        cluster=config.cluster.name,
-        order=ORDER if account else "",
-        command=" ".join(command),
-        owner=owner,
-        target="multi-user.target" if account else "default.target",
-    )
-
-
-def quoted(word: str) -> str:
-    """One word of a command in a unit, where % begins a specifier. (A $ needs another one, except in the
-    program's path.)"""
-    if "\n" in word:
-        raise ClusterError(f"{word!r}: a path in a unit of systemd cannot contain a line break")
-    escaped = word.replace("\\", "\\\\").replace('"', '\\"').replace("%", "%%")
-    return f'"{escaped}"' if set(escaped) & set(" \t'\"\\;") else escaped
-
-
-def system_unit(config: ClusterConfig) -> Path:
-    """Where the unit is if an account of the system runs the cluster."""
-    return Path("/etc/systemd/system", f"{unit_name(config)}.service")
-
-
-def user_unit(config: ClusterConfig) -> Path:
-    """Where it is for a service of this user."""
-    given = os.environ.get("XDG_CONFIG_HOME", "")
-    folder = Path(given) if given.startswith("/") else Path.home() / ".config"
-    return folder / "systemd/user" / f"{unit_name(config)}.service"
-
-
-def unit_file(config: ClusterConfig, *, for_user: bool) -> Path:
-    """Where the unit is; ClusterError if this user cannot install one there."""
-    if shutil.which("systemctl") is None:
-        raise ClusterError(
-            "this machine has no systemd; let your service manager run `cs-cluster up` in the foreground, "
-            "and stop it with SIGTERM"
-        )
-    if for_user:
-        return user_unit(config)
-    if os.geteuid() != 0:
-        raise ClusterError("run this as root, or install a service of your own account with --user")
-    return system_unit(config)
-
-
-def _refuse_variables() -> None:
-    from connserver.config.local import VARIABLES
-
-    unseen = [name for name in VARIABLES if os.environ.get(name) and name not in IN_COMMAND]
-    if unseen:
-        raise ClusterError(
-            f"{', '.join(unseen)}: the service does not get variables of this shell; write the setting to "
-            "local.toml beside cluster.toml, and unset the variable"
-        )
-
-
-# --- the account --------------------------------------------------------------------------------
-
-
-def prepare_account(config: ClusterConfig, name: str) -> None:
-    """Create the account if it is missing, and give it the cluster's state.
-
-    ClusterError if the account cannot run the program or read the configuration, or if the cluster runs.
-    """
-    import pwd
-
-    from connserver.storage.account import create_account
-
-    try:
-        account = pwd.getpwnam(name)
-    except KeyError:
-        problem = create_account(name)
-        if problem:
-            raise ClusterError(f"the account {name} cannot be created: {problem}") from None
-        account = pwd.getpwnam(name)
-    command = [sys.executable, "-P", "-m", "connserver.cli", "--cluster", str(config.file), "check"]
-    try:
-        done = subprocess.run(
-            command,
-            user=account.pw_uid,
-            group=account.pw_gid,
-            extra_groups=[],
-            cwd="/",
-            env={"PATH": os.defpath, "CS_STATE_DIR": str(config.local.state_dir)},
-            capture_output=True,
-            text=True,
-            check=False,
-        )
-        problem = "" if done.returncode == 0 else (done.stdout + done.stderr).strip()
-    except OSError as error:
-        problem = f"{sys.executable}: {error.strerror}"
-    if problem:
-        raise ClusterError(
-            f"the account {name} cannot run this cluster:\n{problem}\nGive it access to the program and the "
-            "configuration, for example in /opt and /etc, or choose an account that has it with --account"
-        )
-    give_state(config.local.state_dir / config.cluster.name, account.pw_uid, account.pw_gid)
-
-
-def give_state(folder: Path, uid: int, gid: int) -> None:
-    """Make an account the owner of a cluster's state folder, which is created if it is missing."""
-    from connserver.storage.lock import StateLock
-
-    if folder.exists() and folder.stat().st_uid == uid:
-        return
-    with StateLock(folder):  # fails if the cluster runs
-        for _, _, files, descriptor in os.fwalk(folder):  # does not follow links
-            for file in files:
-                os.chown(file, uid, gid, dir_fd=descriptor, follow_symlinks=False)
-            os.chown(descriptor, uid, gid)
-
-
-def _run(*command: str) -> None:
-    if subprocess.run(command, stdin=subprocess.DEVNULL, check=False).returncode:
-        raise ClusterError(f"`{' '.join(command)}` has failed; see its message above")
+    remove(load(context), echo, for_user=for_user)

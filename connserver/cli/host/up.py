@@ -4,21 +4,27 @@ from __future__ import annotations
 
 import os
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 import click
 
+from connserver.admin.backup.restore import load_new_world, pending_restore
 from connserver.admin.host.database import is_running
+from connserver.admin.host.detached import PipeReporter, start_detached
 from connserver.admin.host.prerequisites import file_faults, full_disks, other_game
+from connserver.admin.host.supervision import run_supervisor
 from connserver.cli.find import load
 from connserver.cli.host.deletions import confirm_start, yes_option
-from connserver.cli.host.detached import Detached
-from connserver.cli.host.from_backup import begin_from, begins_from_backup
-from connserver.cli.host.reporters import PipeReporter, TerminalReporter
-from connserver.cli.host.watch import run_supervisor
-from connserver.cli.output import echo, json_option
+from connserver.cli.host.reporters import NOTIFY_SOCKET, ServiceReporter, TerminalReporter
+from connserver.cli.output import ChangingText, echo, json_option, print_json
+from connserver.cli.screen import Screen, command, show_table
+from connserver.cluster.admin_api.base import to_document
+from connserver.config import ClusterConfig, Locations, node_of_this_machine
 from connserver.errors import ConfigError, ConnServerError
+from connserver.protocol.records import asdict
 from connserver.runtime import hangup
+from connserver.util.resolver import RESOLVER
 
 
 @click.command("up")
@@ -67,38 +73,63 @@ def up_command(
       cs-cluster up cluster.toml --node n2
       cs-cluster up cluster.toml --from world.backup
     """
-    from connserver.config import Locations, node_of_this_machine
-    from connserver.util.resolver import RESOLVER
-
     if not detach:
         hangup.hold()
-    given = context.find_root().obj
-    given.update(node=node or given["node"], state_dir=state_dir or given["state_dir"])
+    options = context.find_root().obj
+    options.update(node=node or options["node"], state_dir=state_dir or options["state_dir"])
     config = load(context, file)
     RESOLVER.folder = Locations(config).names_dir
     config = replace(config, local=replace(config.local, node=node_of_this_machine(config)))
-    if report_fd is None and (found := file_faults(config)):
-        raise ConfigError(found)
-    if report_fd is None and (notice := other_game(config)):
-        echo(notice, err=True)
-    if report_fd is None and (notice := full_disks(config)):
-        echo(notice, err=True)
-    if report_fd is None and not is_running(config):
-        confirm_start(config, yes=yes)
+    if report_fd is None:  # otherwise the `up --detach` that started this process has done it
+        _check_start(config, yes=yes)
     if backup is not None:
-        begin_from(config, backup, quiet=as_json)
-    beside = begins_from_backup(config)
+        is_loaded = load_new_world(config, backup, ChangingText().show, partial(echo, err=True))
+        if is_loaded and not as_json:
+            echo(f"{backup.absolute()} is loaded; the cluster starts.")
+    companion = pending_restore(config)
     if detach:
-        return Detached(config, as_json=as_json).run()
+        return _start_in_background(config, as_json=as_json)
     if report_fd is None:
-        if "NOTIFY_SOCKET" in os.environ:
-            from connserver.cli.host.service_reporter import ServiceReporter
-
-            return run_supervisor(config, ServiceReporter(config), beside)
-        return run_supervisor(config, TerminalReporter(config, as_json=as_json), beside)
+        if NOTIFY_SOCKET in os.environ:
+            return run_supervisor(config, ServiceReporter(config), companion)
+        return run_supervisor(config, TerminalReporter(config, as_json=as_json), companion)
     reporter = PipeReporter(report_fd)
     try:
-        return run_supervisor(config, reporter, beside)
+        return run_supervisor(config, reporter, companion)
     except ConnServerError as error:
         reporter.end(str(error))  # ignored if `end` was called before
         raise
+
+
+def _check_start(config: ClusterConfig, *, yes: bool) -> None:
+    """Refuse a start that cannot work, print warnings, and confirm any deletion of data."""
+    if faults := file_faults(config):
+        raise ConfigError(faults)
+    for check in (other_game, full_disks):
+        if warning := check(config):
+            echo(warning, err=True)
+    if not is_running(config):
+        confirm_start(config, yes=yes)
+
+
+def _start_in_background(config: ClusterConfig, *, as_json: bool) -> int:
+    """Show the start of a detached supervisor, and return the exit status."""
+    screen = Screen(config.cluster.name, config.file, quiet=as_json)
+    try:
+        started = start_detached(config, screen.show)
+    finally:
+        screen.clear()
+    if as_json:
+        processes = [asdict(process) for process in started.processes]
+        print_json({"processes": processes, **to_document(started.blockers)}, pretty=False)
+        return int(started.has_failures)
+    show_table(started.processes, config.file, foreground=False)
+    for line in started.blockers.lines:
+        echo(line)
+    if not started.blockers.lines:
+        from connserver.cli.plugins import print_pending_reloads
+
+        print_pending_reloads(config, command("plugin reload", config.file))
+    if started.blockers.refused:
+        echo("The processes keep running, and connect as soon as that is repaired.")
+    return int(started.has_failures)

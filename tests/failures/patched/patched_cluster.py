@@ -5,8 +5,8 @@ from __future__ import annotations
 
 import os
 
+from connserver.admin.host import detached
 from connserver.cli import main
-from connserver.cli.host import detached
 from connserver.supervisor import shell
 
 if __name__ == "__main__":

@@ -5,8 +5,8 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
+from connserver.admin.host import detached
 from connserver.cli import main as cli_main
-from connserver.cli.host import detached
 from connserver.runtime.process import ProcessOptions
 from connserver.supervisor import shell
 

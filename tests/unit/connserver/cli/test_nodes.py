@@ -12,10 +12,10 @@ from typing import Any
 import pytest
 from click.testing import CliRunner, Result
 
+from connserver.admin.host.check import examine
+from connserver.admin.host.stored_state import missing_nodes_problem
 from connserver.cli import group, nodes
-from connserver.cli.check import examine
 from connserver.cli.host import settings
-from connserver.cli.host.kept_state import missing_nodes_problem
 from connserver.cluster.feature_levels import KNOWN, Level
 from connserver.config import Locations, Overrides, load_cluster
 from connserver.config.in_force import InForce, NodeSettings, store_settings

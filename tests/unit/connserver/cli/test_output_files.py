@@ -10,9 +10,9 @@ from unittest.mock import MagicMock, Mock
 import pytest
 from click.testing import CliRunner
 
+from connserver.admin.host import service
 from connserver.admin.output_files import replacing, save
 from connserver.cli import gateway, group
-from connserver.cli.host import service
 from connserver.cli.new import write_folder
 from connserver.errors import ClusterError, PluginLoadError
 from connserver.native.build import build_plugin

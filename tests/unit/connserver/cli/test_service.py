@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
+from connserver.admin.host import service
 from connserver.cli import group
-from connserver.cli.host import service
 from connserver.errors import StorageError
 from connserver.storage.lock import StateLock
 

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from connserver.cli.host.outlook import Outlook
-from connserver.cli.host.service_reporter import VARIABLE, ServiceReporter
+from connserver.admin.host.blockers import StartupBlockers
+from connserver.cli.host.reporters import NOTIFY_SOCKET, ServiceReporter
 from connserver.cluster.messages import ProcessRecord
 from connserver.config import ClusterConfig
 
@@ -20,12 +20,12 @@ def test_a_host_that_waits_for_others_has_started(tmp_path: Path, monkeypatch: p
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
         manager.bind(str(tmp_path / "notify"))
         manager.setblocking(False)
-        monkeypatch.setenv(VARIABLE, str(tmp_path / "notify"))
+        monkeypatch.setenv(NOTIFY_SOCKET, str(tmp_path / "notify"))
         reporter = ServiceReporter(ClusterConfig())
         assert not reporter.starting(rows)
         assert manager.recv(4096) == b"STATUS=w-n1-0: no primary\nWATCHDOG=1"
-        reporter.cannot_serve(rows, Outlook())
-        reporter.cannot_serve(rows, Outlook(("n2, n3 must run",)))
+        reporter.cannot_serve(rows, StartupBlockers())
+        reporter.cannot_serve(rows, StartupBlockers(("n2, n3 must run",)))
         assert manager.recv(4096) == b"READY=1"
         reporter.starting(rows)
         assert manager.recv(4096) == b"STATUS=waits: n2, n3 must run; w-n1-0: no primary\nWATCHDOG=1"

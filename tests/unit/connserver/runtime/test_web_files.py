@@ -17,7 +17,7 @@ from urllib.parse import quote, urljoin, urlsplit
 import brotli
 import pytest
 
-from connserver.cli.check import examine
+from connserver.admin.host.check import examine
 from connserver.config import ClusterConfig, GatewayConfig, load_cluster
 from connserver.config.shared import shared_text, with_shared
 from connserver.devtools.pages import PageServer

@@ -6,13 +6,14 @@ import asyncio
 import logging
 import signal
 import sys
-from collections.abc import Callable, Coroutine, Mapping
+from collections.abc import Callable, Coroutine, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
+from connserver.admin.host.blockers import SETTLE_S, StartupBlockers, read_blockers
 from connserver.admin.host.ports import refuse_taken_endpoints
 from connserver.admin.host.prerequisites import refuse_renamed_node, remember_file
-from connserver.cli.host.outlook import SETTLED_S, Outlook, ask
-from connserver.cli.host.reporters import TASK_FAILED, Reporter
+from connserver.admin.host.startup_progress import progress
+from connserver.cluster.messages import ProcessRecord
 from connserver.errors import ClusterError, ConnServerError
 from connserver.runtime import hangup
 
@@ -25,12 +26,43 @@ if TYPE_CHECKING:
 
 CONSOLE_MODULE: Final = "connserver.console.process"
 """The entry module of the console process, which is a layer above the supervisor."""
+TASK_FAILED: Final = "supervisor.task_failed"
 UPDATE_DELAY_S: Final = 0.02
 """Changes of the table within this time are shown together."""
-POLL_S: Final = 0.5
+POLL_INTERVAL_S: Final = 0.5
 """Interval for updating the progress of a start, also without changes."""
-FOLDER_S: Final = 2.0
+FOLDER_CHECK_INTERVAL_S: Final = 2.0
 """Interval for checking that the state folder still exists."""
+
+
+class Reporter:
+    """Receives the state of a supervisor, to show it or pass it on."""
+
+    def starting(self, records: Sequence[ProcessRecord]) -> bool:
+        """The table has changed during the start; returns whether the start is complete."""
+        raise NotImplementedError
+
+    def start_failure(self, records: Sequence[ProcessRecord]) -> str:
+        """Why this command gives up a start that the cluster itself would continue; "" if it does not."""
+        return ""
+
+    def cannot_serve(self, records: Sequence[ProcessRecord], blockers: StartupBlockers) -> None:
+        """The processes run, and the start will not end before something changes on other hosts."""
+
+    def up(self, records: Sequence[ProcessRecord]) -> None:
+        """The start is complete: every process is ready or has failed."""
+
+    def note(self, event: str, name: str, detail: str) -> None:
+        """A log event of the supervisor about a process."""
+
+    def alive(self) -> None:
+        """The supervisor works; called every FOLDER_CHECK_INTERVAL_S after the start."""
+
+    def stopping(self, records: Sequence[ProcessRecord]) -> None:
+        """The table has changed during the stop."""
+
+    def end(self, failure: str) -> None:
+        """All processes have stopped; `failure` is the reason, or "" if the user has stopped them."""
 
 
 def run_supervisor(
@@ -65,12 +97,12 @@ def run_supervisor(
         log_as(config)
         try:
             with asyncio.Runner() as runner:
-                watch = Watch(runner.get_loop(), config, locations, reporter, tasks or {}, log_as)
-                failure = runner.run(watch.run(lock, companion))
+                monitor = _Monitor(runner.get_loop(), config, locations, reporter, tasks or {}, log_as)
+                failure = runner.run(monitor.run(lock, companion))
         except ConnServerError:
             raise
         except Exception as error:
-            failure = report_crash(error, locations)
+            failure = _report_crash(error, locations)
         finally:
             sys.excepthook = sys.__excepthook__  # telemetry's hook writes to the log, which is about to close
     reporter.end(failure)
@@ -79,7 +111,7 @@ def run_supervisor(
     return 0
 
 
-def report_crash(error: BaseException, locations: Locations) -> str:
+def _report_crash(error: BaseException, locations: Locations) -> str:
     """Log the traceback of an exception in the supervisor; returns the message for the user."""
     from connserver import telemetry
 
@@ -94,7 +126,7 @@ def report_crash(error: BaseException, locations: Locations) -> str:
     )
 
 
-class Watch:
+class _Monitor:
     """Runs a supervisor, reports its state, and stops it on signals or if the start fails."""
 
     def __init__(
@@ -151,7 +183,7 @@ class Watch:
         error = None if task.cancelled() else task.exception()
         if error is None:
             return
-        message = report_crash(error, self._locations)
+        message = _report_crash(error, self._locations)
         if self._is_up:
             self._reporter.note(TASK_FAILED, "supervisor", message)
         else:
@@ -164,29 +196,30 @@ class Watch:
         if self._is_up or error is None or "handle" not in context:
             loop.default_exception_handler(context)
         elif isinstance(error, BrokenPipeError):
-            self._failure = report_crash(error, self._locations)
+            self._failure = _report_crash(error, self._locations)
             self._stop()
         else:
             self._supervisor.abort(error)
 
     async def _poll(self, lock: StateLock) -> None:
         """Update the progress of the start at intervals; after it, check that the state folder exists."""
-        outlook, begun = Outlook(), self._loop.time()
+        blockers, begun = StartupBlockers(), self._loop.time()
         since = begun
         while not self._is_up:
-            await asyncio.sleep(POLL_S)
+            await asyncio.sleep(POLL_INTERVAL_S)
             self._update()
-            is_soon_up = self._has_all_nodes and self._loop.time() - begun < SETTLED_S
+            is_soon_up = self._has_all_nodes and self._loop.time() - begun < SETTLE_S
             if self._is_up or is_soon_up:
                 continue
-            before, outlook = outlook, await asyncio.to_thread(ask, self._config, self._locations)
-            if outlook != before:
+            before = blockers
+            blockers = await asyncio.to_thread(read_blockers, self._config, self._locations)
+            if blockers != before:
                 since = self._loop.time()
-            elif self._loop.time() - since >= SETTLED_S and not self._is_up:
-                self._reporter.cannot_serve(self._supervisor.records(), outlook)
+            elif self._loop.time() - since >= SETTLE_S and not self._is_up:
+                self._reporter.cannot_serve(self._supervisor.records(), blockers)
         while lock.in_place:
             self._reporter.alive()
-            await asyncio.sleep(FOLDER_S)
+            await asyncio.sleep(FOLDER_CHECK_INTERVAL_S)
         self._failure = (
             f"{lock.path} was deleted while the cluster ran; the next start will begin with an empty world"
         )
@@ -207,8 +240,6 @@ class Watch:
             self._loop.call_later(UPDATE_DELAY_S, self._update)
 
     def _update(self) -> None:
-        from connserver.admin.host.startup_progress import progress
-
         self._update_pending = False
         records = self._supervisor.records()
         if self._is_stopping:

@@ -8,10 +8,10 @@ import sys
 from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
-from typing import Any
 
 import pytest
 
+from connserver.admin.host.blockers import StartupBlockers, find_blockers
 from connserver.admin.host.ports import refuse_taken_endpoints
 from connserver.admin.host.prerequisites import (
     exposed_secrets,
@@ -20,8 +20,8 @@ from connserver.admin.host.prerequisites import (
     refuse_renamed_node,
     remember_file,
 )
-from connserver.cli.host.outlook import Outlook, read_outlook
 from connserver.cli.screen import SLOW_S, Screen
+from connserver.cluster.admin_api.status import Alert, Status
 from connserver.cluster.messages import ProcessRecord
 from connserver.config import (
     AuthConfig,
@@ -36,49 +36,46 @@ from connserver.config import (
 from connserver.errors import ClusterError
 from connserver.runtime import free_space
 from tests.support.ports import free_ports
+from tests.support.status import cluster_status, group_status, node_status
 
-FOREIGN = {"about": "storage", "severity": "critical", "text": "The archive belongs to another cluster."}
-REFUSED = {"about": "node:n3", "severity": "critical", "text": "Node n3 has another secret."}
-DEAD = {"about": "node:n3", "severity": "critical", "text": "Node n3 is dead."}
+FOREIGN = Alert("", "critical", "The archive belongs to another cluster.", "storage", "storage-foreign")
+REFUSED = Alert("", "critical", "Node n3 has another secret.", "node:n3")
+DEAD = Alert("", "critical", "Node n3 is dead.", "node:n3")
 
 
 def status(
-    *states: str,
-    refusal: str = "",
-    primary: str = "n2",
-    group: str = "ready",
-    alerts: tuple[dict[str, str], ...] = (),
-) -> dict[str, Any]:
+    *states: str, refusal: str = "", primary: str = "n2", group: str = "ready", alerts: tuple[Alert, ...] = ()
+) -> Status:
     nodes = [
-        {"name": f"n{number}", "state": state, "refusal": refusal if number == 1 else ""}
+        node_status(f"n{number}", state, refusal=refusal if number == 1 else "")
         for number, state in enumerate(states, 1)
     ]
-    row = {"primary": primary, "state": group if primary else "starting"}
-    return {"nodes": nodes, "groups": [row], "alerts": alerts}
+    groups = [group_status(0, primary=primary, state=group if primary else "starting")]
+    return cluster_status(nodes=nodes, groups=groups, alerts=alerts)
 
 
 @pytest.mark.parametrize(
     ("given", "expected"),
     [
-        (status("alive", "alive", "alive"), Outlook()),
-        (status("alive", "alive", "dead", alerts=(DEAD,)), Outlook()),
-        (status("alive", "suspect", "alive", primary=""), Outlook()),
-        (status("alive", "dead", "dead", refusal="start n2, n3"), Outlook(("start n2, n3",))),
+        (status("alive", "alive", "alive"), StartupBlockers()),
+        (status("alive", "alive", "dead", alerts=(DEAD,)), StartupBlockers()),
+        (status("alive", "suspect", "alive", primary=""), StartupBlockers()),
+        (status("alive", "dead", "dead", refusal="start n2, n3"), StartupBlockers(("start n2, n3",))),
         (
             status("alive", "stopped", "dead", primary=""),
-            Outlook(("n2, n3 must run before all groups are served",)),
+            StartupBlockers(("n2, n3 must run before all groups are served",)),
         ),
         (
             status("alive", "dead", "dead", group="unavailable"),
-            Outlook(("n2, n3 must run before all groups are served",)),
+            StartupBlockers(("n2, n3 must run before all groups are served",)),
         ),
-        (status("alive", "alive", "refused", alerts=(REFUSED,)), Outlook((), (REFUSED["text"],))),
-        (status("alive", "alive", primary="", alerts=(FOREIGN,)), Outlook((FOREIGN["text"],))),
-        (status("alive", "alive", alerts=(FOREIGN,)), Outlook()),
+        (status("alive", "alive", "refused", alerts=(REFUSED,)), StartupBlockers((), (REFUSED.text,))),
+        (status("alive", "alive", primary="", alerts=(FOREIGN,)), StartupBlockers((FOREIGN.text,))),
+        (status("alive", "alive", alerts=(FOREIGN,)), StartupBlockers()),
     ],
 )
-def test_the_outlook_follows_from_status(given: dict[str, Any], expected: Outlook) -> None:
-    assert read_outlook(given, {"n1"}) == expected
+def test_blockers_are_derived_from_the_status(given: Status, expected: StartupBlockers) -> None:
+    assert find_blockers(given, {"n1"}) == expected
 
 
 def test_the_state_of_a_renamed_node_is_named(tmp_path: Path) -> None:

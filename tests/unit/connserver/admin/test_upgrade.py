@@ -11,11 +11,16 @@ from typing import Any
 
 import pytest
 
-from connserver.cli.host import upgrade
+from connserver.admin.host import upgrade
+from connserver.cli.host.upgrade import describe_plan, next_step
+from connserver.cli.output import TerminalProgress
+from connserver.cluster.admin_api.status import Status
 from connserver.cluster.feature_levels import KNOWN
 from connserver.cluster.release import release
-from connserver.config import ClusterConfig, LocalConfig
+from connserver.config import ClusterConfig, LocalConfig, StorageConfig
 from connserver.errors import ClusterError
+from tests.support.admin import FakeAdmin
+from tests.support.status import cluster_status, gateway_status, group_status, node_status
 
 NODES = ("n1", "n2", "n3")
 
@@ -41,13 +46,27 @@ class Supervisor:
         return SimpleNamespace(effective=os.geteuid())
 
 
-def status(*versions: str, replicas: tuple[str, ...] = NODES, gateway: str = "") -> dict[str, Any]:
-    """Nodes with these versions, one group, and a gateway of n1."""
-    return {
-        "nodes": [{"name": name, "version": each} for name, each in zip(NODES, versions, strict=False)],
-        "groups": [{"replicas": [*replicas]}],
-        "gateways": [{"name": "gw-there", "node": "n1", "version": gateway or release()}],
-    }
+def status(*versions: str, replicas: tuple[str, ...] = NODES, gateway: str = "") -> Status:
+    """Return a status with nodes of these versions, one group, and a gateway of n1."""
+    return cluster_status(
+        nodes=[node_status(name, version=each) for name, each in zip(NODES, versions, strict=False)],
+        groups=[group_status(0, replicas)],
+        gateways=[gateway_status("gw-there", version=gateway or release())],
+    )
+
+
+def plan(supervisor: Any, config: ClusterConfig | None = None) -> upgrade.UpgradePlan:
+    """Return the plan for a single-node cluster."""
+    return upgrade.UpgradePlan(
+        config=config or ClusterConfig(),
+        status=status(replicas=("n1",)),
+        supervisor=supervisor,
+        nodes=["n1"],
+        versions=["1"],
+        is_outdated=True,
+        notes=[],
+        restart=lambda: None,
+    )
 
 
 def test_the_others_serve_if_they_have_a_majority_of_each_group() -> None:
@@ -56,23 +75,23 @@ def test_the_others_serve_if_they_have_a_majority_of_each_group() -> None:
     assert not upgrade.serves_without(status(replicas=("n1",)), ["n1"])
 
 
-def test_it_says_what_is_next() -> None:
+def test_the_next_step_is_named() -> None:
     own = release()
     others = upgrade.other_versions(status(own, "1", ""))
     assert others == {"n2": "1", "n3": ""}
-    assert "n2 (1) and n3 (unknown) have another version" in upgrade.next_step(others, KNOWN)
-    assert "on the machine of n2." in upgrade.next_step(others, KNOWN)
+    assert "n2 (1) and n3 (unknown) have another version" in next_step(others, KNOWN)
+    assert "on the machine of n2." in next_step(others, KNOWN)
     assert upgrade.other_versions(status(own, own, own, gateway="1")) == {"gw-there": "1"}
     assert upgrade.other_versions(status(own, own, own)) == {}
-    assert "run `cs-cluster upgrade --finish`" in upgrade.next_step({}, KNOWN - 1)
-    assert "--finish" not in upgrade.next_step({}, KNOWN)
+    assert "run `cs-cluster upgrade --finish`" in next_step({}, KNOWN - 1)
+    assert "--finish" not in next_step({}, KNOWN)
 
 
 def test_a_version_that_was_installed_over_the_running_one_is_noticed() -> None:
     beside, over = Supervisor(), Supervisor()
     over.cmdline = lambda: [sys.executable]  # type: ignore[method-assign]
-    assert "Install the next version into" not in upgrade.plan(status(), ["n1"], ["1"], beside)  # type: ignore[arg-type]
-    assert "Install the next version into" in upgrade.plan(status(), ["n1"], ["1"], over)  # type: ignore[arg-type]
+    assert "Install the next version into" not in describe_plan(plan(beside))
+    assert "Install the next version into" in describe_plan(plan(over))
 
 
 def test_only_what_was_started_in_the_background_is_restarted(
@@ -83,11 +102,11 @@ def test_only_what_was_started_in_the_background_is_restarted(
     monkeypatch.setattr(upgrade, "system_unit", lambda config: system)
     monkeypatch.setattr(upgrade, "user_unit", lambda config: own)
     done: list[object] = []
-    monkeypatch.setattr(upgrade, "install", lambda config, account: done.append(account))
+    monkeypatch.setattr(upgrade, "install", lambda config, account, say: done.append(account))
     monkeypatch.setattr(upgrade, "_restart_detached", lambda config, process: done.append(process))
 
     def restart(process: Supervisor) -> None:
-        upgrade.restarting(config, process)()  # type: ignore[arg-type]
+        upgrade.choose_restart(config, process)()  # type: ignore[arg-type]
 
     with pytest.raises(ClusterError, match=r"\(pid 7\) was not started by `up --detach`"):
         restart(Supervisor("up"))
@@ -107,16 +126,15 @@ def test_only_what_was_started_in_the_background_is_restarted(
     assert done == [in_background, None, "games"]
 
 
-def test_a_failure_says_how_to_go_back(tmp_path: Path) -> None:
-    class Rollout:
-        def wait(self, before: object, node: str) -> None:
-            raise ClusterError("n1 is not complete again")
+def test_a_failure_says_how_to_roll_back(tmp_path: Path) -> None:
+    def restart() -> None:
+        raise ClusterError("n1 is not complete again")
 
-    config = replace(ClusterConfig(), local=LocalConfig(state_dir=tmp_path, node="n1"))
-    back = upgrade.way_back(config, Supervisor(), tmp_path)  # type: ignore[arg-type]
-    alone = status(replicas=("n1",))
+    local, storage = LocalConfig(state_dir=tmp_path, node="n1"), StorageConfig(dsn="host=unused")
+    admin = FakeAdmin(ClusterConfig(local=local, storage=storage))
+    failing = replace(plan(Supervisor(), admin.config), restart=restart)
     with pytest.raises(ClusterError) as caught:
-        upgrade.replace(Rollout(), alone, ["n1"], lambda: None, back)  # type: ignore[arg-type]
+        upgrade.upgrade_host(admin, plan=failing, progress=TerminalProgress())
     assert "run `/opt/old/bin/cs-cluster --cluster" in str(caught.value)
     assert str(caught.value).endswith(f"--state-dir {tmp_path} --node n1 up --detach`")
 

@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner, Result
 
+from connserver.admin.host.reset import stored_id
 from connserver.cli import group
-from connserver.cli.host.reset import stored_id
 from connserver.config import ClusterConfig, NodeConfig
 from connserver.errors import ClusterError
 from gossip.placement.node_folder import PLACEMENT_FILE, _write

@@ -1,0 +1,222 @@
+"""Restores a backup: unchanged (`cs-cluster restore`), or as the world of a new cluster (`up --from`).
+
+`up --from` has four steps:
+
+1. This host writes a marker file with the new cluster's id and the backup's path.
+2. One transaction loads the backup into PostgreSQL, which then belongs to that cluster.
+3. The nodes of this host store a placement with that id. The nodes of other hosts copy it.
+4. Once the cluster runs, `_start_groups` starts each group from PostgreSQL, and removes the marker.
+
+If it is interrupted before step 3, nothing can serve, and repeating the command resumes it. After step 3, any
+`up` on this host resumes it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import secrets
+from collections.abc import Callable
+from contextlib import closing
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from connserver.admin.client import Admin
+from connserver.admin.host.database import database_of_stopped, postgres_programs
+from connserver.admin.host.stored_state import database_problem
+from connserver.admin.operations import ignore
+from connserver.cluster.admin_api.base import AdminRecord
+from connserver.cluster.admin_api.recovery import BeginEra, InspectReplica
+from connserver.cluster.admin_api.status import GetStatus, ListRoutes, Route
+from connserver.errors import ClusterError
+
+if TYPE_CHECKING:
+    from connserver.admin.host.supervision import Companion
+    from connserver.config import ClusterConfig, Locations
+    from connserver.storage.backup_file import BackupFile
+
+MARKER_FILE: Final = "from-backup"
+POLL_INTERVAL_S: Final = 0.2
+REPLY_TIMEOUT_S: Final = 2.0
+"""Short, because a shutdown waits for a pending reply."""
+
+
+class RestoredBackup(AdminRecord):
+    """A backup that was loaded. `fault` says why cluster.toml does not fit its world, or is ""."""
+
+    cluster: str
+    file: str
+    fault: str
+
+
+def open_backup(file: Path, folder: Path, cluster: str, show: Callable[[str], None]) -> BackupFile:
+    """Read the header of a backup. See `find_programs` for `folder`, and `BackupFile.open` for `cluster`."""
+    from connserver.storage.account import this_account
+    from connserver.storage.backup_file import BackupFile
+
+    return BackupFile.open(file, postgres_programs(this_account(), folder, show), cluster)
+
+
+def restore_backup(
+    config: ClusterConfig,
+    file: Path,
+    show: Callable[[str], None] = ignore,
+    warn: Callable[[str], None] = ignore,
+) -> RestoredBackup:
+    """Load a backup into the empty database of a stopped cluster, keeping the identity of its world."""
+    from connserver.admin.backup.loading import load_as_it_is
+    from connserver.config import Locations
+
+    locations = Locations(config)
+    backup = open_backup(file, locations.storage_dir, config.cluster.name, show)
+    with database_of_stopped(config, locations) as dsn:
+        load_as_it_is(dsn, backup)
+        warn_of_unreadable_secrets(config, dsn, warn)
+        return RestoredBackup(config.cluster.name, str(file), database_problem(config, dsn).fault)
+
+
+def warn_of_unreadable_secrets(config: ClusterConfig, dsn: str, warn: Callable[[str], None]) -> None:
+    """Warn about each plugin secret of a restored world that this machine cannot decrypt."""
+    from connserver.admin.backup.loading import BOUNDS
+    from connserver.plugin.secret_cipher import decrypt, key_file
+    from connserver.plugin.secrets import SecretUnavailable
+    from connserver.protocol.records import record_reader
+    from connserver.storage.connection import connect, storage_errors
+    from partition.group.administration.plugin_secrets import StoredSecrets
+
+    with connect(dsn, "restore", BOUNDS) as connection, storage_errors(dsn):
+        query = "SELECT data FROM objects WHERE kind = %s LIMIT 1"
+        row = connection.execute(query, (StoredSecrets.KIND,)).fetchone()
+    for name, secret in record_reader(StoredSecrets)(row[0]).secrets.items() if row else ():
+        try:
+            decrypt(key_file(config), name, secret.ciphertext)
+        except SecretUnavailable as error:
+            warn(f"Warning: {error}.")
+
+
+def load_new_world(
+    config: ClusterConfig,
+    file: Path,
+    show: Callable[[str], None] = ignore,
+    warn: Callable[[str], None] = ignore,
+) -> bool:
+    """Perform steps 1 to 3 of `up --from`. Return False if an earlier run has already completed them.
+
+    Raises ClusterError or StorageError, and changes nothing, if the backup cannot be loaded.
+    """
+    from connserver.admin.backup.loading import load_as
+    from connserver.cluster.feature_levels import KNOWN
+    from connserver.config import Locations
+    from gossip.placement.node_folder import NodeFolder
+    from gossip.placement.placement import compute, new_cluster_id
+
+    name, groups, file = config.cluster.name, config.cluster.partition_groups, file.absolute()
+    folder = config.local.state_dir / name
+    cluster_id, marked_file = read_marker(folder)
+    if _is_placed(folder):
+        if marked_file is None:
+            raise ClusterError(
+                f"the cluster {name!r} has a world already, in {folder}: start it without --from, or write "
+                f"another `name` in {config.file}"
+            )
+        if marked_file != file:
+            raise ClusterError(
+                f"the cluster {name!r} begins with {marked_file}: continue with `cs-cluster up`, or delete it "
+                "with `cs-cluster reset`"
+            )
+        return False
+    locations = Locations(config)
+    backup = open_backup(file, locations.storage_dir, name, show)
+    if marked_file != file:
+        cluster_id = new_cluster_id(secrets.randbits(64))
+    with database_of_stopped(config, locations) as dsn:
+        marker = locations.cluster_dir / MARKER_FILE
+        previous_marker = marker.read_text() if marked_file else ""
+        marker.write_text(f"{cluster_id}\n{file}")
+        try:
+            load_as(
+                dsn,
+                backup,
+                name=name,
+                groups=groups,
+                cluster_id=cluster_id,
+                on_progress=lambda rows: show(f"loading {file.name}: {rows:,} objects"),
+            )
+        except BaseException:
+            if previous_marker:  # it has the id of a world that may be loaded already
+                marker.write_text(previous_marker)
+            else:
+                marker.unlink()
+            raise
+        finally:
+            show("")
+        warn_of_unreadable_secrets(config, dsn, warn)
+    placement = compute(name, cluster_id, [node.name for node in config.nodes], groups)
+    for node in config.host_nodes:
+        with closing(NodeFolder(locations.node_dir(node.name))) as opened:
+            opened.keep_level(KNOWN)  # as in every new cluster
+            opened.keep_placement(placement)
+    return True
+
+
+def _is_placed(folder: Path) -> bool:
+    """Whether a node of this host has a placement, so that it may serve."""
+    return any(folder.glob("*/placement"))
+
+
+def read_marker(folder: Path) -> tuple[str, Path | None]:
+    """The cluster's id and the backup in the note; "" and None if there is none."""
+    try:
+        cluster_id, _, file = (folder / MARKER_FILE).read_text().partition("\n")
+    except FileNotFoundError:
+        return "", None
+    return cluster_id, Path(file)
+
+
+def pending_restore(config: ClusterConfig) -> Companion | None:
+    """What must run beside the supervisor: `_start_groups`, or None. ClusterError if none is loaded."""
+    folder = config.local.state_dir / config.cluster.name
+    _, file = read_marker(folder)
+    if file is None:
+        return None
+    if not _is_placed(folder):
+        raise ClusterError(
+            f"{file} was not loaded completely: repeat `cs-cluster up --from {file}`, or begin an empty "
+            "world after `cs-cluster reset`"
+        )
+    return lambda supervisor: _start_groups(config)
+
+
+async def _start_groups(config: ClusterConfig) -> None:
+    """Let each group continue from PostgreSQL, as `cs-cluster recover` does, and remove the marker."""
+    from connserver.config import Locations
+
+    locations = Locations(config)
+    while not await asyncio.to_thread(_try_start_groups, config, locations):
+        await asyncio.sleep(POLL_INTERVAL_S)
+    (locations.cluster_dir / MARKER_FILE).unlink()
+
+
+def _try_start_groups(config: ClusterConfig, locations: Locations) -> bool:
+    """Start every group whose nodes are running. Return whether all groups have started."""
+    try:
+        with Admin(config, locations) as admin:
+            nodes = admin.call(GetStatus(), timeout_s=REPLY_TIMEOUT_S).nodes
+            alive = {node.name for node in nodes if node.state == "alive"}
+            routes = admin.call(ListRoutes(), timeout_s=REPLY_TIMEOUT_S).routes
+            started = [_try_start_group(admin, route, alive) for route in routes]
+            return all(started)
+    except ClusterError:
+        return False  # the nodes are starting or stopping
+
+
+def _try_start_group(admin: Admin, route: Route, alive: set[str]) -> bool:
+    """Start one group unless it has a log already. Return whether it has started."""
+    nodes = [node for node in route.replicas if node in alive]
+    # A majority must answer. If the group has started, one of them has its log, so it is not started twice.
+    if len(nodes) <= len(route.replicas) // 2:
+        return False
+    requests = [InspectReplica(group=route.group, node=node) for node in nodes]
+    logs = [admin.call(request, timeout_s=REPLY_TIMEOUT_S) for request in requests]
+    if not any(log.base for log in logs):
+        admin.call(BeginEra(group=route.group, node=nodes[0], archive=True), timeout_s=REPLY_TIMEOUT_S)
+    return any(log.base and log.status == "normal" for log in logs)

@@ -1,0 +1,105 @@
+"""Verifies a backup by reading every object in it, and summarizes its contents."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import TYPE_CHECKING, Final
+
+from connserver.admin.backup.restore import open_backup
+from connserver.admin.operations import ignore
+from connserver.cluster.admin_api.base import AdminRecord
+from connserver.cluster.messages import Image
+from connserver.protocol.ids import from_bigint
+
+if TYPE_CHECKING:
+    from connserver.storage.backup_file import Table
+
+PROGRESS_ROWS: Final = 10_000
+"""The number of rows between progress reports."""
+
+
+class BackupContents(AdminRecord):
+    """What a backup contains."""
+
+    file: str
+    cluster: str
+    partition_groups: int
+    objects: dict[str, int]
+    """The number of objects of each of the game's kinds."""
+    rooms: int
+    sessions: int
+    plugins: dict[str, str]
+    """The version of each plugin."""
+    damaged: int
+    """The number of objects that were already unreadable when the backup was written."""
+
+
+@dataclass(slots=True)
+class _Tally:
+    """What has been read. `later`: the objects in `newer`, with the kind of the last image, "" if deleted."""
+
+    kinds: Counter[str] = field(default_factory=Counter)
+    newer: dict[int, tuple[int, str]] = field(default_factory=dict)
+    plugins: dict[str, str] = field(default_factory=dict)
+    damaged: int = 0
+
+
+def verify_backup(file: Path, cluster: str, show: Callable[[str], None] = ignore) -> BackupContents:
+    """Read a whole backup, or raise StorageError if it is damaged. See `BackupFile.open` for `cluster`."""
+    tally = _Tally()
+    with TemporaryDirectory() as folder:
+        backup = open_backup(file, Path(folder), cluster, show)
+        for table in backup.tables():
+            try:
+                for number, (image, round_) in enumerate(_images(table)):
+                    _add(tally, image, round_)
+                    if number % PROGRESS_ROWS == 0:
+                        show(f"reading {file.name}: {number:,} rows of {table.name}")
+            except ValueError:
+                raise backup.unreadable(table) from None
+    tally.kinds.update(kind for _, kind in tally.newer.values() if kind)
+    return BackupContents(
+        file=str(file),
+        cluster=backup.name,
+        partition_groups=backup.groups,
+        objects={kind: count for kind, count in sorted(tally.kinds.items()) if not kind.startswith("cs.")},
+        rooms=tally.kinds["cs.room"],
+        sessions=tally.kinds["cs.session"],
+        plugins=tally.plugins,
+        damaged=tally.damaged,
+    )
+
+
+def _images(table: Table) -> Iterator[tuple[Image, int]]:
+    """The images in a table, each with its round, or 0 for those that all groups have in common."""
+    if table.name not in ("objects", "newer"):
+        return
+    for row in table.values():
+        data = row["data"]
+        stored = None if data is None else bytes.fromhex(data.removeprefix("\\x"))
+        image = Image(from_bigint(int(row["oid"] or 0)), row["kind"] or "", int(row["schema"] or 0), stored)
+        yield image, int(row.get("round") or 0)
+
+
+def _add(tally: _Tally, image: Image, round_: int) -> None:
+    from partition.objects.stored_form import DamagedObject, read_fields
+    from partition.versions.plugin_set import PLUGIN_SET_KIND, PluginSet
+
+    if round_:  # the table `newer` is read before `objects`
+        if round_ > tally.newer.get(image.oid, (0, ""))[0]:
+            tally.newer[image.oid] = round_, "" if image.data is None else image.kind
+    elif image.oid not in tally.newer:
+        tally.kinds[image.kind] += 1
+    if image.data is None:
+        return
+    try:
+        fields = read_fields(image)
+    except DamagedObject:
+        tally.damaged += 1
+        return
+    if image.kind == PLUGIN_SET_KIND:
+        tally.plugins |= {plugin.name: plugin.chosen.version for plugin in PluginSet.of(fields).plugins}

@@ -1,0 +1,219 @@
+"""Writes a backup: a pg_dump of the cluster's tables. It never overwrites a file that is not a backup."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from datetime import UTC, datetime
+from itertools import count
+from pathlib import Path
+from typing import IO, TYPE_CHECKING, Final
+
+from connserver.admin.client import Admin
+from connserver.admin.host.database import database_of_stopped, is_running
+from connserver.admin.operations import Effect, Name, Progress, operation
+from connserver.admin.output_files import has_content, replacing
+from connserver.admin.polling import until
+from connserver.admin.roles import OPERATOR
+from connserver.cluster.admin_api.base import AdminRecord
+from connserver.cluster.admin_api.status import GetStatus
+from connserver.errors import ClusterError
+from connserver.util.quantities import megabytes
+
+if TYPE_CHECKING:
+    from connserver.config import ClusterConfig, Locations
+
+POLL_INTERVAL_S: Final = 0.2
+"""Interval for showing how much is written."""
+REPORT_S: Final = 1.0
+"""All nodes know within this time how far the groups have come."""
+ARCHIVE_S: Final = 15.0
+"""A backup waits for so long, twice, for the changes that were made before it."""
+WITHOUT_ROWS: Final = ("history", "history_groups")
+"""A world that begins with a backup begins a new history."""
+
+
+class WrittenBackup(AdminRecord):
+    """A backup that was written."""
+
+    cluster: str
+    file: str
+    complete: bool
+    """Whether the cluster was stopped, so that the backup contains every change."""
+    as_of: str
+    """The time of a running cluster's snapshot in UTC, or ""."""
+    replaced_bytes: int
+    """The size of the earlier backup that it replaced, or 0."""
+
+
+def _require_absolute_path(file: str) -> None:
+    """A console user does not know the working directory of the console's process."""
+    path = Path(file)
+    if not path.is_absolute():
+        raise ValueError(
+            f"`file` must be an absolute path on the console's machine, such as /srv/{path.name}"
+        )
+
+
+@operation("backup", OPERATOR, Effect.CHANGES, console_check=_require_absolute_path)
+def write_backup(admin: Admin, file: Name, *, progress: Progress) -> WrittenBackup:
+    """Back up a running or stopped cluster to a file, or to a new file in a directory.
+
+    An earlier backup is replaced only when the new one is complete.
+    """
+    from connserver.storage.account import this_account
+    from connserver.storage.embedded import embedded_dsn
+    from connserver.storage.programs import find_programs
+
+    config, locations = admin.config, admin.locations
+    name, folder = config.cluster.name, config.local.state_dir / config.cluster.name
+    if not folder.is_dir():
+        raise ClusterError(f"{name} has no world: {folder} does not exist")
+    path = backup_path(file, name)
+    programs = find_programs(this_account(), locations.storage_dir, progress.show)
+    if size := replaced_bytes(path, programs):
+        progress.say(f"This replaces the earlier backup in {path} ({megabytes(size)}).")
+    is_online, as_of = is_running(config), ""
+
+    def show_size(written: int) -> None:
+        progress.show(f"writing {path.name}: {megabytes(written)}")
+
+    with replacing(path) as stream:
+        if is_online:
+            dsn = config.storage.dsn or embedded_dsn(locations.storage_dir)
+            as_of = wait_until_archived(admin, dsn)
+            dump_database(programs, dsn, stream, show_size)
+        else:
+            with database_of_stopped(config, locations) as dsn:
+                refuse_incomplete(config, locations, dsn)
+                dump_database(programs, dsn, stream, show_size)
+        size = replaced_bytes(path, programs)  # another program may have written the file during the dump
+    return WrittenBackup(name, str(path), complete=not is_online, as_of=as_of, replaced_bytes=size)
+
+
+def backup_path(given: str, cluster: str) -> Path:
+    """The file for a path that the user has typed. A directory gets a new file, named after the time."""
+    path = Path(given)
+    if not given:
+        raise ClusterError("the name of the backup is empty; name a file or a directory")
+    if not os.path.isdir(path):  # noqa: PTH112 - False without permission; writing then gives the error
+        if given.endswith("/"):
+            raise ClusterError(f"there is no directory {path}; create it, or name a file")
+        return path
+    stem = f"{cluster}-{datetime.now(UTC):%Y%m%dT%H%M%SZ}"
+    names = (f"{stem}-{number}.backup" if number > 1 else f"{stem}.backup" for number in count(1))
+    return next(path / name for name in names if not os.path.lexists(path / name))
+
+
+def replaced_bytes(file: Path, programs: Path) -> int:
+    """The size of the earlier backup at this path, or 0. ClusterError if anything else would be replaced.
+
+    `programs`: the folder of PostgreSQL's programs.
+    """
+    from connserver.storage.backup_file import is_backup
+
+    # The backup replaces a link itself, which must not happen to one such as /dev/stdout.
+    if not has_content(file) and not file.is_symlink():
+        return 0
+    if not is_backup(file, programs):
+        raise ClusterError(
+            f"{file} exists and is not a ConnServer backup, so it was not overwritten; choose another name, "
+            "or delete the file"
+        )
+    return file.stat().st_size
+
+
+def wait_until_archived(admin: Admin, dsn: str) -> str:
+    """Wait until PostgreSQL has all groups as of a moment after this call, if it can have that soon.
+
+    Returns the moment, in UTC.
+    """
+    from connserver.admin.backup.loading import READ_MOMENT
+    from connserver.storage.connection import Bounds, connect, storage_errors
+
+    with connect(dsn, "backup", Bounds()) as connection, storage_errors(dsn):
+        begun = connection.execute("SELECT now()").fetchone()
+        time.sleep(REPORT_S)
+        with suppress(ClusterError):
+            commits = {group.id: group.commit for group in admin.call(GetStatus()).groups}
+
+            def is_archived() -> bool:
+                # A group that a split has created meanwhile has no entry.
+                groups = admin.call(GetStatus()).groups
+                return all(group.archived >= commits.get(group.id, 0) for group in groups)
+
+            until(is_archived, ARCHIVE_S)
+
+        end = time.monotonic() + ARCHIVE_S
+        while True:
+            is_later, moment = connection.execute(READ_MOMENT, begun).fetchone() or (True, "")
+            if is_later or time.monotonic() > end:
+                return moment or ""
+            time.sleep(POLL_INTERVAL_S)
+
+
+def refuse_incomplete(config: ClusterConfig, locations: Locations, dsn: str) -> None:
+    """ClusterError if the logs of this host have changes that PostgreSQL lacks."""
+    from connserver.storage.eras import archived_group
+    from connserver.storage.ownership import ArchiveAccess
+    from gossip.wal.files import stored_heads
+
+    newest: dict[int, tuple[int, int, int]] = {}
+    for node in config.host_nodes:
+        for group, log in stored_heads(locations.node_dir(node.name) / "log").items():
+            newest[group] = max(log, newest.get(group, log))
+    missing = []
+    for group, (era, _, head) in sorted(newest.items()):
+        archived = archived_group(ArchiveAccess(dsn), group)
+        if (archived.era, archived.op) < (era, head):
+            missing.append(str(group))
+    if missing:
+        raise ClusterError(
+            f"PostgreSQL lacks the last changes of groups {', '.join(missing)}; the logs of the nodes have "
+            "them. Nothing was written: start the cluster, wait until `cs-cluster status` shows 0 operations "
+            "not archived, stop it, and try again"
+        )
+
+
+def dump_database(
+    programs: Path, dsn: str, stream: IO[bytes], on_progress: Callable[[int], None] = lambda written: None
+) -> None:
+    """Write the cluster's tables to a file in pg_dump's custom format. ClusterError if that fails.
+
+    `programs`: the folder of PostgreSQL's programs. `on_progress` gets the number of bytes written.
+    """
+    from psycopg.conninfo import conninfo_to_dict, make_conninfo
+
+    from connserver.storage.connection import Bounds, connect, storage_errors, whereabouts
+    from connserver.storage.tables import own_tables
+
+    with connect(dsn, "backup", Bounds()) as connection, storage_errors(dsn):
+        tables = own_tables(connection)
+    if not tables:
+        raise ClusterError(
+            f"PostgreSQL ({whereabouts(dsn)}) has no world to back up; start the cluster first, or correct "
+            "[storage] dsn"
+        )
+    selection = [f"--table={qualified}" for qualified in tables.values()]
+    selection += [f"--exclude-table-data={tables[name]}" for name in WITHOUT_ROWS if name in tables]
+    given = {key: str(value) for key, value in conninfo_to_dict(dsn).items()}
+    password = given.pop("password", "")  # other users can see the arguments of a program
+    with subprocess.Popen(
+        [str(programs / "pg_dump"), "-Fc", "--strict-names", *selection, "-d", make_conninfo(**given)],
+        env={**os.environ, **({"PGPASSWORD": password} if password else {})},
+        stdin=subprocess.DEVNULL,
+        stdout=stream,
+        stderr=subprocess.PIPE,
+        text=True,
+    ) as process:
+        errors = None
+        while errors is None:
+            try:
+                _, errors = process.communicate(timeout=POLL_INTERVAL_S)
+            except subprocess.TimeoutExpired:
+                on_progress(os.fstat(stream.fileno()).st_size)
+    if process.returncode:
+        raise ClusterError(f"pg_dump has failed: {errors.strip()}")

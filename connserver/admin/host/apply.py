@@ -1,0 +1,122 @@
+"""Applies a modified cluster.toml to the running cluster."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, replace
+
+from connserver.admin.client import Admin
+from connserver.admin.host.check import validate
+from connserver.admin.host.deletions import deletions
+from connserver.admin.host.ports import refuse_taken_endpoints
+from connserver.admin.host.settings import (
+    SettingsChange,
+    Snapshot,
+    follow_change,
+    on_this_host,
+    plan_change,
+    propose_change,
+    read_snapshot,
+    refuse_full_stop,
+)
+from connserver.admin.operations import Effect, ignore, operation
+from connserver.admin.roles import OPERATOR
+from connserver.admin.status import refuse_lost_groups
+from connserver.cluster.admin_api.base import AdminRecord
+from connserver.config.changes import Change
+from connserver.config.differences import Difference, listed
+from connserver.config.shared import shared_text, with_shared
+from connserver.errors import ClusterError
+from connserver.supervisor.node_settings import read_settings, with_dsn
+
+
+class ChangedSetting(AdminRecord):
+    """A setting with its old and new value."""
+
+    setting: str
+    old: object
+    new: object
+
+
+class ApplyResult(AdminRecord, omit_defaults=True):
+    """What `apply` has changed. `differing` lists the other hosts' nodes that a dry run would restart."""
+
+    changes: list[ChangedSetting]
+    restarted: list[str]
+    differing: list[str]
+    deletes: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ApplyPlan:
+    """A validated change, with warnings for the operator and a description of the data that it deletes."""
+
+    change: SettingsChange
+    before: Snapshot
+    local_nodes: list[str]
+    notes: list[str]
+    deletes: list[str]
+
+    def result(self, *, is_applied: bool) -> ApplyResult:
+        """Describe the change after it was applied, or for a dry run."""
+        nodes = self.change.nodes
+        return ApplyResult(
+            changes=[ChangedSetting(each.setting, each.old, each.new) for each in self.change.differences],
+            restarted=nodes if is_applied else [],
+            differing=[] if is_applied else [node for node in nodes if node not in self.local_nodes],
+            deletes=tuple(self.deletes),
+        )
+
+
+def plan_apply(
+    admin: Admin,
+    *,
+    undo: bool,
+    on_differences: Callable[[Sequence[Difference]], None],
+    show: Callable[[str], None] = ignore,
+) -> ApplyPlan:
+    """Plan a change to the configuration of `admin` or, with `undo`, back to the previous settings.
+
+    Raises ConfigError or ClusterError if the change is impossible. `on_differences` is called before the
+    change is checked, so that the operator also sees a change that is rejected.
+    """
+    notes = [] if undo else validate(admin.config)
+    before = read_snapshot(admin)
+    running = read_settings(admin.locations.cluster_dir)
+    first = next(iter(running.values()))
+    if undo and not before.settings.former:
+        raise ClusterError(
+            "there is nothing to restore: the settings have not changed since the cluster began"
+        )
+    config = with_shared(first, before.settings.former) if undo else on_this_host(admin.config, first)
+    change = plan_change(config, running, before.settings)
+    on_differences(change.differences)
+    refuse_full_stop(change.differences)
+    refuse_lost_groups(before.status, [node.name for node in config.nodes])
+    refuse_taken_endpoints(
+        config, [replace(old, local=replace(old.local, node=node)) for node, old in running.items()]
+    )
+    if plugins := [each.setting for each in change.differences if each.change is Change.PLUGINS]:
+        notes.append(
+            f"{listed(plugins)}: the partition groups keep the plugins that they have. `cs-cluster plugin "
+            "attach` and `cs-cluster plugin detach` change them."
+        )
+    active = with_shared(first, before.settings.text or shared_text(first))
+    deletes = deletions(active, with_dsn(config), show)
+    return ApplyPlan(change=change, before=before, local_nodes=list(running), notes=notes, deletes=deletes)
+
+
+@operation("apply", OPERATOR, Effect.DISRUPTS, in_console=False)
+def apply_settings(
+    admin: Admin,
+    file: str | None = None,
+    undo: bool = False,
+    *,
+    plan: ApplyPlan,
+    say: Callable[[str], None] = ignore,
+) -> ApplyResult:
+    """Carry out a plan, and wait until the nodes have restarted. `file` is only for the audit log."""
+    # An undo leaves cluster.toml as it is, so there is no new file content to report.
+    number = propose_change(admin, plan.change, plan.before, "" if undo else plan.change.text)
+    follow_change(admin, plan.change, plan.before, number, say)
+    return plan.result(is_applied=True)

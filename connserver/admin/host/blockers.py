@@ -1,0 +1,65 @@
+"""Startup blockers: why a host's processes are running but cannot serve.
+
+Other nodes may be down or refuse this one, or the database may belong to another cluster. `up` shows the
+blockers during the start, and `up --detach` returns instead of waiting for them to clear.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import TYPE_CHECKING, Final
+
+from connserver.admin.client import Admin
+from connserver.cluster.admin_api.base import AdminRecord
+from connserver.cluster.admin_api.status import GetStatus, Status
+from connserver.errors import ClusterError
+
+if TYPE_CHECKING:
+    from connserver.config import ClusterConfig, Locations
+
+SETTLE_S: Final = 2.0
+"""Blockers are reported once they are unchanged for this long. Nodes that start together need a moment."""
+REPLY_TIMEOUT_S: Final = 1.0
+"""Short, because a shutdown waits for a pending reply."""
+DOWN_STATES: Final = frozenset({"dead", "stopped"})
+FOREIGN_ARCHIVE_ALERT: Final = "storage-foreign"
+
+
+class StartupBlockers(AdminRecord):
+    """What the start is waiting for, and why this host's nodes and others refuse each other."""
+
+    waits: tuple[str, ...] = ()
+    refused: tuple[str, ...] = ()
+
+    @property
+    def lines(self) -> tuple[str, ...]:
+        """One line for each blocker, for display."""
+        return *(f"refused: {text}" for text in self.refused), *(f"waits: {text}" for text in self.waits)
+
+
+def find_blockers(status: Status, local_nodes: Collection[str]) -> StartupBlockers:
+    """Derive the blockers of `local_nodes` from a status that one of them has reported."""
+    subjects = {"placement", *(f"node:{node.name}" for node in status.nodes if node.state == "refused")}
+    refused = tuple(
+        alert.text for alert in status.alerts if alert.about in subjects and alert.severity == "critical"
+    )
+    down = [node.name for node in status.nodes if node.state in DOWN_STATES and node.name not in local_nodes]
+    reasons = {node.refusal: None for node in status.nodes if node.name in local_nodes and node.refusal}
+    is_served = not reasons and all(group.primary and group.state != "unavailable" for group in status.groups)
+    foreign = tuple(alert.text for alert in status.alerts if alert.name == FOREIGN_ARCHIVE_ALERT)
+    if foreign and not down and all(group.state != "ready" for group in status.groups):
+        return StartupBlockers(foreign, refused)
+    if is_served or not down:
+        return StartupBlockers(refused=refused)
+    waits = tuple(reasons) or (f"{', '.join(down)} must run before all groups are served",)
+    return StartupBlockers(waits, refused)
+
+
+def read_blockers(config: ClusterConfig, locations: Locations) -> StartupBlockers:
+    """Ask this host's gossip processes for the current blockers. There are none while they do not answer."""
+    try:
+        with Admin(config, locations) as admin:
+            status = admin.call(GetStatus(), timeout_s=REPLY_TIMEOUT_S)
+    except ClusterError:
+        return StartupBlockers()
+    return find_blockers(status, {node.name for node in config.host_nodes})

@@ -1,0 +1,87 @@
+"""Shuts down the supervisor of this host, and with it all of its processes."""
+
+from __future__ import annotations
+
+import os
+import signal
+import time
+from collections.abc import Iterable
+from typing import TYPE_CHECKING, Final
+
+from connserver.admin.client import Admin
+from connserver.admin.log_files import LogFile, parse
+from connserver.admin.operations import Effect, operation
+from connserver.admin.roles import OPERATOR
+from connserver.cluster.admin_api.base import AdminRecord
+from connserver.errors import ClusterError
+from connserver.storage.lock import LOCK_FILE, holder, is_locked
+from connserver.supervisor.plan import group_of_worker
+
+if TYPE_CHECKING:
+    import psutil
+
+SHUTDOWN_TIMEOUT_S: Final = 45.0
+"""Processes stop in four stages of at most ten seconds each; the rest is a margin."""
+POLL_INTERVAL_S: Final = 0.05
+
+
+class Shutdown(AdminRecord, omit_defaults=True):
+    """The outcome of `down`. `stopped` is False if the cluster was not running on this host."""
+
+    cluster: str
+    stopped: bool
+    not_archived: tuple[int, ...] = ()
+    """The groups whose last changes did not reach PostgreSQL."""
+    archive_errors: tuple[str, ...] = ()
+
+
+@operation("down", OPERATOR, Effect.DISRUPTS, in_console=False)
+def stop_host(admin: Admin) -> Shutdown:
+    """Shut down this host's processes, if they are running."""
+    lock = admin.locations.cluster_dir / LOCK_FILE
+    is_running = is_locked(lock)
+    # Opened at their current end, so that only this shutdown's lines are read.
+    worker_logs = [LogFile(path, 0) for path in admin.locations.log_dir.glob("w-*.log")]
+    if is_running:
+        stop_supervisor(holder(lock))
+    errors = _archive_errors(worker_logs)
+    return Shutdown(
+        cluster=admin.config.cluster.name,
+        stopped=is_running,
+        not_archived=tuple(sorted(errors)),
+        archive_errors=tuple(dict.fromkeys(filter(None, errors.values()))),
+    )
+
+
+def _archive_errors(worker_logs: Iterable[LogFile]) -> dict[int, str]:
+    """Return the groups whose workers have logged an incomplete archive, each with its error or ""."""
+    errors = {}
+    for file in worker_logs:
+        for fields in (parse(line.text) for line in file.read()):
+            if fields.get("event") == "archive.incomplete":
+                errors[group_of_worker(file.path.stem)] = str(fields.get("error", ""))
+    return errors
+
+
+def stop_supervisor(supervisor: psutil.Process) -> None:
+    """Send SIGTERM to the supervisor and wait for its exit, which is shortly after it releases the lock."""
+    os.kill(supervisor.pid, signal.SIGTERM)
+    deadline = time.monotonic() + SHUTDOWN_TIMEOUT_S
+    while time.monotonic() < deadline:
+        if _has_exited(supervisor):
+            return
+        time.sleep(POLL_INTERVAL_S)
+    raise ClusterError(
+        f"the supervisor (pid {supervisor.pid}) has not stopped within {SHUTDOWN_TIMEOUT_S:g} s; "
+        f"`kill -9 {supervisor.pid}` kills it and all of its processes"
+    )
+
+
+def _has_exited(process: psutil.Process) -> bool:
+    """Whether the process has exited. A zombie counts as exited."""
+    import psutil
+
+    try:
+        return not process.is_running() or process.status() == psutil.STATUS_ZOMBIE
+    except psutil.NoSuchProcess:
+        return True

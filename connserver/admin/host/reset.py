@@ -1,0 +1,187 @@
+"""Deletes the world, so that the next start creates an empty one."""
+
+from __future__ import annotations
+
+import os
+import shutil
+from collections.abc import Callable, Collection, Iterator
+from contextlib import suppress
+from dataclasses import astuple
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from connserver.admin.backup.restore import read_marker
+from connserver.admin.host.database import is_running
+from connserver.admin.host.deletions import counting
+from connserver.admin.operations import ignore
+from connserver.cluster.admin_api.base import AdminRecord
+from connserver.errors import ClusterError, StorageError
+from connserver.util.quantities import counted, megabytes
+
+if TYPE_CHECKING:
+    from connserver.config import ClusterConfig
+
+WRITTEN_BEFORE_START: Final = frozenset({"storage", "log", "names", "run"})
+"""Folders that commands can fill before the first start has created the lock file."""
+
+
+class ResetResult(AdminRecord, omit_defaults=True):
+    """The outcome of `reset`. `deleted` is False if there was no world. `kept` lists the operator's files."""
+
+    cluster: str
+    folder: str
+    deleted: bool
+    kept: tuple[str, ...] = ()
+
+
+def reset_world(
+    config: ClusterConfig, approve: Callable[[str], None] | None = None, show: Callable[[str], None] = ignore
+) -> ResetResult:
+    """Delete the world of a stopped cluster.
+
+    `approve` first receives a question that says what will be deleted, and raises to cancel. There is no
+    audit entry, because the audit log is deleted too.
+    """
+    name, folder = config.cluster.name, config.local.state_dir / config.cluster.name
+    if is_running(config):
+        raise ClusterError(f"{name} is running; stop it with `cs-cluster down` first")
+    if not folder.is_dir():
+        return ResetResult(name, str(folder), deleted=False)
+    preserved = _preserved_paths(config, folder)
+    _refuse_other_folder(config, folder, preserved)
+    if approve is not None:
+        approve(_question(config, folder, preserved, show))
+    _delete(config, folder, preserved)
+    return ResetResult(name, str(folder), deleted=True, kept=tuple(map(str, preserved)))
+
+
+def _refuse_other_folder(config: ClusterConfig, folder: Path, kept: Collection[Path]) -> None:
+    """ClusterError if the folder only happens to have the cluster's name, like the game's own directory."""
+    from connserver.storage.lock import LOCK_FILE
+
+    if config.file.resolve().is_relative_to(folder.resolve()):
+        raise ClusterError(
+            f"the state folder {folder} contains {config.file.name}, so it may contain your game too. "
+            "Nothing was deleted: move your own files out of it first"
+        )
+    if (folder / LOCK_FILE).exists():
+        return
+    folder = folder.resolve()
+    for path in _files(folder):
+        is_kept = any(map(path.is_relative_to, kept))
+        if not is_kept and path.relative_to(folder).parts[0] not in WRITTEN_BEFORE_START:
+            raise ClusterError(
+                f"no cluster has run in {folder}, and it contains {path.relative_to(folder)}. Nothing was "
+                "deleted: check --state-dir, or delete the folder yourself"
+            )
+
+
+def _preserved_paths(config: ClusterConfig, folder: Path) -> list[Path]:
+    """The plugins, secret files and backups that the operator has put into the state folder."""
+    from connserver.storage.backup_file import has_signature
+
+    folder = folder.resolve()
+    configured = [
+        *(plugin.path for plugin in config.plugins),
+        *astuple(config.local.secrets),
+        *(config.gateway.files, config.gateway.tls_certificate_file, config.gateway.tls_key_file),
+        *(config.auth.secret_file, config.storage.dsn_file),
+    ]
+    kept = {path.resolve() for path in configured if path is not None and path.exists()}
+    for path in _files(folder):
+        with suppress(StorageError):  # deleting reports a file that this user cannot access
+            if has_signature(path):
+                kept.add(path)
+    return sorted(path for path in kept if folder in path.parents)
+
+
+def _files(folder: Path) -> Iterator[Path]:
+    """The regular files below a folder, without following links."""
+    for parent, _, names in os.walk(folder):
+        paths = (Path(parent, name) for name in names)
+        yield from (path for path in paths if not path.is_symlink() and path.is_file())
+
+
+def _question(
+    config: ClusterConfig, folder: Path, kept: Collection[Path], show: Callable[[str], None]
+) -> str:
+    """Ask whether to delete the world, and say where it is and how much it has."""
+    from connserver.storage.amounts import count_contents
+    from connserver.storage.connection import whereabouts
+    from connserver.storage.ownership import is_owned_by
+
+    files = (path for path in _files(folder.resolve()) if not any(map(path.is_relative_to, kept)))
+    places = [f"{folder} ({megabytes(sum(path.stat().st_size for path in files))})"]
+    if config.storage.dsn:
+        places.append(f"PostgreSQL ({whereabouts(config.storage.dsn)})")
+    cluster_id = _cluster_id(config, folder) if config.storage.dsn else ""
+    try:
+        with counting(config, show) as connection:
+            if config.storage.dsn and not is_owned_by(connection, cluster_id):
+                amount = f"{places.pop()} does not have this world, and is not changed."
+            else:
+                contents = count_contents(connection)
+                objects, rows = counted(contents.objects, "object"), counted(contents.history_rows, "row")
+                amount = f"The world has {objects} and {rows} of change history."
+    except (ClusterError, StorageError) as error:  # a broken database is a reason to reset
+        amount = f"The objects could not be counted: {error}."
+    return f"{amount} Delete the world of {config.cluster.name}, which is in {' and '.join(places)}?"
+
+
+def _cluster_id(config: ClusterConfig, folder: Path) -> str:
+    return stored_id(config, folder) or read_marker(folder)[0]
+
+
+def stored_id(config: ClusterConfig, folder: Path) -> str:
+    """The id of the cluster whose state is in this folder; "" if it was never placed."""
+    from gossip.placement.node_folder import PLACEMENT_FILE, DamagedFile, NodeFolder
+
+    damage = ""
+    for path in (folder / node.name for node in config.nodes if (folder / node.name).is_dir()):
+        opened = NodeFolder(path)
+        try:
+            placement = opened.placement()
+        except DamagedFile as error:
+            damage = f"{path / PLACEMENT_FILE} is damaged ({error})"
+            continue
+        finally:
+            opened.close()
+        if placement is not None:
+            return str(placement.cluster_id)
+    if damage:
+        raise ClusterError(
+            f"{damage}, so it is unknown whether the database is this cluster's. Nothing was deleted: remove "
+            f"{folder}, and the tables in the database, yourself"
+        )
+    return ""
+
+
+def _delete(config: ClusterConfig, folder: Path, kept: Collection[Path]) -> None:
+    from connserver.storage.account import own_account
+    from connserver.storage.lock import StateLock
+    from connserver.storage.orphans import clear_orphans
+    from connserver.storage.ownership import drop_archive
+
+    with StateLock(folder) as lock:
+        if config.storage.dsn:
+            cluster_id = _cluster_id(config, folder)
+            if cluster_id:  # before the folder, which holds the id that a retry would need
+                drop_archive(config.storage.dsn, cluster_id)
+        clear_orphans((folder / "storage").glob("pg*"), own_account())
+        try:
+            _remove(lock.path, kept)
+        except OSError as error:
+            raise ClusterError(f"{error.filename}: cannot be deleted ({error.strerror})") from None
+
+
+def _remove(path: Path, kept: Collection[Path]) -> None:
+    """Remove a file or folder, except for the paths in `kept` and the folders that lead to them."""
+    if path in kept:
+        return
+    if any(path in each.parents for each in kept):
+        for child in path.iterdir():
+            _remove(child, kept)
+    elif path.is_dir() and not path.is_symlink():
+        shutil.rmtree(path)
+    else:
+        path.unlink()

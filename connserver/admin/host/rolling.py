@@ -1,0 +1,120 @@
+"""Restarts a node of this host while the other nodes serve its groups."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from typing import Final
+
+from connserver.admin.client import Admin
+from connserver.admin.failover import hand_off
+from connserver.admin.host.readiness import (
+    NO_ANSWER,
+    POLL_INTERVAL_S,
+    READY_TIMEOUT_S,
+    REPLY_TIMEOUT_S,
+    REPORT_DELAY_S,
+    new_failure,
+    why_needed,
+    why_not_ready,
+    why_not_recovered,
+    why_not_restarted,
+)
+from connserver.admin.operations import ignore
+from connserver.cluster.admin_api.status import GetStatus, ListRoutes, Status
+from connserver.errors import ClusterError
+
+STOP_TIMEOUT_S: Final = 30.0
+"""How long a node may take to stop. The supervisor kills its processes after ten seconds."""
+PEERS_TIMEOUT_S: Final = 60.0
+"""How long to wait for the other replicas to catch up before a node is restarted."""
+
+
+def try_status(admin: Admin) -> Status | None:
+    """Read the status, or return None. Reconnects first, because gossip processes may have restarted."""
+    admin.disconnect()
+    try:
+        return admin.call(GetStatus(), timeout_s=REPLY_TIMEOUT_S)
+    except ClusterError:
+        return None
+
+
+class RollingRestart:
+    """The steps of a rolling restart, which it reports to `say`. They raise ClusterError if they fail."""
+
+    def __init__(self, admin: Admin, say: Callable[[str], None] = ignore) -> None:
+        self._admin = admin
+        self._say = say
+
+    def restart_node(self, node: str, restart: Callable[[], None], version: str) -> None:
+        """Hand off a node's primaries, call `restart`, wait for the node, and move the primaries back."""
+        if problem := _wait(lambda: why_needed(try_status(self._admin), node), PEERS_TIMEOUT_S):
+            raise ClusterError(
+                f"{node} was not restarted, because its groups would stop: {problem}. Repair that first; see "
+                "`cs-cluster status`"
+            )
+        started_at = time.monotonic()
+        routes = self._admin.call(ListRoutes()).routes
+        moved = [route.group for route in routes if route.node == node and len(route.replicas) > 1]
+        for group in moved:
+            hand_off(self._admin, group, None)
+        before = try_status(self._admin)
+        if before is None:
+            raise ClusterError(NO_ANSWER)
+        handed_off = f"other nodes serve its groups {', '.join(map(str, moved))}; " if moved else ""
+        self._say(f"{node}: {handed_off}restarting")
+        restart()
+        self.wait_until_recovered(before, node)
+        for group in moved:
+            try:
+                hand_off(self._admin, group, node)
+            except ClusterError as error:
+                self._say(f"{node}: {error}. `cs-cluster balance` moves it back later")
+        self._say(f"{node}: runs with version {version}, after {time.monotonic() - started_at:.1f} s")
+
+    def wait_until_recovered(self, before: Status, node: str) -> None:
+        """Wait until a node has restarted, and the cluster is as healthy as it was `before`."""
+
+        def poll() -> str:
+            status = try_status(self._admin)
+            # Checked again, because another node may answer with an older status than the previous one.
+            problem = why_not_restarted(before, status, node)
+            if status is None or problem:
+                return problem
+            if failure := new_failure(before, status, node):
+                raise ClusterError(f"{node} is not complete again: {failure}")
+            return why_not_recovered(before, status, node)
+
+        problem = _wait(lambda: why_not_restarted(before, try_status(self._admin), node), STOP_TIMEOUT_S)
+        if problem := problem or _wait(poll, READY_TIMEOUT_S, lambda text: self._say(f"{node}: {text}")):
+            raise ClusterError(f"{node} is not complete again: {problem}")
+
+    def wait_until_ready(self, node: str) -> None:
+        """Wait until all processes and replicas of a node are ready."""
+
+        def poll() -> str:
+            status = try_status(self._admin)
+            return NO_ANSWER if status is None else why_not_ready(status, node)
+
+        if problem := _wait(poll, READY_TIMEOUT_S, lambda text: self._say(f"{node}: {text}")):
+            raise ClusterError(f"{node} is not complete: {problem}")
+
+
+def _wait(poll: Callable[[], str], timeout_s: float, report: Callable[[str], None] = ignore) -> str:
+    """Call `poll` until it returns "" or the timeout expires, and return its last result.
+
+    A problem that persists for REPORT_DELAY_S is reported once.
+    """
+    since = time.monotonic()
+    deadline, previous, is_reported = since + timeout_s, "", False
+    while problem := poll():
+        now = time.monotonic()
+        if problem != previous:
+            previous, since, is_reported = problem, now, False
+        elif now - since >= REPORT_DELAY_S and not is_reported:
+            report(problem)
+            is_reported = True
+        if now >= deadline:
+            break
+        time.sleep(POLL_INTERVAL_S)
+    return problem

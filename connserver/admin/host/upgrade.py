@@ -1,0 +1,234 @@
+"""Restarts this host with the installed version of ConnServer, while the cluster serves.
+
+Processes import some modules long after they start, so the files of a running version must not change. Each
+version is installed in its own directory, and the previous one is kept for a rollback.
+"""
+
+from __future__ import annotations
+
+import os
+import shlex
+import sys
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from connserver.admin.client import Admin
+from connserver.admin.host.check import examine
+from connserver.admin.host.database import postgres_programs
+from connserver.admin.host.detached import start_detached
+from connserver.admin.host.down import stop_supervisor
+from connserver.admin.host.readiness import REPLY_TIMEOUT_S
+from connserver.admin.host.rolling import RollingRestart, try_status
+from connserver.admin.host.service import install, system_unit, user_unit
+from connserver.admin.host.settings import on_this_host, refuse_full_stop
+from connserver.admin.operations import Effect, Progress, ignore, operation
+from connserver.admin.roles import OPERATOR
+from connserver.cluster.admin_api.base import AdminRecord
+from connserver.cluster.admin_api.status import GetStatus, Status
+from connserver.cluster.admin_api.topology import FinishUpgrade
+from connserver.cluster.feature_levels import KNOWN
+from connserver.cluster.release import release
+from connserver.config.differences import differences
+from connserver.errors import ClusterError
+from connserver.storage.account import own_account
+from connserver.storage.lock import LOCK_FILE, holder, is_locked
+from connserver.supervisor.node_settings import read_settings
+
+if TYPE_CHECKING:
+    import psutil
+
+    from connserver.config import ClusterConfig
+
+PROGRAM_VARIABLES: Final = frozenset({"PYTHONHOME", "PYTHONPATH", "VIRTUAL_ENV", "CONNSERVER_CALLED_AS"})
+"""Environment variables that belong to one installation of ConnServer."""
+
+
+class UpgradeResult(AdminRecord):
+    """The nodes that were upgraded, and the cluster's state afterwards."""
+
+    version: str
+    upgraded: list[str]
+    others: dict[str, str]
+    """The version of each node and remote gateway that runs another one; "" if unknown."""
+    level: int
+    """The active feature level."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class UpgradePlan:
+    """What an upgrade of this host involves."""
+
+    config: ClusterConfig
+    status: Status
+    supervisor: psutil.Process
+    nodes: list[str]
+    """The nodes of this host."""
+    versions: list[str]
+    """The versions that they run."""
+    is_outdated: bool
+    """Whether they run another version or installation than this command."""
+    notes: list[str]
+    restart: Callable[[], None] | None
+    """Restarts this host with this version. None if no restart is planned."""
+
+    def preview(self) -> UpgradeResult:
+        """Return the result of a dry run."""
+        return UpgradeResult(release(), [], other_versions(self.status), self.status.level)
+
+
+def plan_upgrade(
+    admin: Admin, *, finish: bool, show: Callable[[str], None] = ignore, warn: Callable[[str], None] = ignore
+) -> UpgradePlan:
+    """Check that this host can be upgraded, or raise ClusterError. With `finish`, nothing is restarted.
+
+    `warn` later receives the messages from reinstalling a systemd service.
+    """
+    running = read_settings(admin.locations.cluster_dir)
+    config = on_this_host(admin.config, next(iter(running.values())))
+    status = admin.call(GetStatus(), timeout_s=REPLY_TIMEOUT_S)
+    if status.level > KNOWN:
+        raise ClusterError(
+            f"version {release()} is too old for this cluster: the upgrade to a later one was finished"
+        )
+    members = {node.name: node for node in status.nodes}
+    # A supervisor of release 4ef248e keeps listing a node that was removed from this machine.
+    nodes = [node for node in running if node in members]
+    versions = sorted({members[node].version for node in nodes})
+    supervisor = holder(admin.locations.cluster_dir / LOCK_FILE)
+    is_outdated = bool(nodes) and (versions != [release()] or not is_this_program(supervisor))
+    notes, restart = list[str](), None
+    if is_outdated and not finish:
+        notes = examine(admin.config, show)
+        for node in nodes:
+            if config.digest != running[node].digest:  # the other nodes would refuse this one
+                refuse_full_stop(differences(running[node], config))
+        restart = choose_restart(config, supervisor, warn)
+    return UpgradePlan(
+        config=config,
+        status=status,
+        supervisor=supervisor,
+        nodes=nodes,
+        versions=versions,
+        is_outdated=is_outdated,
+        notes=notes,
+        restart=restart,
+    )
+
+
+@operation("upgrade", OPERATOR, Effect.DISRUPTS, in_console=False)
+def upgrade_host(
+    admin: Admin, finish: bool = False, *, plan: UpgradePlan, progress: Progress
+) -> UpgradeResult:
+    """Carry out a plan and wait until this host is ready. With `finish`, then activate the new features."""
+    rolling, status = RollingRestart(admin, progress.say), plan.status
+    if plan.restart is None:
+        for node in plan.nodes:
+            rolling.wait_until_ready(node)
+    else:
+        if not plan.config.storage.dsn:
+            # Any download happens now, while the previous version still serves.
+            postgres_programs(own_account(), admin.locations.storage_dir, progress.show)
+        _restart_host(admin, rolling, plan, plan.restart)
+        status = try_status(admin) or status
+    level = admin.call(FinishUpgrade()).level if finish else status.level
+    return UpgradeResult(release(), plan.nodes if plan.restart else [], other_versions(status), level)
+
+
+def _restart_host(
+    admin: Admin, rolling: RollingRestart, plan: UpgradePlan, restart: Callable[[], None]
+) -> None:
+    """Restart this host's nodes together, and wait for them. A failure's message says how to roll back."""
+    # The command line must be read while the previous supervisor exists.
+    previous_program = Path(plan.supervisor.cmdline()[0]).with_name("cs-cluster")
+    if serves_without(plan.status, plan.nodes):
+        # One supervisor runs all local nodes, so the calls are nested: every node hands off its primaries
+        # before the single restart.
+        for node in reversed(plan.nodes):
+            restart = partial(rolling.restart_node, node, restart, release())
+    try:
+        restart()
+        for node in plan.nodes:
+            rolling.wait_until_recovered(plan.status, node)
+    except ClusterError as error:
+        local = plan.config.local
+        command = [str(previous_program), "--cluster", str(plan.config.file)]
+        command += ["--state-dir", str(local.state_dir), *(["--node", local.node] if local.node else [])]
+        command += ["upgrade"] if is_locked(admin.locations.cluster_dir / LOCK_FILE) else ["up", "--detach"]
+        raise ClusterError(
+            f"{error}. See `cs-cluster logs`. To go back to the version before, run `{shlex.join(command)}`"
+        ) from None
+
+
+def is_this_program(supervisor: psutil.Process) -> bool:
+    """Whether the supervisor runs the program in this folder."""
+    return Path(supervisor.cmdline()[0]).parent == Path(sys.executable).parent
+
+
+def choose_restart(
+    config: ClusterConfig, supervisor: psutil.Process, warn: Callable[[str], None] = ignore
+) -> Callable[[], None]:
+    """A function that restarts this host's processes with this version, as they were started before.
+
+    ClusterError if only the owner can do that.
+    """
+    for unit, account in ((system_unit(config), supervisor.username()), (user_unit(config), None)):
+        if "NOTIFY_SOCKET" in supervisor.environ() and unit.exists():
+            if account and os.geteuid():
+                raise ClusterError(f"run this as root, because {unit} runs the cluster")
+            return partial(install, config, account, warn)
+    if "--report-fd" not in supervisor.cmdline():
+        raise ClusterError(
+            f"the supervisor of this host (pid {supervisor.pid}) was not started by `up --detach` or as a "
+            f"service of `cs-cluster service`, so only you can replace it: start version {release()} in its "
+            "terminal, container or service manager, on one machine after the other. Then run this command "
+            "again: it waits until all is complete, and says what is next"
+        )
+    if os.geteuid() != supervisor.uids().effective:
+        raise ClusterError(f"run this as {supervisor.username()}, who has started the cluster")
+    return partial(_restart_detached, config, supervisor)
+
+
+def _restart_detached(config: ClusterConfig, supervisor: psutil.Process) -> None:
+    directory = Path(supervisor.cwd())  # its variables may have relative paths
+    environment = upgraded_environment(supervisor.environ(), os.environ, directory)
+    stop_supervisor(supervisor)
+    start_detached(config, environment=environment, directory=directory if directory.is_dir() else None)
+
+
+def upgraded_environment(
+    running: Mapping[str, str], shell: Mapping[str, str], directory: Path
+) -> dict[str, str]:
+    """The variables for the new supervisor: those of the `running` one, and those that only this `shell` has.
+
+    Variables that select the program come from the shell, so that the previous version does not start again.
+    `directory`: the working directory of the running supervisor.
+    """
+    kept = {name: value for name, value in running.items() if name not in PROGRAM_VARIABLES}
+    libraries = [
+        entry
+        for entry in running.get("PYTHONPATH", "").split(os.pathsep)
+        if entry and not (directory / entry / "connserver" / "__init__.py").exists()
+    ]
+    own = [str(Path(entry).absolute()) for entry in shell.get("PYTHONPATH", "").split(os.pathsep) if entry]
+    if entries := dict.fromkeys((*own, *libraries)):
+        kept["PYTHONPATH"] = os.pathsep.join(entries)
+    return {**shell, **kept}
+
+
+def serves_without(status: Status, nodes: Sequence[str]) -> bool:
+    """Whether every group has a majority without these nodes."""
+    return all(
+        2 * len({*nodes}.intersection(group.replicas)) < len(group.replicas) for group in status.groups
+    )
+
+
+def other_versions(status: Status) -> dict[str, str]:
+    """Return the version of each node and remote gateway that does not run this version."""
+    others = {node.name: node.version for node in status.nodes if node.version != release()}
+    for gateway in status.gateways:
+        if gateway.node not in others and gateway.version != release():
+            others[gateway.name] = gateway.version
+    return others

@@ -1,0 +1,109 @@
+"""A rolling restart hands off a node's primaries and moves them back, against a fake cluster."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+
+from connserver.admin import polling
+from connserver.admin.host import rolling
+from connserver.admin.host.rolling import RollingRestart
+from connserver.cluster.admin_api.status import Alert
+from connserver.errors import ClusterError
+from tests.support.admin import FakeAdmin
+from tests.support.status import cluster_status, group_status, process_status, replica_status, route
+
+NODES = ("n1", "n2", "n3")
+
+
+class Host(FakeAdmin):
+    """Three nodes with a worker each, and one group that n1 leads. A node restarts when its settings change.
+
+    `on_restart` can change what `status` shows of it then. `steps`: what happened, in order.
+    """
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.workers = {name: {"state": "ready", "reason": "", "restarts": 0, "pid": 1} for name in NODES}
+        self.alerts: list[Alert] = []
+        self.leader = "n1"
+        self.steps: list[str] = []
+        self.on_restart: Callable[[str], None] = lambda node: None
+
+    def restart(self, node: str) -> None:
+        """Restart a node."""
+        self.steps.append(f"{node} restarts")
+        self.workers[node]["restarts"] += 1  # type: ignore[operator]
+        self.on_restart(node)
+
+    def answer(self, command: str, arguments: dict[str, Any]) -> object:
+        if command == "routes":
+            return {"routes": [route(0, node=self.leader)], "version": 1}
+        if command == "failover":
+            self.leader = arguments.get("to") or next(name for name in NODES if name != self.leader)
+            self.steps.append(f"{self.leader} leads")
+            return {"group": 0, "from": "n1", "view": 1}
+        assert command == "status"
+        members = [replica_status(name, ready=self.workers[name]["state"] == "ready") for name in NODES]
+        return cluster_status(
+            processes=[process_status(f"w-{name}-0", node=name, **row) for name, row in self.workers.items()],
+            groups=[group_status(0, members=members)],
+            alerts=[*self.alerts],
+        )
+
+
+@pytest.fixture
+def host(monkeypatch: pytest.MonkeyPatch) -> Host:
+    fake = Host()
+    monkeypatch.setattr(polling, "POLL_INTERVAL_S", 0.001)
+    for name in ("PEERS_TIMEOUT_S", "STOP_TIMEOUT_S", "READY_TIMEOUT_S", "POLL_INTERVAL_S"):
+        monkeypatch.setattr(rolling, name, 0.001)
+    return fake
+
+
+def restart(host: Host, *nodes: str) -> None:
+    for node in nodes:
+        RollingRestart(host).restart_node(node, lambda: host.restart(node), "2")  # noqa: B023 - called at once
+
+
+def test_each_node_hands_off_its_primaries_restarts_and_gets_them_back(host: Host) -> None:
+    restart(host, *NODES)
+    assert host.steps == ["n2 leads", "n1 restarts", "n1 leads", "n2 restarts", "n3 restarts"]
+
+
+@pytest.mark.parametrize(
+    ("change", "reason"),
+    [
+        ({"state": "failed", "reason": "crashed 5 times"}, "w-n2-0 crashed 5 times"),
+        ({"state": "starting", "reason": "it loads"}, "w-n2-0 is starting: it loads"),
+    ],
+)
+def test_a_node_that_does_not_come_back_is_an_error(host: Host, change: dict[str, Any], reason: str) -> None:
+    host.on_restart = lambda node: host.workers[node].update(change) if node == "n2" else None
+    with pytest.raises(ClusterError, match=f"n2 is not complete again: {reason}"):
+        restart(host, *NODES)
+
+
+def test_a_new_alert_is_an_error_but_an_old_one_is_not(host: Host) -> None:
+    host.alerts = [Alert("", "warning", "little space", "node:n1", "disk-low")]
+    restart(host, "n1")
+    host.on_restart = lambda node: host.alerts.append(
+        Alert("", "warning", "too slow", "group:0", "ticks-late")
+    )
+    with pytest.raises(ClusterError, match="n2 is not complete again: too slow"):
+        restart(host, "n2")
+
+
+def test_an_alert_about_different_settings_does_not_count(host: Host) -> None:
+    alert = Alert("", "warning", "another cluster.toml", "settings:54e6c5b1c423fe22", "settings-differ")
+    host.on_restart = lambda node: host.alerts.append(alert)
+    restart(host, "n1")
+
+
+def test_no_node_restarts_while_another_replica_is_stale(host: Host) -> None:
+    host.workers["n3"]["state"] = "failed"
+    with pytest.raises(ClusterError, match="the copy of group 0 on n3 is not up to date"):
+        restart(host, "n1")
+    assert host.steps == []
