@@ -1,6 +1,6 @@
-"""The output of `cs-cluster up`: progress of the start and the stop, and the table of processes.
+"""Prints the progress of a start or shutdown, the process table, and commands for the user to type.
 
-On a terminal progress is one text that changes in place; otherwise there is a line for each step.
+On a terminal, progress is updated in place. Otherwise each step gets a line.
 """
 
 from __future__ import annotations
@@ -20,13 +20,13 @@ from connserver.admin.host.startup_progress import Progress, progress, shown_end
 from connserver.cli.output import ChangingText, at_terminal, console, echo, table
 from connserver.cluster.messages import ProcessRecord
 
-LASTING_S: Final = 1.0
+WAIT_REPORT_DELAY_S: Final = 1.0
 """Without a terminal, what a process waits for is shown after this time."""
 SLOW_S: Final = 10.0
 """When a start takes longer, a hint to `cs-cluster status` is shown."""
 
 CALLED_AS: Final = "CONNSERVER_CALLED_AS"
-"""Variable in which a script such as ./cs gives the name under which it was called, for messages."""
+"""The variable in which a wrapper such as ./cs passes the name that it was called by, for messages."""
 
 
 _COMMAND: Final = re.compile(
@@ -34,16 +34,16 @@ _COMMAND: Final = re.compile(
     r"(?=((?:balance|call|console|down|failover|logs|object|recover|room|routes?|session|status|user)\b"
     r"|plugin (?!build|new)|up`)|)"
 )
-"""The begin of a command in a message; group 1 matches if the command is for a certain cluster."""
+"""The start of a command in a message. Group 1 matches if the command addresses a particular cluster."""
 
 
 class Screen:
-    """Shows the progress of one `up`. `quiet`: show nothing."""
+    """Shows the progress of one `up`, unless it is `quiet`."""
 
     def __init__(self, title: str, file: Path, *, quiet: bool = False) -> None:
         self._title = title
         self._hint = f"this is taking a while; run `{command('status', file)}` in another terminal to see why"
-        self._begun = self._advanced_at = time.monotonic()
+        self._started_at = self._advanced_at = time.monotonic()
         self._steps: tuple[str, ...] = ()
         self._quiet = quiet
         self._text = ChangingText()
@@ -51,13 +51,13 @@ class Screen:
         self._since: dict[str, float] = {}
 
     def show(self, records: Sequence[ProcessRecord], blockers: Sequence[str] = ()) -> Progress:
-        """Show and return the progress of a start. `blockers`: why it will not end by itself."""
+        """Show and return the progress of a start. `blockers` say why it cannot complete by itself."""
         now = progress(records)
         if self._quiet:
             return now
         if now.steps != self._steps:
             self._steps, self._advanced_at = now.steps, time.monotonic()
-        is_slow = now.waits and not blockers and time.monotonic() - self._begun >= SLOW_S
+        is_slow = now.waits and not blockers and time.monotonic() - self._started_at >= SLOW_S
         hint = [self._hint] if is_slow else []
         if time.monotonic() - self._advanced_at >= SLOW_S:
             hint += now.stuck
@@ -71,9 +71,9 @@ class Screen:
 
     def show_stop(self, records: Sequence[ProcessRecord]) -> None:
         """Show how many processes still run."""
-        left = [record.name for record in records if record.pid and record.role != "supervisor"]
+        running = [record.name for record in records if record.pid and record.role != "supervisor"]
         if not self._quiet and at_terminal():
-            self._text.show(f"stopping {self._title}: {len(left)} processes left")
+            self._text.show(f"stopping {self._title}: {len(running)} processes left")
 
     def clear(self) -> None:
         """Remove the progress from the terminal."""
@@ -82,7 +82,7 @@ class Screen:
     def _lasting(self, waits: Sequence[str]) -> list[str]:
         now = time.monotonic()
         self._since = {wait: self._since.get(wait, now) for wait in waits}
-        return [wait for wait, since in self._since.items() if now - since >= LASTING_S]
+        return [wait for wait, since in self._since.items() if now - since >= WAIT_REPORT_DELAY_S]
 
     def _print_once(self, line: str) -> None:
         if line not in self._printed:
@@ -114,7 +114,7 @@ def show_table(records: Sequence[ProcessRecord], file: Path, *, foreground: bool
 
 
 def program(folder: Path | None = None) -> str:
-    """The name under which the user calls `cs-cluster`, as typed here or in `folder`."""
+    """Return the name by which the user calls `cs-cluster`, from here or from `folder`."""
     called = os.environ.get(CALLED_AS, "cs-cluster")
     if folder is not None and "/" in called:
         called = os.path.relpath(called, folder)
@@ -122,23 +122,27 @@ def program(folder: Path | None = None) -> str:
 
 
 def command(line: str, file: Path) -> str:
-    """The complete command line for a command to this cluster, as typed here."""
+    """Return the complete command line that the user must type to run `line` on this cluster."""
     context = click.get_current_context(silent=True)
     state_dir = context.find_root().obj["state_dir"] if context else None
     return " ".join([program(), *_selection(file, state_dir), line])
 
 
-def as_typed(message: str, given: Mapping[str, str | None] | None = None) -> str:
-    """The message with its commands as the user must type them: `cs-cluster` by the name under which it was
-    called, and with the options that select this cluster. `given`: the global options; None: those of the
-    running command."""
-    if given is None:
-        context = click.get_current_context(silent=True)
-        given = context.find_root().obj if context else {}
-    selection = _selection(Path(given.get("cluster") or "cluster.toml").absolute(), given.get("state_dir"))
+def as_typed(message: str, options: Mapping[str, str | None] | None = None) -> str:
+    """Rewrite the commands in a message as the user must type them.
 
-    def typed(found: re.Match[str]) -> str:
-        return f"`{' '.join([program(), *(selection if found[1] else ())])} "
+    They get the program's actual name and the options that select this cluster. `options` are the global
+    options, by default those of the running command.
+    """
+    if options is None:
+        context = click.get_current_context(silent=True)
+        options = context.find_root().obj if context else {}
+    selection = _selection(
+        Path(options.get("cluster") or "cluster.toml").absolute(), options.get("state_dir")
+    )
+
+    def typed(match: re.Match[str]) -> str:
+        return f"`{' '.join([program(), *(selection if match[1] else ())])} "
 
     return _COMMAND.sub(typed, message)
 

@@ -120,8 +120,8 @@ def load_new_world(
             )
         if marked_file != file:
             raise ClusterError(
-                f"the cluster {name!r} begins with {marked_file}: continue with `cs-cluster up`, or delete it "
-                "with `cs-cluster reset`"
+                f"the cluster {name!r} begins with {marked_file}: continue with `cs-cluster up`, or delete "
+                "it with `cs-cluster reset`"
             )
         return False
     locations = Locations(config)
@@ -152,9 +152,9 @@ def load_new_world(
         warn_of_unreadable_secrets(config, dsn, warn)
     placement = compute(name, cluster_id, [node.name for node in config.nodes], groups)
     for node in config.host_nodes:
-        with closing(NodeFolder(locations.node_dir(node.name))) as opened:
-            opened.keep_level(KNOWN)  # as in every new cluster
-            opened.keep_placement(placement)
+        with closing(NodeFolder(locations.node_dir(node.name))) as node_folder:
+            node_folder.keep_level(KNOWN)  # as in every new cluster
+            node_folder.keep_placement(placement)
     return True
 
 
@@ -164,7 +164,7 @@ def _is_placed(folder: Path) -> bool:
 
 
 def read_marker(folder: Path) -> tuple[str, Path | None]:
-    """The cluster's id and the backup in the note; "" and None if there is none."""
+    """Return the cluster id and the backup in the marker file, or "" and None if there is no marker."""
     try:
         cluster_id, _, file = (folder / MARKER_FILE).read_text().partition("\n")
     except FileNotFoundError:
@@ -173,7 +173,10 @@ def read_marker(folder: Path) -> tuple[str, Path | None]:
 
 
 def pending_restore(config: ClusterConfig) -> Companion | None:
-    """What must run beside the supervisor: `_start_groups`, or None. ClusterError if none is loaded."""
+    """Return step 4 as a task for the supervisor, or None if no restore is pending.
+
+    Raises ClusterError if the backup was not loaded completely.
+    """
     folder = config.local.state_dir / config.cluster.name
     _, file = read_marker(folder)
     if file is None:
@@ -187,7 +190,7 @@ def pending_restore(config: ClusterConfig) -> Companion | None:
 
 
 async def _start_groups(config: ClusterConfig) -> None:
-    """Let each group continue from PostgreSQL, as `cs-cluster recover` does, and remove the marker."""
+    """Start each group from PostgreSQL, as `cs-cluster recover` does, and then remove the marker."""
     from connserver.config import Locations
 
     locations = Locations(config)

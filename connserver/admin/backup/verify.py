@@ -40,7 +40,9 @@ class BackupContents(AdminRecord):
 
 @dataclass(slots=True)
 class _Tally:
-    """What has been read. `later`: the objects in `newer`, with the kind of the last image, "" if deleted."""
+    """Counts what has been read. `newer` has the round and kind ("" if deleted) of each object's latest image
+    in the table of that name.
+    """
 
     kinds: Counter[str] = field(default_factory=Counter)
     newer: dict[int, tuple[int, str]] = field(default_factory=dict)
@@ -75,7 +77,7 @@ def verify_backup(file: Path, cluster: str, show: Callable[[str], None] = ignore
 
 
 def _images(table: Table) -> Iterator[tuple[Image, int]]:
-    """The images in a table, each with its round, or 0 for those that all groups have in common."""
+    """Yield each image of a table with its archive round, which is 0 for those in `objects`."""
     if table.name not in ("objects", "newer"):
         return
     for row in table.values():

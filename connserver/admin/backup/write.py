@@ -27,13 +27,12 @@ if TYPE_CHECKING:
     from connserver.config import ClusterConfig, Locations
 
 POLL_INTERVAL_S: Final = 0.2
-"""Interval for showing how much is written."""
-REPORT_S: Final = 1.0
-"""All nodes know within this time how far the groups have come."""
-ARCHIVE_S: Final = 15.0
-"""A backup waits for so long, twice, for the changes that were made before it."""
-WITHOUT_ROWS: Final = ("history", "history_groups")
-"""A world that begins with a backup begins a new history."""
+STATUS_DELAY_S: Final = 1.0
+"""The time within which every node learns the current commit position of all groups."""
+ARCHIVE_TIMEOUT_S: Final = 15.0
+"""Limits each of the two waits for earlier changes to reach PostgreSQL."""
+SCHEMA_ONLY_TABLES: Final = ("history", "history_groups")
+"""Tables whose rows are omitted, because a restored world starts a new history."""
 
 
 class WrittenBackup(AdminRecord):
@@ -94,13 +93,13 @@ def write_backup(admin: Admin, file: Name, *, progress: Progress) -> WrittenBack
     return WrittenBackup(name, str(path), complete=not is_online, as_of=as_of, replaced_bytes=size)
 
 
-def backup_path(given: str, cluster: str) -> Path:
-    """The file for a path that the user has typed. A directory gets a new file, named after the time."""
-    path = Path(given)
-    if not given:
+def backup_path(target: str, cluster: str) -> Path:
+    """Return the file for a path that the operator typed. A directory gets a new, timestamped file."""
+    path = Path(target)
+    if not target:
         raise ClusterError("the name of the backup is empty; name a file or a directory")
     if not os.path.isdir(path):  # noqa: PTH112 - False without permission; writing then gives the error
-        if given.endswith("/"):
+        if target.endswith("/"):
             raise ClusterError(f"there is no directory {path}; create it, or name a file")
         return path
     stem = f"{cluster}-{datetime.now(UTC):%Y%m%dT%H%M%SZ}"
@@ -109,9 +108,9 @@ def backup_path(given: str, cluster: str) -> Path:
 
 
 def replaced_bytes(file: Path, programs: Path) -> int:
-    """The size of the earlier backup at this path, or 0. ClusterError if anything else would be replaced.
+    """Return the size of the earlier backup at this path, or 0. Raises ClusterError for any other file.
 
-    `programs`: the folder of PostgreSQL's programs.
+    `programs` is the directory of PostgreSQL's programs.
     """
     from connserver.storage.backup_file import is_backup
 
@@ -127,16 +126,16 @@ def replaced_bytes(file: Path, programs: Path) -> int:
 
 
 def wait_until_archived(admin: Admin, dsn: str) -> str:
-    """Wait until PostgreSQL has all groups as of a moment after this call, if it can have that soon.
+    """Wait for a limited time until the archive is consistent as of a time after this call.
 
-    Returns the moment, in UTC.
+    Return the time that it has reached, in UTC.
     """
     from connserver.admin.backup.loading import READ_MOMENT
     from connserver.storage.connection import Bounds, connect, storage_errors
 
     with connect(dsn, "backup", Bounds()) as connection, storage_errors(dsn):
-        begun = connection.execute("SELECT now()").fetchone()
-        time.sleep(REPORT_S)
+        started_at = connection.execute("SELECT now()").fetchone()
+        time.sleep(STATUS_DELAY_S)
         with suppress(ClusterError):
             commits = {group.id: group.commit for group in admin.call(GetStatus()).groups}
 
@@ -145,18 +144,18 @@ def wait_until_archived(admin: Admin, dsn: str) -> str:
                 groups = admin.call(GetStatus()).groups
                 return all(group.archived >= commits.get(group.id, 0) for group in groups)
 
-            until(is_archived, ARCHIVE_S)
+            until(is_archived, ARCHIVE_TIMEOUT_S)
 
-        end = time.monotonic() + ARCHIVE_S
+        deadline = time.monotonic() + ARCHIVE_TIMEOUT_S
         while True:
-            is_later, moment = connection.execute(READ_MOMENT, begun).fetchone() or (True, "")
-            if is_later or time.monotonic() > end:
+            is_later, moment = connection.execute(READ_MOMENT, started_at).fetchone() or (True, "")
+            if is_later or time.monotonic() > deadline:
                 return moment or ""
             time.sleep(POLL_INTERVAL_S)
 
 
 def refuse_incomplete(config: ClusterConfig, locations: Locations, dsn: str) -> None:
-    """ClusterError if the logs of this host have changes that PostgreSQL lacks."""
+    """Raise ClusterError if this host's write-ahead logs have changes that are not in PostgreSQL."""
     from connserver.storage.eras import archived_group
     from connserver.storage.ownership import ArchiveAccess
     from gossip.wal.files import stored_heads
@@ -181,9 +180,9 @@ def refuse_incomplete(config: ClusterConfig, locations: Locations, dsn: str) -> 
 def dump_database(
     programs: Path, dsn: str, stream: IO[bytes], on_progress: Callable[[int], None] = lambda written: None
 ) -> None:
-    """Write the cluster's tables to a file in pg_dump's custom format. ClusterError if that fails.
+    """Write the cluster's tables in pg_dump's custom format. Raises ClusterError if that fails.
 
-    `programs`: the folder of PostgreSQL's programs. `on_progress` gets the number of bytes written.
+    `programs` is the directory of PostgreSQL's programs. `on_progress` receives the number of bytes written.
     """
     from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
@@ -198,11 +197,11 @@ def dump_database(
             "[storage] dsn"
         )
     selection = [f"--table={qualified}" for qualified in tables.values()]
-    selection += [f"--exclude-table-data={tables[name]}" for name in WITHOUT_ROWS if name in tables]
-    given = {key: str(value) for key, value in conninfo_to_dict(dsn).items()}
-    password = given.pop("password", "")  # other users can see the arguments of a program
+    selection += [f"--exclude-table-data={tables[name]}" for name in SCHEMA_ONLY_TABLES if name in tables]
+    parameters = {key: str(value) for key, value in conninfo_to_dict(dsn).items()}
+    password = parameters.pop("password", "")  # other users can see the arguments of a program
     with subprocess.Popen(
-        [str(programs / "pg_dump"), "-Fc", "--strict-names", *selection, "-d", make_conninfo(**given)],
+        [str(programs / "pg_dump"), "-Fc", "--strict-names", *selection, "-d", make_conninfo(**parameters)],
         env={**os.environ, **({"PGPASSWORD": password} if password else {})},
         stdin=subprocess.DEVNULL,
         stdout=stream,

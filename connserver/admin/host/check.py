@@ -74,7 +74,7 @@ def examine(config: ClusterConfig, show: Callable[[str], None] = ignore) -> list
 
 
 def validate(config: ClusterConfig) -> list[str]:
-    """Check what a configuration needs outside its file. Return notes, or raise ConfigError with all faults."""
+    """Check what a configuration needs outside its file. Return notes, or raise ConfigError."""
     from connserver.runtime.web_files.problems import files_problem
 
     if faults := file_faults(config):

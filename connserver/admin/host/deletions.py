@@ -58,7 +58,7 @@ class RetentionChange(NamedTuple):
         return new < old
 
     def sentence(self, amount: str) -> str:
-        """What the change does to this amount of data."""
+        """Describe what the change does to this amount of data."""
         change = f"{self.retention.setting} from {self.old:.12g} to {self.new:.12g}"
         return f"Changing {change} {self.retention.effect.format(amount)}."
 
@@ -115,7 +115,7 @@ RETENTIONS: Final = (
 
 @contextmanager
 def counting(config: ClusterConfig, show: Callable[[str], None] = ignore) -> Iterator[BoundedConnection]:
-    """A connection to the cluster's database, with a progress line. ClusterError or StorageError."""
+    """Connect to the cluster's database for counting. Raises ClusterError or StorageError."""
     from connserver.storage.connection import Bounds, connect, storage_errors
 
     bounds = Bounds(statement_ms=COUNT_TIMEOUT_MS, transaction_ms=COUNT_TIMEOUT_MS)
@@ -129,8 +129,9 @@ def counting(config: ClusterConfig, show: Callable[[str], None] = ignore) -> Ite
 
 
 def deletions(old: ClusterConfig, new: ClusterConfig, show: Callable[[str], None] = ignore) -> list[str]:
-    """One sentence for each setting that deletes data when it changes from `old` to `new`, which must have
-    the DSN."""
+    """Describe the data that each setting deletes when it changes from `old` to `new`. `new` must have the
+    DSN.
+    """
     changes = [RetentionChange(each, *map(attrgetter(each.setting), (old, new))) for each in RETENTIONS]
     return _describe([change for change in changes if change.is_shorter], new, show)
 
@@ -138,7 +139,9 @@ def deletions(old: ClusterConfig, new: ClusterConfig, show: Callable[[str], None
 def room_deletions(
     config: ClusterConfig, kinds: Iterable[tuple[str, float, float]], show: Callable[[str], None] = ignore
 ) -> list[str]:
-    """The same sentences for room kinds whose `kept_s` a plugin lowers, each with the old and new value."""
+    """Describe the rooms that a plugin deletes by lowering `kept_s`. `kinds` has each name, old and new
+    value.
+    """
 
     def retention(kind: str) -> Retention:
         return Retention(
@@ -171,7 +174,7 @@ def _describe(
 
 
 def deletions_at_start(config: ClusterConfig, show: Callable[[str], None] = ignore) -> list[str]:
-    """The same sentences for starting or restarting this host with this cluster.toml."""
+    """Describe the data that starting or restarting this host with this cluster.toml deletes."""
     from connserver.config.in_force import stored_settings
     from connserver.config.shared import shared_text
     from connserver.supervisor.node_settings import read_settings

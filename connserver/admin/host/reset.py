@@ -55,8 +55,8 @@ def reset_world(
     return ResetResult(name, str(folder), deleted=True, kept=tuple(map(str, preserved)))
 
 
-def _refuse_other_folder(config: ClusterConfig, folder: Path, kept: Collection[Path]) -> None:
-    """ClusterError if the folder only happens to have the cluster's name, like the game's own directory."""
+def _refuse_other_folder(config: ClusterConfig, folder: Path, preserved: Collection[Path]) -> None:
+    """Raise ClusterError if the folder merely has the cluster's name, like the game's own directory."""
     from connserver.storage.lock import LOCK_FILE
 
     if config.file.resolve().is_relative_to(folder.resolve()):
@@ -68,8 +68,8 @@ def _refuse_other_folder(config: ClusterConfig, folder: Path, kept: Collection[P
         return
     folder = folder.resolve()
     for path in _files(folder):
-        is_kept = any(map(path.is_relative_to, kept))
-        if not is_kept and path.relative_to(folder).parts[0] not in WRITTEN_BEFORE_START:
+        is_preserved = any(map(path.is_relative_to, preserved))
+        if not is_preserved and path.relative_to(folder).parts[0] not in WRITTEN_BEFORE_START:
             raise ClusterError(
                 f"no cluster has run in {folder}, and it contains {path.relative_to(folder)}. Nothing was "
                 "deleted: check --state-dir, or delete the folder yourself"
@@ -77,7 +77,7 @@ def _refuse_other_folder(config: ClusterConfig, folder: Path, kept: Collection[P
 
 
 def _preserved_paths(config: ClusterConfig, folder: Path) -> list[Path]:
-    """The plugins, secret files and backups that the operator has put into the state folder."""
+    """Return the plugins, secret files and backups that the operator has put into the state folder."""
     from connserver.storage.backup_file import has_signature
 
     folder = folder.resolve()
@@ -87,12 +87,12 @@ def _preserved_paths(config: ClusterConfig, folder: Path) -> list[Path]:
         *(config.gateway.files, config.gateway.tls_certificate_file, config.gateway.tls_key_file),
         *(config.auth.secret_file, config.storage.dsn_file),
     ]
-    kept = {path.resolve() for path in configured if path is not None and path.exists()}
+    preserved = {path.resolve() for path in configured if path is not None and path.exists()}
     for path in _files(folder):
         with suppress(StorageError):  # deleting reports a file that this user cannot access
             if has_signature(path):
-                kept.add(path)
-    return sorted(path for path in kept if folder in path.parents)
+                preserved.add(path)
+    return sorted(path for path in preserved if folder in path.parents)
 
 
 def _files(folder: Path) -> Iterator[Path]:
@@ -103,14 +103,14 @@ def _files(folder: Path) -> Iterator[Path]:
 
 
 def _question(
-    config: ClusterConfig, folder: Path, kept: Collection[Path], show: Callable[[str], None]
+    config: ClusterConfig, folder: Path, preserved: Collection[Path], show: Callable[[str], None]
 ) -> str:
-    """Ask whether to delete the world, and say where it is and how much it has."""
+    """Build the confirmation question, which says where the world is stored and how large it is."""
     from connserver.storage.amounts import count_contents
     from connserver.storage.connection import whereabouts
     from connserver.storage.ownership import is_owned_by
 
-    files = (path for path in _files(folder.resolve()) if not any(map(path.is_relative_to, kept)))
+    files = (path for path in _files(folder.resolve()) if not any(map(path.is_relative_to, preserved)))
     places = [f"{folder} ({megabytes(sum(path.stat().st_size for path in files))})"]
     if config.storage.dsn:
         places.append(f"PostgreSQL ({whereabouts(config.storage.dsn)})")
@@ -133,19 +133,19 @@ def _cluster_id(config: ClusterConfig, folder: Path) -> str:
 
 
 def stored_id(config: ClusterConfig, folder: Path) -> str:
-    """The id of the cluster whose state is in this folder; "" if it was never placed."""
+    """Return the id of the cluster whose state is in this folder, or "" if it has no placement."""
     from gossip.placement.node_folder import PLACEMENT_FILE, DamagedFile, NodeFolder
 
     damage = ""
     for path in (folder / node.name for node in config.nodes if (folder / node.name).is_dir()):
-        opened = NodeFolder(path)
+        node_folder = NodeFolder(path)
         try:
-            placement = opened.placement()
+            placement = node_folder.placement()
         except DamagedFile as error:
             damage = f"{path / PLACEMENT_FILE} is damaged ({error})"
             continue
         finally:
-            opened.close()
+            node_folder.close()
         if placement is not None:
             return str(placement.cluster_id)
     if damage:
@@ -156,7 +156,7 @@ def stored_id(config: ClusterConfig, folder: Path) -> str:
     return ""
 
 
-def _delete(config: ClusterConfig, folder: Path, kept: Collection[Path]) -> None:
+def _delete(config: ClusterConfig, folder: Path, preserved: Collection[Path]) -> None:
     from connserver.storage.account import own_account
     from connserver.storage.lock import StateLock
     from connserver.storage.orphans import clear_orphans
@@ -169,18 +169,18 @@ def _delete(config: ClusterConfig, folder: Path, kept: Collection[Path]) -> None
                 drop_archive(config.storage.dsn, cluster_id)
         clear_orphans((folder / "storage").glob("pg*"), own_account())
         try:
-            _remove(lock.path, kept)
+            _remove(lock.path, preserved)
         except OSError as error:
             raise ClusterError(f"{error.filename}: cannot be deleted ({error.strerror})") from None
 
 
-def _remove(path: Path, kept: Collection[Path]) -> None:
-    """Remove a file or folder, except for the paths in `kept` and the folders that lead to them."""
-    if path in kept:
+def _remove(path: Path, preserved: Collection[Path]) -> None:
+    """Remove a file or folder, except for the `preserved` paths and their parents."""
+    if path in preserved:
         return
-    if any(path in each.parents for each in kept):
+    if any(path in each.parents for each in preserved):
         for child in path.iterdir():
-            _remove(child, kept)
+            _remove(child, preserved)
     elif path.is_dir() and not path.is_symlink():
         shutil.rmtree(path)
     else:

@@ -18,13 +18,13 @@ if TYPE_CHECKING:
     from connserver.config import ClusterConfig
 
 BOOTED: Final = Path("/run/systemd/system")
-"""This folder exists if systemd has started the machine."""
+"""This directory exists if the machine was booted with systemd."""
 PRIVILEGED_PORTS: Final = 1024
 IN_COMMAND: Final = ("CS_NODE", "CS_STATE_DIR")
 """Variables whose values are written into the unit's command line."""
 
 MARKER: Final = b"# Written by `cs-cluster service install`"
-"""The beginning of UNIT."""
+"""The start of UNIT, which identifies the units that this module wrote."""
 UNIT: Final = """\
 # Written by `cs-cluster service install`, which replaces it when it is run again.
 # Put your changes into a drop-in: systemctl {scope}edit {name}
@@ -69,8 +69,7 @@ RestrictSUIDSGID=yes
 
 
 def install(config: ClusterConfig, account: str | None, say: Callable[[str], None]) -> None:
-    """Write the unit, and start the service again with it. `account`: who runs it, None for a service of a
-    user."""
+    """Write the unit and restart the service. `account` runs it; None installs a user service."""
     _refuse_variables()
     for_user = account is None
     text = unit(config, account)
@@ -129,12 +128,12 @@ def _back_up_foreign_unit(file: Path, say: Callable[[str], None]) -> None:
 
 
 def unit_name(config: ClusterConfig) -> str:
-    """The name of the unit without `.service`; the names of clusters need no escapes."""
+    """Return the unit's name without `.service`. Cluster names need no escaping."""
     return f"connserver-{config.cluster.name}"
 
 
 def unit(config: ClusterConfig, account: str | None) -> str:
-    """The text of the unit; `account`: who runs it, None for a service of a user."""
+    """Return the text of the unit. `account` runs the service; None makes it a user service."""
     name = unit_name(config)
     if set(sys.executable) & set("\"'\\"):
         raise ClusterError(
@@ -160,8 +159,9 @@ def unit(config: ClusterConfig, account: str | None) -> str:
 
 
 def quoted(word: str) -> str:
-    """One word of a command in a unit, where % begins a specifier. (A $ needs another one, except in the
-    program's path.)"""
+    """Quote one word of a unit's command line. The caller must double any `$`, except in the program's
+    path.
+    """
     if "\n" in word:
         raise ClusterError(f"{word!r}: a path in a unit of systemd cannot contain a line break")
     escaped = word.replace("\\", "\\\\").replace('"', '\\"').replace("%", "%%")
@@ -169,19 +169,19 @@ def quoted(word: str) -> str:
 
 
 def system_unit(config: ClusterConfig) -> Path:
-    """Where the unit is if an account of the system runs the cluster."""
+    """Return the path of the unit of a system service."""
     return Path("/etc/systemd/system", f"{unit_name(config)}.service")
 
 
 def user_unit(config: ClusterConfig) -> Path:
-    """Where it is for a service of this user."""
-    given = os.environ.get("XDG_CONFIG_HOME", "")
-    folder = Path(given) if given.startswith("/") else Path.home() / ".config"
+    """Return the path of the unit of a user service."""
+    config_home = os.environ.get("XDG_CONFIG_HOME", "")
+    folder = Path(config_home) if config_home.startswith("/") else Path.home() / ".config"
     return folder / "systemd/user" / f"{unit_name(config)}.service"
 
 
 def unit_file(config: ClusterConfig, *, for_user: bool) -> Path:
-    """Where the unit is; ClusterError if this user cannot install one there."""
+    """Return the path of the unit. Raises ClusterError if this user cannot install it."""
     if shutil.which("systemctl") is None:
         raise ClusterError(
             "this machine has no systemd; let your service manager run `cs-cluster up` in the foreground, "
@@ -209,9 +209,10 @@ def _refuse_variables() -> None:
 
 
 def prepare_account(config: ClusterConfig, name: str) -> None:
-    """Create the account if it is missing, and give it the cluster's state.
+    """Create the account if it is missing, and make it the owner of the cluster's state.
 
-    ClusterError if the account cannot run the program or read the configuration, or if the cluster runs.
+    Raises ClusterError if the account cannot run the program or read the configuration, or if the cluster is
+    running.
     """
     import pwd
 
@@ -226,7 +227,7 @@ def prepare_account(config: ClusterConfig, name: str) -> None:
         account = pwd.getpwnam(name)
     command = [sys.executable, "-P", "-m", "connserver.cli", "--cluster", str(config.file), "check"]
     try:
-        done = subprocess.run(
+        check = subprocess.run(
             command,
             user=account.pw_uid,
             group=account.pw_gid,
@@ -237,7 +238,7 @@ def prepare_account(config: ClusterConfig, name: str) -> None:
             text=True,
             check=False,
         )
-        problem = "" if done.returncode == 0 else (done.stdout + done.stderr).strip()
+        problem = "" if check.returncode == 0 else (check.stdout + check.stderr).strip()
     except OSError as error:
         problem = f"{sys.executable}: {error.strerror}"
     if problem:

@@ -1,6 +1,7 @@
-"""Compares cluster.toml with the state of earlier starts, for `cs-cluster check`.
+"""Checks cluster.toml against the state that earlier starts have stored.
 
-A running cluster does not notice a change of its file, and would not start again with it.
+A running cluster does not notice when its file is edited, so an incompatible edit would otherwise only show
+at the next start.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ if TYPE_CHECKING:
 
 
 def state_problem(config: ClusterConfig) -> Finding:
-    """A fault and a note about the state folder of this host; each can be ""."""
+    """Check the configuration against this host's state folder."""
     folder = config.local.state_dir / config.cluster.name
     if not folder.is_dir():
         return Finding(note=_other_name(config))
@@ -43,7 +44,7 @@ def state_problem(config: ClusterConfig) -> Finding:
 
 
 def missing_nodes_problem(admin: Admin) -> Finding:
-    """A fault and a note about nodes of the running cluster that cluster.toml lacks; each can be ""."""
+    """Check for nodes of the running cluster that cluster.toml does not list."""
     config = admin.config
     if not (config.local.state_dir / config.cluster.name).is_dir():
         return Finding()
@@ -64,10 +65,7 @@ def missing_nodes_problem(admin: Admin) -> Finding:
 
 
 def database_problem(config: ClusterConfig, dsn: str = "") -> Finding:
-    """A fault and a note about the cluster that PostgreSQL belongs to; each can be "".
-
-    `dsn`: that of the embedded one, if it runs.
-    """
+    """Check that the database belongs to this cluster. Pass `dsn` if an embedded PostgreSQL is running."""
     dsn = dsn or config.storage.dsn
     if not dsn:
         return Finding()
@@ -82,19 +80,19 @@ def database_problem(config: ClusterConfig, dsn: str = "") -> Finding:
             row = connection.execute("SELECT to_jsonb(cluster) FROM cluster").fetchone()
     except StorageError:
         return Finding()  # `storage_problem` reports it
-    found = row[0] if row else {}
+    stored = row[0] if row else {}
     where = f"PostgreSQL ({whereabouts(dsn)})"
-    if found.get("name", name) != name:
+    if stored.get("name", name) != name:
         return Finding(
-            f"{where} has the world of cluster {found['name']!r}, not {name!r}: write that `name`, or use "
+            f"{where} has the world of cluster {stored['name']!r}, not {name!r}: write that `name`, or use "
             "another database"
         )
-    if found.get("partition_groups", groups) != groups:
+    if stored.get("partition_groups", groups) != groups:
         return Finding(
-            f"{where} has a world with partition_groups = {found['partition_groups']}, and cluster.toml has "
+            f"{where} has a world with partition_groups = {stored['partition_groups']}, and cluster.toml has "
             f"{groups}: write that number, which cannot change after the first start"
         )
-    placement, owner = _placement(config.local.state_dir / name), found.get("id")
+    placement, owner = _placement(config.local.state_dir / name), stored.get("id")
     if owner is None or (placement and placement.cluster_id == owner):
         return Finding()
     text = f"{where} belongs to another cluster with this name (id {owner})"
@@ -105,15 +103,15 @@ def database_problem(config: ClusterConfig, dsn: str = "") -> Finding:
 
 
 def _known_nodes(config: ClusterConfig, folder: Path) -> list[str]:
-    """The nodes in the settings in force, if this file is only older than these: then it does not count."""
+    """Return the nodes of the active settings if this file is merely outdated, so that a start ignores it."""
     text = shared_text(config)
-    known = [stored_settings(folder / node.name) for node in config.host_nodes]
-    older = [each for each in known if each.file == text and not each.is_edited]
-    return [name for each in older for name in nodes_in(each.in_force.text)]
+    stored = [stored_settings(folder / node.name) for node in config.host_nodes]
+    outdated = [each for each in stored if each.file == text and not each.is_edited]
+    return [name for each in outdated for name in nodes_in(each.in_force.text)]
 
 
 def _placement(folder: Path) -> Placement | None:
-    """The placement that a node of this host has stored; None if there is none, or it is damaged."""
+    """Return the first intact placement that a node of this host has stored, or None."""
     from gossip.placement.node_folder import PLACEMENT_FILE, DamagedFile, stored_placement
 
     for path in sorted(folder.glob("*/" + PLACEMENT_FILE)):
@@ -125,7 +123,7 @@ def _placement(folder: Path) -> Placement | None:
 
 
 def _other_name(config: ClusterConfig) -> str:
-    """A note if the last cluster that was started with this file had another name."""
+    """Return a note if this file had another cluster name at its last start; else ""."""
     file, name = str(config.file.absolute()), config.cluster.name
     for path in config.local.state_dir.glob(f"*/{LAST_FILE}"):
         try:

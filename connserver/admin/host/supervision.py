@@ -25,10 +25,10 @@ if TYPE_CHECKING:
     Companion = Callable[[Supervisor], Coroutine[Any, Any, None]]
 
 CONSOLE_MODULE: Final = "connserver.console.process"
-"""The entry module of the console process, which is a layer above the supervisor."""
+"""The entry module of the console process. It is named here because it is a layer above the supervisor."""
 TASK_FAILED: Final = "supervisor.task_failed"
 UPDATE_DELAY_S: Final = 0.02
-"""Changes of the table within this time are shown together."""
+"""Changes to the process table within this time are reported together."""
 POLL_INTERVAL_S: Final = 0.5
 """Interval for updating the progress of a start, also without changes."""
 FOLDER_CHECK_INTERVAL_S: Final = 2.0
@@ -39,30 +39,32 @@ class Reporter:
     """Receives the state of a supervisor, to show it or pass it on."""
 
     def starting(self, records: Sequence[ProcessRecord]) -> bool:
-        """The table has changed during the start; returns whether the start is complete."""
+        """Report the process table during the start, and return whether the start is complete."""
         raise NotImplementedError
 
     def start_failure(self, records: Sequence[ProcessRecord]) -> str:
-        """Why this command gives up a start that the cluster itself would continue; "" if it does not."""
+        """Return a reason to abandon a start that the cluster itself would continue, or ""."""
         return ""
 
     def cannot_serve(self, records: Sequence[ProcessRecord], blockers: StartupBlockers) -> None:
-        """The processes run, and the start will not end before something changes on other hosts."""
+        """Report that the processes are running, but the start is blocked by something outside this host."""
 
     def up(self, records: Sequence[ProcessRecord]) -> None:
-        """The start is complete: every process is ready or has failed."""
+        """Report that the start is complete: every process is ready or has failed."""
 
     def note(self, event: str, name: str, detail: str) -> None:
-        """A log event of the supervisor about a process."""
+        """Report a log event of the supervisor about a process."""
 
     def alive(self) -> None:
-        """The supervisor works; called every FOLDER_CHECK_INTERVAL_S after the start."""
+        """Report that the supervisor is responsive. Called every FOLDER_CHECK_INTERVAL_S after the start."""
 
     def stopping(self, records: Sequence[ProcessRecord]) -> None:
-        """The table has changed during the stop."""
+        """Report the process table during the shutdown."""
 
     def end(self, failure: str) -> None:
-        """All processes have stopped; `failure` is the reason, or "" if the user has stopped them."""
+        """Report that all processes have stopped. `failure` is the reason, or "" if the operator stopped
+        them.
+        """
 
 
 def run_supervisor(
@@ -179,7 +181,9 @@ class _Monitor:
         return self._failure or self._supervisor.removed
 
     def _task_ended(self, task: asyncio.Future[None]) -> None:
-        """Without its tasks a start would never complete. A cluster that is up keeps serving."""
+        """Abandon the start if a task fails, because it could never complete. A cluster that is up keeps
+        serving.
+        """
         error = None if task.cancelled() else task.exception()
         if error is None:
             return
@@ -191,7 +195,9 @@ class _Monitor:
             self._stop()
 
     def _callback_failed(self, loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
-        """An exception during the start can leave a process half started, which a stop would wait for."""
+        """Abort the start after an exception, which may leave a half-started process that a shutdown would
+        wait for.
+        """
         error = context.get("exception")
         if self._is_up or error is None or "handle" not in context:
             loop.default_exception_handler(context)
@@ -231,7 +237,7 @@ class _Monitor:
         self._supervisor.stop(at_once=at_once)
 
     def _interrupt(self) -> None:
-        """^C: the second one kills processes that have nothing to save."""
+        """Handle Ctrl-C. The second one kills the processes that have nothing to save."""
         self._stop(at_once=self._is_stopping)
 
     def _schedule_update(self) -> None:

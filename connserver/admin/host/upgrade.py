@@ -163,16 +163,16 @@ def _restart_host(
 
 
 def is_this_program(supervisor: psutil.Process) -> bool:
-    """Whether the supervisor runs the program in this folder."""
+    """Whether the supervisor runs from the same installation as this command."""
     return Path(supervisor.cmdline()[0]).parent == Path(sys.executable).parent
 
 
 def choose_restart(
     config: ClusterConfig, supervisor: psutil.Process, warn: Callable[[str], None] = ignore
 ) -> Callable[[], None]:
-    """A function that restarts this host's processes with this version, as they were started before.
+    """Return a function that restarts this host with this version, in the way it was started before.
 
-    ClusterError if only the owner can do that.
+    Raises ClusterError if only the operator or another account can restart it.
     """
     for unit, account in ((system_unit(config), supervisor.username()), (user_unit(config), None)):
         if "NOTIFY_SOCKET" in supervisor.environ() and unit.exists():
@@ -201,21 +201,23 @@ def _restart_detached(config: ClusterConfig, supervisor: psutil.Process) -> None
 def upgraded_environment(
     running: Mapping[str, str], shell: Mapping[str, str], directory: Path
 ) -> dict[str, str]:
-    """The variables for the new supervisor: those of the `running` one, and those that only this `shell` has.
+    """Return the new supervisor's environment: that of the `running` one, plus new variables of this `shell`.
 
-    Variables that select the program come from the shell, so that the previous version does not start again.
-    `directory`: the working directory of the running supervisor.
+    Variables that select the installation come from the shell, so that the previous version does not start
+    again. `directory` is the working directory of the running supervisor.
     """
-    kept = {name: value for name, value in running.items() if name not in PROGRAM_VARIABLES}
+    inherited = {name: value for name, value in running.items() if name not in PROGRAM_VARIABLES}
     libraries = [
         entry
         for entry in running.get("PYTHONPATH", "").split(os.pathsep)
         if entry and not (directory / entry / "connserver" / "__init__.py").exists()
     ]
-    own = [str(Path(entry).absolute()) for entry in shell.get("PYTHONPATH", "").split(os.pathsep) if entry]
-    if entries := dict.fromkeys((*own, *libraries)):
-        kept["PYTHONPATH"] = os.pathsep.join(entries)
-    return {**shell, **kept}
+    shell_entries = [
+        str(Path(entry).absolute()) for entry in shell.get("PYTHONPATH", "").split(os.pathsep) if entry
+    ]
+    if entries := dict.fromkeys((*shell_entries, *libraries)):
+        inherited["PYTHONPATH"] = os.pathsep.join(entries)
+    return {**shell, **inherited}
 
 
 def serves_without(status: Status, nodes: Sequence[str]) -> bool:

@@ -7,15 +7,9 @@ from pathlib import Path
 
 import pytest
 
-<<<<<<< HEAD
+from connserver.admin.host.prerequisites import remember_file
+from connserver.admin.host.stored_state import state_problem
 from connserver.admin.plugins.check import plugin_problem
-from connserver.admin.host.stored_state import state_problem
-from connserver.admin.host.prerequisites import remember_file
-=======
-from connserver.admin.host.prerequisites import remember_file
-from connserver.admin.host.stored_state import state_problem
-from connserver.cli.plugin_check import plugin_problem
->>>>>>> 3562b354 (Move the host's checks and typed settings changes to connserver/admin)
 from connserver.config import ClusterConfig, ClusterSection, LocalConfig, NodeConfig
 from connserver.config.in_force import InForce, NodeSettings, store_settings
 from connserver.config.schema import PluginConfig
