@@ -12,6 +12,7 @@ import click
 from connserver.cli.find import admin
 from connserver.cli.host.deletions import announce, yes_option
 from connserver.cli.output import (
+    ChangingText,
     Column,
     TerminalProgress,
     console,
@@ -345,7 +346,7 @@ def _announcing_losses(config: ClusterConfig, *, yes: bool) -> DataLossHandlers:
     from connserver.admin.plugins.change import DataLossHandlers
 
     def on_shorter_retention(kinds: list[ShorterRetention]) -> None:
-        deletions = room_deletions(config, kinds)
+        deletions = room_deletions(config, kinds, ChangingText().show)
         announce(deletions, "Change the plugin and delete this data?", yes=yes)
 
     def on_resets(resets: list[ResetField]) -> None:

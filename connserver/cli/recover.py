@@ -10,7 +10,7 @@ import click
 from connserver.admin.host.deletions import counting
 from connserver.admin.recovery.recover import PartlyRecovered, Recovered, RecoveryPlan, recover
 from connserver.cli.find import admin
-from connserver.cli.output import echo, json_option, print_json
+from connserver.cli.output import ChangingText, echo, json_option, print_json
 from connserver.cli.waiting import confirm
 from connserver.errors import ClusterError, StorageError
 from connserver.util.quantities import counted
@@ -113,7 +113,7 @@ def describe_deletion(config: ClusterConfig, groups: list[int]) -> str:
     from connserver.storage.amounts import count_contents
 
     try:
-        with counting(config) as connection:
+        with counting(config, ChangingText().show) as connection:
             contents = count_contents(connection, groups)
         amount = f"{counted(contents.objects, 'object')} and {counted(contents.history_rows, 'row')} of"
     except (ClusterError, StorageError):

@@ -8,9 +8,6 @@ from graphlib import CycleError, TopologicalSorter
 
 from tests.support.source_tree import source_files, syntax_tree
 
-KNOWN_CYCLES = set[tuple[str, ...]]()
-"""Imports, as (importer, imported), that close a cycle and are yet to be removed."""
-
 
 def runtime_imports(node: ast.AST) -> Iterator[ast.Import | ast.ImportFrom]:
     """Yield the imports below a node, including those in functions, but not those under TYPE_CHECKING."""
@@ -40,8 +37,6 @@ def import_graph(*packages: str) -> dict[str, set[str]]:
 
 def test_the_source_has_no_import_cycles() -> None:
     graph = import_graph()
-    for importer, imported in KNOWN_CYCLES:
-        graph.get(importer, set()).discard(imported)
     try:
         TopologicalSorter(graph).prepare()
     except CycleError as error:

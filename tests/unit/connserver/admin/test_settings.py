@@ -85,7 +85,8 @@ class FakeCluster(FakeAdmin):
 @pytest.fixture
 def cluster(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> FakeCluster:
     fake = FakeCluster(tmp_path)
-    monkeypatch.setattr(settings, "read_settings", lambda folder: fake.settings)
+    for module in (settings, apply):
+        monkeypatch.setattr(module, "read_settings", lambda folder: fake.settings)
     monkeypatch.setattr(settings, "write_settings", fake.write)
     for name in ("POLL_INTERVAL_S", "STALL_TIMEOUT_S", "READY_TIMEOUT_S"):
         monkeypatch.setattr(settings, name, 0.001)
@@ -181,7 +182,6 @@ def test_the_new_settings_are_for_the_nodes_that_run() -> None:
 def test_a_dry_run_names_the_other_hosts_and_an_applied_change_is_audited(
     cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(apply, "read_settings", lambda folder: cluster.settings)
     monkeypatch.setattr(apply, "validate", lambda config: [])
     monkeypatch.setattr(apply, "deletions", lambda old, new, show: [])
     cluster.config = NEW
@@ -189,7 +189,7 @@ def test_a_dry_run_names_the_other_hosts_and_an_applied_change_is_audited(
     preview = plan.result(is_applied=False)
     assert (preview.restarted, preview.differing, cluster.audited) == ([], ["n3"], [])
     assert to_document(apply.apply_settings(cluster, "new.toml", plan=plan)) == {
-        "changes": [{"setting": "rooms.idle_s", "old": "600", "new": "7"}],
+        "changes": [{"setting": "rooms.idle_s", "old": 600, "new": 7}],
         "restarted": [*NODES],
         "differing": [],
     }
