@@ -4,9 +4,11 @@ from __future__ import annotations
 
 from dataclasses import replace
 from pathlib import Path
+from typing import Any
 
 import pytest
 
+from connserver.admin.host.check import check_config, examine
 from connserver.admin.host.prerequisites import remember_file
 from connserver.admin.host.stored_state import state_problem
 from connserver.admin.plugins.check import plugin_problem
@@ -14,8 +16,11 @@ from connserver.config import ClusterConfig, ClusterSection, LocalConfig, NodeCo
 from connserver.config.in_force import InForce, NodeSettings, store_settings
 from connserver.config.schema import PluginConfig
 from connserver.config.shared import shared_text
+from connserver.errors import ConfigError
 from gossip.placement.node_folder import NodeFolder
 from gossip.placement.placement import compute
+from tests.support.admin import FakeAdmin
+from tests.support.status import cluster_status, group_status, node_status
 
 NAMES = ("n1", "n2", "n3")
 
@@ -80,3 +85,23 @@ def test_plugins_are_loaded_as_workers_do(config: ClusterConfig, tmp_path: Path)
     assert plugin_problem(changed) is None
     (folder / "main.py").write_text("import nothing_like_this\n")
     assert f"{folder / 'main.py'}:1: ModuleNotFoundError" in plugin_problem(changed)
+
+
+def test_check_finds_a_running_node_that_the_file_lacks(tmp_path: Path) -> None:
+    listed = ["n1", "n2", "n3"]
+    running, replicas = [*listed], [*listed]
+
+    class Cluster(FakeAdmin):
+        def answer(self, command: str, arguments: dict[str, Any]) -> object:
+            return cluster_status(nodes=[*map(node_status, running)], groups=[group_status(0, replicas)])
+
+    nodes = tuple(NodeConfig(name=name) for name in listed)
+    admin = Cluster(ClusterConfig(nodes=nodes, local=LocalConfig(state_dir=tmp_path)))
+    (tmp_path / admin.config.cluster.name).mkdir()
+    assert check_config(admin).notes == []
+    running.append("n4")
+    assert check_config(admin).notes == ["`cs-cluster apply` would remove n4, which this file does not list"]
+    replicas[2] = "n4"
+    with pytest.raises(ConfigError, match=r"n4 has group 0, and cluster\.toml does not name it"):
+        check_config(admin)
+    assert examine(admin.config) == [], "an outdated file must not block an upgrade"

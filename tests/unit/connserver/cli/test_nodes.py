@@ -12,8 +12,6 @@ from typing import Any
 import pytest
 from click.testing import CliRunner, Result
 
-from connserver.admin.host.check import examine
-from connserver.admin.host.stored_state import missing_nodes_problem
 from connserver.cli import group, nodes
 from connserver.cli.host import settings
 from connserver.cluster.feature_levels import KNOWN, Level
@@ -124,8 +122,7 @@ def world(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> World:
         monkeypatch.setattr(module, "Admin", lambda config, locations: made)
     monkeypatch.setattr(nodes, "POLL_INTERVAL_S", 0.0)
     monkeypatch.setattr(settings.RunningSettings, "follow", lambda *arguments: None)
-    for name in ("node_edits.storage_problem", "check.storage_problem", "check.database_problem"):
-        monkeypatch.setattr(f"connserver.cli.{name}", lambda config: ("", ""))
+    monkeypatch.setattr("connserver.cli.node_edits.storage_problem", lambda config: ("", ""))
     return made
 
 
@@ -285,20 +282,6 @@ def test_an_interrupted_command_waits_when_it_is_repeated(
     assert ("Start n4" in done.output) == ("n4" in words)
     assert world.written() == world.applied[-1]
     assert ("n3" in world.written(), "n4" in world.written()) == ("n3" not in words, "n4" in words)
-
-
-def test_check_finds_a_running_node_that_the_file_lacks(world: World) -> None:
-    assert missing_nodes_problem(world.config) == ("", "")
-    world.add_elsewhere()
-    fault, note = missing_nodes_problem(world.config)
-    assert not fault and "`cs-cluster apply` would remove n4" in note
-    world.replicas = ["n1", "n2", "n4"]
-    done = CliRunner().invoke(
-        group, ["--cluster", str(world.file), "--state-dir", str(world.state), "check", "--json"]
-    )
-    (found,) = json.loads(done.stdout)["faults"]
-    assert "n4 has group 0, and cluster.toml does not name it" in found["message"]
-    assert examine(world.config) == [], "an outdated file must not block an upgrade"
 
 
 def test_a_refusal_by_the_cluster_restores_the_file(world: World) -> None:
