@@ -175,6 +175,19 @@ class StorageError(ConnServerError):
     """PostgreSQL cannot be started, reached or used; the message says where and what to do."""
 
 
+class AwaitingSplit(StorageError):
+    """The worker of a new group has loaded its objects, and cannot serve until `group` is split.
+
+    Release 4ef248e does not know `code`, and recognizes this state by the message. Never change it.
+    """
+
+    code: ClassVar[str] = "awaiting_split"
+    """The `reason_code` of the worker's process."""
+
+    def __init__(self, group: int) -> None:
+        super().__init__(f"its objects are loaded, and it waits until group {group} is divided")
+
+
 OUTCOME_UNKNOWN = "a change may or may not have been made"
 """Part of every error after which a change may have been made.
 
@@ -184,9 +197,6 @@ Earlier releases have no error codes, and look for this sentence and for TRY_AGA
 OUTCOME_UNKNOWN_CHECK_FIRST = f"{OUTCOME_UNKNOWN}: look before you repeat it"
 """OUTCOME_UNKNOWN with advice, for commands that change state."""
 
-
-PREPARED = "its objects are loaded, and it waits until group {} is divided"
-"""Why the worker of a new group does not serve yet."""
 
 TRY_AGAIN = "try again in a moment"
 """Part of every error after which nothing was changed and a retry is likely to succeed."""

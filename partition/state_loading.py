@@ -18,7 +18,7 @@ from msgspec import Struct
 from connserver import telemetry
 from connserver.cluster.codec import decode, encode
 from connserver.cluster.messages import GetSnapshot, Image, RouteEntry, SnapshotPart
-from connserver.errors import PREPARED, StorageError, WireError
+from connserver.errors import AwaitingSplit, StorageError, WireError
 from connserver.storage.ownership import ArchiveAccess, ForeignArchive
 from connserver.transport import channels, sockets
 from partition.archive.sql import Snapshot, open_snapshot
@@ -57,10 +57,10 @@ class LoadedState(Struct, frozen=True):
 class StateLoader:
     """Loads the state of a group.
 
-    `route()`: the route to the primary. `required()`: the oldest possible (era, op), because the log begins
-    there. `on_waiting(why)`: called after each failed attempt. `on_prepared(store)`: called with the objects
-    of a group before the division that it comes from. `split_again(access)`: divides groups in the archive
-    that `recover` has taken back to a moment before that.
+    `route()` returns the route to the primary, and `required()` the oldest acceptable (era, op), where the
+    log begins. `on_waiting(why, code)` is called after each failed attempt, and `on_prepared(store)` with the
+    objects of a new group before the split that creates it. `split_again(access)` splits groups in an archive
+    that `recover` has rewound to before their split.
     """
 
     def __init__(
@@ -72,7 +72,7 @@ class StateLoader:
         endpoint: str,
         route: Callable[[], RouteEntry | None],
         required: Callable[[], tuple[int, int]],
-        on_waiting: Callable[[str], None],
+        on_waiting: Callable[[str, str], None],
         on_prepared: Callable[[Store], object],
         split_again: Callable[[ArchiveAccess], object],
     ) -> None:
@@ -119,7 +119,8 @@ class StateLoader:
             return True
         self._on_waiting(
             f"the archive is at op {loaded.op} of era {loaded.era}, but the group's log begins only after op "
-            f"{op} of era {era}; waiting until the archive has caught up"
+            f"{op} of era {era}; waiting until the archive has caught up",
+            "",
         )
         return False
 
@@ -136,7 +137,7 @@ class StateLoader:
             return await reading
         except StorageError as error:
             self.is_foreign = isinstance(error, ForeignArchive)
-            self._on_waiting(str(error))
+            self._on_waiting(str(error), error.code if isinstance(error, AwaitingSplit) else "")
         return await self._from_primary() or (self._from_log() if self.is_foreign else None)
 
     def _from_log(self) -> LoadedState | None:
@@ -153,7 +154,7 @@ class StateLoader:
                 store = self._read_objects(snapshot)
                 if snapshot.comes_from is not None:
                     self._prepare(store, snapshot)
-                    raise StorageError(PREPARED.format(snapshot.comes_from))
+                    raise AwaitingSplit(snapshot.comes_from)
                 op = snapshot.archived_op
                 return LoadedState(store, op, snapshot.era, op, snapshot.view)
         log.warning("worker.divides_again")

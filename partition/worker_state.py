@@ -38,7 +38,7 @@ class WorkerState:
 
     `route()`: the route to the group's primary. `load_plugins(store)`: loads the plugins that the state
     names, or raises PluginLoadError. One of `on_loaded()` and `on_refused(why)` is called at the end of
-    loading, and `on_waiting(why)` while the state cannot be loaded yet.
+    loading, and `on_waiting(why, code)` while the state cannot be loaded yet.
     """
 
     def __init__(
@@ -54,7 +54,7 @@ class WorkerState:
         load_plugins: Callable[[Store], None],
         on_loaded: Callable[[], None],
         on_refused: Callable[[str], None],
-        on_waiting: Callable[[str], None],
+        on_waiting: Callable[[str, str], None],
     ) -> None:
         self.backup: Backup | None = None
         self.archiver: Archiver | None = None
@@ -157,11 +157,11 @@ class WorkerState:
             archiver.readd_all(loaded.op, list(loaded.store))
         return archiver
 
-    def _waiting(self, why: str) -> None:
+    def _waiting(self, why: str, code: str) -> None:
         if why != self.problem:
             log.warning("worker.waiting", reason=why)
         self.problem = why
-        self._on_waiting(why)
+        self._on_waiting(why, code)
 
     def promoted(
         self,

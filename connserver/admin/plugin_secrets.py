@@ -7,7 +7,6 @@ group stores a copy. All requests are idempotent, so an interrupted operation ca
 from __future__ import annotations
 
 import os
-import secrets
 import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
@@ -15,10 +14,10 @@ from pathlib import Path
 from typing import TypeVar
 
 from connserver.admin.client import FAILOVER_TIMEOUT_S, Admin
+from connserver.admin.cluster_secret import generate_secret
 from connserver.admin.operations import Effect, Name, ignore, operation
 from connserver.admin.polling import POLL_INTERVAL_S
 from connserver.admin.roles import OPERATOR, VIEWER
-from connserver.cli import keygen
 from connserver.cluster.admin_api.base import AdminRecord, Request
 from connserver.cluster.admin_api.plugins import ListSecrets, RemoveSecret, SecretRow, Secrets, SetSecret
 from connserver.cluster.admin_api.status import GetStatus
@@ -107,7 +106,7 @@ def _ensure_key_file(config: ClusterConfig, warn: Callable[[str], None]) -> Path
             "plugin secrets are encrypted with the cluster secret, and this cluster runs without one. Run "
             "`cs-cluster keygen`, stop all nodes, copy cluster.secret to every machine and start them again"
         )
-    keygen.create(file, [secrets.token_urlsafe(32)])
+    generate_secret(file)
     if os.geteuid() == 0:  # the account that runs the cluster must be able to read it
         owner = Locations(config).cluster_dir.stat()
         os.chown(file, owner.st_uid, owner.st_gid)

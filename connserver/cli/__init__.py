@@ -100,9 +100,7 @@ COMMANDS: Final = {name: entry for section in SECTIONS.values() for name, entry 
 
 CHANGING: Final[dict[str, tuple[str, ...]]] = {
     "node": ("add", "remove", "replace"),
-    "group": ("split",),
     "drill": (),
-    "gateway": ("add", "remove"),
 }
 """Commands that change a running cluster, with their subcommands: the log of operators has who ran them."""
 

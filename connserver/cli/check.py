@@ -5,7 +5,7 @@ from __future__ import annotations
 import click
 
 from connserver.cli.find import load
-from connserver.cli.group_ports import described
+from connserver.admin.group_ports import describe_ports
 from connserver.cli.output import ChangingText, echo, json_option, print_json
 from connserver.errors import ConfigError
 
@@ -60,6 +60,6 @@ def check_command(context: click.Context, file: str | None, as_json: bool) -> in
     for name, ports in result.ports.items():
         echo(f"  {name}: other nodes connect to {config.node(name).host}, TCP ports {ports}")
     if result.next_ports:
-        port = described(result.next_ports)
+        port = describe_ports(result.next_ports)
         echo(f"  the next group that `cs-cluster group split` makes needs TCP port {port}")
     return 0

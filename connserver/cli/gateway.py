@@ -2,45 +2,39 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 import click
 
-from connserver.admin.client import listens
-from connserver.admin.polling import until
-from connserver.cli.find import admin, load
-from connserver.cli.output import console, echo, json_option, print_json, table
+from connserver.admin.gateways import add_gateway, remove_gateway
+from connserver.cli.find import admin
+from connserver.cli.output import Column, console, echo, json_option, print_json, record_table
+from connserver.cluster.admin_api.status import GatewayStatus, GetStatus
+from connserver.config import Endpoint, SecretFiles, find_secret_file, host_secrets
 from connserver.errors import ClusterError
 
 if TYPE_CHECKING:
     from connserver.cluster.messages import Configuration
-    from connserver.config import ClusterConfig, Endpoint, SecretFiles
-    from connserver.supervisor.added_gateways import AddedGateway
 
 GOSSIP_PORT: Final = 9_400
 """The default of `gossip_port`."""
-START_S: Final = 30.0
-STOP_S: Final = 45.0
-"""A gateway that stops gives its clients `drain_ms`, and the supervisor kills it after some more time."""
 
 
 class Address(click.ParamType):  # type: ignore[type-arg] # older versions of click have none
-    """A TCP address; without a port it gets `port`, if that is given."""
+    """A TCP address. Its port is optional if there is a default `port`."""
 
     name = "address"
 
     def __init__(self, port: int | None = None) -> None:
         self._port = port
 
-    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Endpoint:
-        """Parse the text of the command line."""
-        from connserver.config import Endpoint
-
-        if not isinstance(value, str):
-            assert isinstance(value, Endpoint)
+    def convert(
+        self, value: str | Endpoint, param: click.Parameter | None, ctx: click.Context | None
+    ) -> Endpoint:
+        """Parse a command-line argument."""
+        if isinstance(value, Endpoint):
             return value
         try:
             if self._port is not None and not value.rpartition("]")[2].count(":"):
@@ -85,15 +79,13 @@ def gateway_command(
         return None
     if not join or listen is None:
         raise click.UsageError("--join and --listen are needed, or one of the commands add, remove and list")
-    from connserver.config import find_secret_file, host_secrets
-
     file = Path(context.find_root().obj["cluster"])
     secret_file = Path(secret).absolute() if secret else find_secret_file(file)
     return run_joined(join, listen, replace(host_secrets(file), cluster_secret_file=secret_file))
 
 
 def run_joined(nodes: tuple[Endpoint, ...], listen: Endpoint, secrets: SecretFiles) -> int:
-    """Run a gateway in this process, with the configuration of the first node that gives one."""
+    """Run a gateway in this process, with the configuration of the first node that answers."""
     import os
     import socket
     import sys
@@ -108,13 +100,13 @@ def run_joined(nodes: tuple[Endpoint, ...], listen: Endpoint, secrets: SecretFil
     with joining.options(configuration, secrets, listen, name) as options:
         echo(f"{name} joins {options.config.cluster.name} and listens on {listen}", err=True)
         status = run(options, main)
-    if status == RESTART_STATUS:  # the cluster has another configuration now
+    if status == RESTART_STATUS:  # the configuration has changed
         os.execv(sys.executable, [sys.executable, "-P", "-m", "connserver.cli", *sys.argv[1:]])
     return status
 
 
 def _configuration(nodes: tuple[Endpoint, ...], secrets: SecretFiles) -> Configuration:
-    """The configuration from the first node that answers. Waits for the cluster, and shows why it does."""
+    """Request the configuration until one of the nodes answers, and print why they do not."""
     from connserver.runtime import hangup, joining
 
     shown, ends_with_terminal = "", hangup.ends_with_terminal()
@@ -152,34 +144,12 @@ def add_command(context: click.Context, listen: Endpoint, node: str | None, as_j
     Example:
       cs-cluster gateway add --listen 0.0.0.0:9001
     """
-    from connserver.config import Locations
-    from connserver.supervisor.added_gateways import AddedGateway, read_added, write_added
-
-    config = load(context)
-    locations = Locations(config)
-    folder = locations.cluster_dir
-    with admin(context) as cluster:  # first, so that nothing is written if the cluster does not run
-        added = read_added(folder)
-        names = [each.name for each in config.host_nodes if listens(locations.gossip_endpoint(each.name))]
-        if node is not None and node not in names:
-            raise ClusterError(f"this host has no node {node}; it has {', '.join(names)}")
-        count = {name: sum(each.node == name for each in added) for name in names}
-        chosen = AddedGateway(node or min(names, key=lambda name: count[name]), str(listen))
-        _refuse_wrong(config, [*added, chosen])
-        write_added(folder, [*added, chosen])
-
-        def state() -> str:
-            row = _process(cluster.ask("status", verbose=True), chosen)
-            return row["reason"] or row["state"] if row and row["state"] != "starting" else ""
-
-        state_now = until(state, START_S) or "starting"
-    if state_now != "ready":
-        write_added(folder, [each for each in read_added(folder) if each != chosen])
-        raise ClusterError(
-            f"{chosen.name} did not start and was not added: {state_now}. See `cs-cluster logs --process "
-            f"{chosen.name}`"
-        )
-    _show({"name": chosen.name, "node": chosen.node, "endpoint": chosen.listen}, "listens on", as_json)
+    with admin(context) as cluster:
+        added = add_gateway(cluster, listen, node)
+    if as_json:
+        print_json(added)
+    else:
+        echo(f"{added.name} listens on {added.endpoint}")
 
 
 @gateway_command.command("remove")
@@ -195,24 +165,12 @@ def remove_command(context: click.Context, gateway: str, as_json: bool) -> None:
     Example:
       cs-cluster gateway remove 0.0.0.0:9001
     """
-    from connserver.config import Locations
-    from connserver.supervisor.added_gateways import read_added, write_added
-
-    config = load(context)
-    folder = Locations(config).cluster_dir
     with admin(context) as cluster:
-        added = read_added(folder)
-        chosen = next((each for each in added if gateway in (each.name, each.listen)), None)
-        if chosen is None:
-            known = ", ".join(f"{each.name} ({each.listen})" for each in added) or "none"
-            raise ClusterError(
-                f"no gateway {gateway} was added to this host; there are: {known}. Those of cluster.toml are "
-                "removed there, and one that has joined from another machine by stopping it"
-            )
-        write_added(folder, [each for each in added if each != chosen])
-        if not until(lambda: not _process(cluster.ask("status", verbose=True), chosen), STOP_S):
-            raise ClusterError(f"{chosen.name} still runs; see `cs-cluster status`")
-    _show({"name": chosen.name, "node": chosen.node, "endpoint": chosen.listen}, "was removed from", as_json)
+        removed = remove_gateway(cluster, gateway)
+    if as_json:
+        print_json(removed)
+    else:
+        echo(f"{removed.name} was removed from {removed.endpoint}")
 
 
 @gateway_command.command("list")
@@ -226,38 +184,14 @@ def list_command(context: click.Context, as_json: bool) -> None:
       cs-cluster gateway list
     """
     with admin(context) as cluster:
-        rows = cluster.ask("status", verbose=True)["gateways"]
+        gateways = cluster.call(GetStatus()).gateways
     if as_json:
-        print_json({"gateways": rows})
+        print_json({"gateways": gateways})
         return
-    columns = ("name", "endpoint", "node", "clients")
-    console().print(table(columns, [[row[column] for column in columns] for row in rows]))
-
-
-def _process(status: Mapping[str, Any], gateway: AddedGateway) -> dict[str, Any] | None:
-    rows: list[dict[str, Any]] = status["processes"]
-    return next((row for row in rows if (row["node"], row["name"]) == (gateway.node, gateway.name)), None)
-
-
-def _show(row: dict[str, str], what: str, as_json: bool) -> None:
-    if as_json:
-        print_json(row)
-    else:
-        echo(f"{row['name']} {what} {row['endpoint']}")
-
-
-def _refuse_wrong(config: ClusterConfig, added: list[AddedGateway]) -> None:
-    """ClusterError if cluster.toml could not have these gateways."""
-    from connserver.config import Endpoint
-    from connserver.config.checks import check_all
-
-    listening = {node.name: node.gateways for node in config.nodes}
-    for gateway in added:
-        listening[gateway.node] += (Endpoint.parse(gateway.listen),)
-    nodes = tuple(replace(node, gateways=listening[node.name]) for node in config.nodes)
-    problems = [problem.message for problem in check_all(replace(config, nodes=nodes), frozenset())]
-    if problems:
-        raise ClusterError("; ".join(problems))
-    names = [gateway.name for gateway in added]
-    if len(set(names)) < len(names):
-        raise ClusterError(f"{names[-1]} exists already: choose another port")
+    columns: list[Column[GatewayStatus]] = [
+        ("name", lambda gateway: gateway.name),
+        ("endpoint", lambda gateway: gateway.endpoint),
+        ("node", lambda gateway: gateway.node),
+        ("clients", lambda gateway: gateway.clients),
+    ]
+    console().print(record_table(columns, gateways))

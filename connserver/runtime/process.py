@@ -113,9 +113,12 @@ class Lifeline:
         """Report to the supervisor that this process is ready, and its endpoint if it has one."""
         self._send_status({"ready": True, "endpoint": endpoint})
 
-    def waiting(self, reason: str) -> None:
-        """Report what this process waits for before it is ready; `up` shows it."""
-        self._send_status({"waiting": reason[:STATUS_REASON_CHARS]})
+    def waiting(self, reason: str, code: str = "") -> None:
+        """Report what this process waits for before it is ready; `up` shows it.
+
+        `code` identifies a reason that programs must recognize.
+        """
+        self._send_status({"waiting": reason[:STATUS_REASON_CHARS]} | ({"code": code} if code else {}))
 
     def close(self) -> None:
         """Release signals and pipes; can be called twice."""

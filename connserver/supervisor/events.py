@@ -41,6 +41,7 @@ class Waiting(Struct, frozen=True):
     name: str
     pid: int
     reason: str
+    code: str = ""
 
 
 class Exited(Struct, frozen=True):

@@ -59,7 +59,7 @@ def status_event(name: str, pid: int, status: Any) -> SupervisorEvent | None:
     if status.get("ready") is True:
         return BecameReady(name, pid, str(status.get("endpoint", "")))
     if "waiting" in status:
-        return Waiting(name, pid, str(status["waiting"]))
+        return Waiting(name, pid, str(status["waiting"]), str(status.get("code", "")))
     return None
 
 

@@ -93,6 +93,7 @@ class _Process(Struct):
     last_endpoint: str = ""
     """The last reported endpoint, retained while the process is down."""
     reason: str = ""
+    reason_code: str = ""
     last_end: str = ""
     """The reason of the last crash."""
     starts: int = 0
@@ -184,6 +185,7 @@ class ProcessTree:
                 endpoint=process.endpoint or process.spec.listen,
                 reason=process.reason,
                 last_end=process.last_end,
+                reason_code=process.reason_code if process.state is ProcessState.STARTING else "",
             )
             for process in self._processes.values()
         ]
@@ -210,8 +212,8 @@ class ProcessTree:
                 self._on_forked(process, pid, now)
             case BecameReady(pid=pid, endpoint=endpoint):
                 self._on_ready(process, pid, endpoint)
-            case Waiting(pid=pid, reason=reason):
-                self._on_waiting(process, pid, reason)
+            case Waiting(pid=pid, reason=reason, code=code):
+                self._on_waiting(process, pid, reason, code)
             case Exited(pid=pid, reason=reason, restart_requested=requested):
                 self._on_exited(process, pid, reason, requested, now)
 
@@ -245,9 +247,9 @@ class ProcessTree:
         process.reason = ""
         self._set_state(process, ProcessState.READY)
 
-    def _on_waiting(self, process: _Process, pid: int, reason: str) -> None:
+    def _on_waiting(self, process: _Process, pid: int, reason: str, code: str) -> None:
         if pid == process.pid and process.state in (ProcessState.STARTING, ProcessState.READY):
-            process.reason = reason
+            process.reason, process.reason_code = reason, code
             process.is_waiting = True
             self._set_state(process, ProcessState.STARTING)
 
@@ -395,7 +397,7 @@ class ProcessTree:
 
     def _clear(self, process: _Process) -> None:
         process.pid = 0
-        process.endpoint = process.reason = ""
+        process.endpoint = process.reason = process.reason_code = ""
         process.due = None
         process.settled = True
 

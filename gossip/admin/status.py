@@ -150,7 +150,7 @@ def _processes(cluster: ClusterState, *, verbose: bool) -> list[dict[str, Any]]:
     for process in cluster.processes:
         row = asdict(process)
         if not verbose:
-            del row["reason"], row["last_end"]
+            del row["reason"], row["reason_code"], row["last_end"]
         rows.append(row)
     return rows
 

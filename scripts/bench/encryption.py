@@ -13,7 +13,7 @@ import tempfile
 import time
 from pathlib import Path
 
-from connserver.cli import keygen
+from connserver.admin.cluster_secret import create_secret_file
 from connserver.transport import sockets
 from connserver.transport.security import Keyring
 from connserver.transport.sockets import Sent, Socket
@@ -67,7 +67,7 @@ def main() -> None:
     given = parser.parse_args()
     with tempfile.TemporaryDirectory() as folder:
         file = Path(folder) / "cluster.secret"
-        keygen.create(file, ["s" * 43])
+        create_secret_file(file, ["s" * 43])
         keyring = Keyring(file)
         for kind in ("PUB/SUB", "ROUTER/DEALER"):
             for name, size in SIZES.items():

@@ -29,7 +29,7 @@ from typing import Any, Final
 import psutil
 
 from connserver.admin.client import Admin
-from connserver.cli import keygen
+from connserver.admin.cluster_secret import create_secret_file
 from connserver.config import ClusterConfig, Locations, Overrides, find_secret_file, load_cluster
 from connserver.errors import ConnServerError
 from tests.failures.database import Database
@@ -388,7 +388,7 @@ def new_world(
         database = Database(folder / "pg")
         file = folder / "cluster.toml"
         file.write_text(_configuration(network, database.dsn, groups, plugin, more))
-        keygen.create(find_secret_file(file, {}), [secrets.token_urlsafe(32)])
+        create_secret_file(find_secret_file(file, {}), [secrets.token_urlsafe(32)])
         nodes = {}
         for name in NODES:
             (state := folder / name).mkdir(mode=0o711)

@@ -11,7 +11,7 @@ from typing import Final
 import psycopg
 from psycopg.conninfo import make_conninfo
 
-from connserver.cli import keygen
+from connserver.admin.cluster_secret import create_secret_file
 from connserver.config import find_secret_file
 from tests.failures.nodes import GATEWAY_PORT, Node, World
 
@@ -38,7 +38,7 @@ def restored(world: World, file: Path) -> Iterator[World]:
     address = world.network.outside
     cluster = folder / "cluster.toml"
     cluster.write_text(given.partition("[[nodes]]")[0] + NODE.format(address=address, port=GATEWAY_PORT))
-    keygen.create(find_secret_file(cluster, {}), ["a-secret-of-the-restored-cluster"])
+    create_secret_file(find_secret_file(cluster, {}), ["a-secret-of-the-restored-cluster"])
     node = Node("n1", address, folder, cluster, [], ("connserver.cli",))
     made = World(folder, world.groups, world.network, world.database, {"n1": node})
     with psycopg.connect(world.database.dsn, autocommit=True) as connection:

@@ -19,7 +19,7 @@ from typing import Any
 
 import pytest
 
-from connserver.cli import keygen
+from connserver.admin.cluster_secret import create_secret_file
 from connserver.errors import ConnServerError
 from tests.failures.network import Network, possible
 from tests.failures.nodes import Node
@@ -72,7 +72,7 @@ class Machines:
         plugin, host = write_bank(folder / "bank"), network.address("n1")
         text = FILE.format(groups=GROUPS, dsn=dsn, plugin=plugin, host=host, port=GATEWAY_PORT)
         self._prepare("n1", text)
-        keygen.create(self._file("n1").with_name("cluster.secret"), [secrets.token_urlsafe(32)])
+        create_secret_file(self._file("n1").with_name("cluster.secret"), [secrets.token_urlsafe(32)])
 
     @property
     def gateways(self) -> list[str]:

@@ -10,7 +10,7 @@ import pytest
 
 from connserver.admin.backup.loading import READ_MOMENT, _become
 from connserver.cluster.messages import Image
-from connserver.errors import PREPARED, StorageError
+from connserver.errors import AwaitingSplit, StorageError
 from connserver.protocol.ids import SPLIT_ERA, Groups, even_groups, object_id, op_before
 from connserver.storage.kept_calls import CURSOR
 from connserver.storage.ownership import ArchiveAccess, take_over
@@ -143,7 +143,7 @@ class Loader(StateLoader):
             "",
             lambda: None,
             lambda: (0, 0),
-            lambda why: None,
+            lambda why, code: None,
             lambda store: self.prepared.append(len(store)),
             lambda access: None,
         )
@@ -166,7 +166,7 @@ def test_a_new_group_is_loaded_before_the_division(postgres: str, is_late: bool)
     bank.archive(0, 2)
     for round_ in range(2, 6):
         if round_ < 4 or not is_late:
-            assert loader.read() == PREPARED.format(0)
+            assert loader.read() == str(AwaitingSplit(0))
         bank.give_all()
         bank.mesh.drain()
         bank.archive(0, round_)

@@ -8,7 +8,7 @@ import psycopg
 import pytest
 
 from connserver.admin.backup.restore import warn_of_unreadable_secrets
-from connserver.cli import keygen
+from connserver.admin.cluster_secret import create_secret_file
 from connserver.config import load_cluster
 from connserver.plugin.secret_cipher import encrypt
 from connserver.protocol.records import pack_record
@@ -22,7 +22,7 @@ def test_a_restore_without_the_key_says_what_to_do(
 ) -> None:
     (tmp_path / "cluster.toml").write_text('[cluster]\nname = "x"\n[[nodes]]\nname = "n1"\n')
     config, original = load_cluster(tmp_path / "cluster.toml"), tmp_path / "original"
-    keygen.create(original, ["x" * 40])
+    create_secret_file(original, ["x" * 40])
     stored = StoredSecrets({"PAY_SECRET": EncryptedSecret(encrypt(original, "PAY_SECRET", "sesame"), 0.0)})
     with psycopg.connect(postgres) as connection:
         connection.execute("CREATE TABLE objects (kind text, data bytea)")

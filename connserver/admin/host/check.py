@@ -20,7 +20,7 @@ from connserver.admin.host.prerequisites import (
 from connserver.admin.host.stored_state import database_problem, missing_nodes_problem, state_problem
 from connserver.admin.operations import ignore
 from connserver.admin.plugins.check import plugin_problem
-from connserver.cli.group_ports import next_ports
+from connserver.admin.group_ports import next_ports
 from connserver.cluster.admin_api.base import AdminRecord
 from connserver.errors import ConfigError, Fault
 

@@ -58,6 +58,8 @@ class ProcessStatus(ProcessSummary):
     """Why the process is not ready, or ""."""
     last_end: str = ""
     """How its previous run ended, if it failed."""
+    reason_code: str = ""
+    """Identifies a `reason` that programs must recognize, such as `AwaitingSplit.code`."""
 
 
 class GatewaySummary(AdminRecord):

@@ -103,7 +103,7 @@ class ProcessRecord(Row):
     """A process as its supervisor sees it.
 
     `state` is "starting", "ready", "stopped", "failed" or "backoff". `last_end` describes how the previous
-    run ended, if it failed.
+    run ended, if it failed. `reason_code` identifies a `reason` that programs must recognize.
     """
 
     node: Text
@@ -115,6 +115,7 @@ class ProcessRecord(Row):
     endpoint: Text
     reason: Text
     last_end: Text = ""
+    reason_code: Text = ""
 
 
 class ProcessTable(Row, tag=43):

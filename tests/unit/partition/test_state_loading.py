@@ -36,7 +36,7 @@ class Sources(StateLoader):
             "",
             lambda: None,
             lambda: needed,
-            self.told.append,
+            lambda why, code: self.told.append(why),
             lambda store: None,
             lambda access: None,
         )

@@ -10,111 +10,111 @@ from unittest.mock import Mock
 import pytest
 from click.testing import CliRunner, Result
 
-from connserver.cli import groups as module
-from connserver.cli.groups import divided, group_command
+from connserver.admin import groups as operations
+from connserver.admin.groups import groups_after_split
+from connserver.cli import groups as commands
+from connserver.cluster.admin_api.status import RoutingTable
 from connserver.cluster.feature_levels import Level
-from connserver.errors import OUTCOME_UNKNOWN, PREPARED, ClusterError
+from connserver.errors import AwaitingSplit, ClusterError, OutcomeUnknown
 from connserver.protocol.ids import Groups, even_groups
+from tests.support.admin import FakeAdmin
+from tests.support.status import cluster_status, process_status, route
 
 
 def test_the_new_group_gets_the_upper_half() -> None:
-    groups = divided(divided(even_groups(1), 0), 0)
+    groups = groups_after_split(groups_after_split(even_groups(1), 0), 0)
     assert groups == Groups((0, 32_768, 16_384))
     assert [groups.partitions(group) for group in groups] == [(0, 16_383), (32_768, 65_535), (16_384, 32_767)]
 
 
-def test_a_group_that_cannot_be_divided_is_refused() -> None:
+def test_a_group_that_cannot_be_split_is_refused() -> None:
     with pytest.raises(ClusterError, match="the groups are 0 to 1"):
-        divided(even_groups(2), 2)
+        groups_after_split(even_groups(2), 2)
     with pytest.raises(ClusterError, match="only one partition"):
-        divided(Groups((0, 1)), 0)
+        groups_after_split(Groups((0, 1)), 0)
 
 
-class World:
-    """A cluster on one node. `before`: command → what happens before its first execution.
+class Cluster(FakeAdmin):
+    """A cluster on one node. `before` maps a command to what happens before its first execution.
 
-    `states`: those of the groups, as far as they are not "ready".
+    `states` has the state of each group that is not ready.
     """
 
     def __init__(self) -> None:
-        self.groups = even_groups(1)
+        super().__init__()
+        self.layout = even_groups(1)
         self.before: dict[str, Callable[[], object]] = {}
         self.states: dict[int, str] = {}
-        self.divisions = 0
+        self.splits = 0
+        self.new_worker = process_status("w-n1-1", reason="reworded", reason_code=AwaitingSplit.code)
 
-    def __enter__(self) -> World:
-        return self
-
-    def __exit__(self, *exception: object) -> None:
-        pass
-
-    def ask(self, command: str, **arguments: Any) -> Any:
+    def answer(self, command: str, arguments: dict[str, Any]) -> object:
         self.before.pop(command, lambda: None)()
+        if command == "status":
+            return cluster_status(level=Level.SPLIT, processes=[] if self.splits else [self.new_worker])
+        if command == "routes":
+            routes = [
+                route(group, first_partition=first, state=self.states.get(group, "ready"), replicas=["n1"])
+                for group, first in enumerate(self.layout.firsts)
+            ]
+            return RoutingTable(routes, version=1)
         if command == "worker.divide":
             self.split(Groups(tuple(arguments["firsts"])))
-        waiting = (
-            [] if self.divisions else [{"role": "worker", "name": "w-n1-1", "reason": PREPARED.format(0)}]
-        )
-        routes = [
-            {"group": group, "state": self.states.get(group, "ready"), "replicas": ["n1"]}
-            for group in self.groups
-        ]
-        return {"level": Level.SPLIT, "processes": waiting, "routes": routes}
+            return {"group": 1}
+        return {}
 
     def split(self, groups: Groups) -> None:
-        """What a worker does: nothing if the groups are these already."""
-        if groups != self.groups:
-            self.groups = groups
-            self.divisions += 1
+        """Split as a worker does, which ignores a split that has already happened."""
+        if groups != self.layout:
+            self.layout = groups
+            self.splits += 1
 
 
 @pytest.fixture
-def world(monkeypatch: pytest.MonkeyPatch) -> World:
-    world = World()
-    monkeypatch.setattr(module, "load", Mock())
-    monkeypatch.setattr(module, "admin", lambda context: world)
-    monkeypatch.setattr(module, "next_ports", lambda config, group: {})
-    monkeypatch.setattr(module, "refuse_blocked_ports", lambda config, group, nodes: None)
-    for name in ("PREPARED_S", "DIVIDED_S", "SERVED_S", "AGAIN_S"):
-        monkeypatch.setattr(module, name, 0.0)
-    return world
+def cluster(monkeypatch: pytest.MonkeyPatch) -> Cluster:
+    cluster = Cluster()
+    monkeypatch.setattr(commands, "admin", lambda context: cluster)
+    for name in ("PREPARE_TIMEOUT_S", "BUSY_TIMEOUT_S", "SERVING_TIMEOUT_S", "RETRY_INTERVAL_S"):
+        monkeypatch.setattr(operations, name, 0.0)
+    return cluster
 
 
-def split(*more: str) -> Result:
-    return CliRunner().invoke(group_command, ["split", "0", *more])
+def split(*options: str) -> Result:
+    return CliRunner().invoke(commands.group_command, ["split", "0", *options])
 
 
-def fail(error: str) -> Callable[[], object]:
-    return Mock(side_effect=ClusterError(error))
+@pytest.mark.parametrize("step", ["worker.reserve", "groups.prepare", "worker.divide"])
+def test_two_concurrent_commands_make_one_split(cluster: Cluster, step: str) -> None:
+    cluster.before[step] = lambda: cluster.split(Groups((0, 32_768)))
+    assert json.loads(split("--yes", "--json").output)["new"] == 1 and cluster.splits == 1
 
 
-@pytest.mark.parametrize("moment", ["worker.reserve", "groups.prepare", "worker.divide"])
-def test_two_commands_at_the_same_moment_make_one_division(world: World, moment: str) -> None:
-    world.before[moment] = lambda: world.split(Groups((0, 32_768)))
-    done = split("--yes", "--json")
-    assert json.loads(done.output)["new"] == 1 and world.divisions == 1
-
-
-def test_a_command_that_was_confirmed_too_late_divides_nothing(
-    world: World, monkeypatch: pytest.MonkeyPatch
+def test_a_command_that_was_confirmed_too_late_splits_nothing(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(module, "confirm", lambda question, yes: world.split(Groups((0, 32_768))))
-    done = split()
-    assert "another command has divided a group meanwhile" in str(done.exception) and world.divisions == 1
+    monkeypatch.setattr(commands, "confirm", lambda question, yes: cluster.split(Groups((0, 32_768))))
+    assert "another command has divided a group meanwhile" in str(split().exception) and cluster.splits == 1
 
 
-def test_after_the_division_the_command_must_not_be_repeated(world: World) -> None:
-    world.states[1] = "starting"
-    done = split("--yes")
-    assert "The rest happens by itself" in str(done.exception) and world.divisions == 1
+def test_the_split_waits_until_the_new_worker_is_prepared(cluster: Cluster) -> None:
+    cluster.new_worker = process_status("w-n1-1", reason="PostgreSQL is down")
+    assert "group 1 has no workers yet" in str(split("--yes").exception) and cluster.splits == 0
 
 
-def test_a_division_without_an_answer_is_asked_for_again(
-    world: World, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    world.before["worker.divide"] = fail(OUTCOME_UNKNOWN)
-    done = split("--yes")
-    assert "Repeat this command only if `cs-cluster status` has no group 1" in str(done.exception)
-    monkeypatch.setattr(module, "DIVIDED_S", 60.0)
-    world.before["worker.divide"] = fail(OUTCOME_UNKNOWN)
-    assert split("--yes").exit_code == 0 and world.divisions == 1
+def test_a_prepared_worker_of_the_previous_release_is_recognized(cluster: Cluster) -> None:
+    reason = "its objects are loaded, and it waits until group 0 is divided"
+    cluster.new_worker = process_status("w-n1-1", reason=reason)
+    assert split("--yes").exit_code == 0 and cluster.splits == 1
+
+
+def test_after_the_split_the_command_must_not_be_repeated(cluster: Cluster) -> None:
+    cluster.states[1] = "starting"
+    assert "The rest happens by itself" in str(split("--yes").exception) and cluster.splits == 1
+
+
+def test_a_split_without_a_reply_is_retried(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster.before["worker.divide"] = Mock(side_effect=OutcomeUnknown("no reply"))
+    assert "Repeat this command only if `cs-cluster status` has no group 1" in str(split("--yes").exception)
+    monkeypatch.setattr(operations, "BUSY_TIMEOUT_S", 60.0)
+    cluster.before["worker.divide"] = Mock(side_effect=OutcomeUnknown("no reply"))
+    assert split("--yes").exit_code == 0 and cluster.splits == 1

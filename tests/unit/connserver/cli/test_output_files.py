@@ -5,7 +5,8 @@ from __future__ import annotations
 import errno
 import os
 from pathlib import Path
-from unittest.mock import MagicMock, Mock
+from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from click.testing import CliRunner
@@ -13,10 +14,13 @@ from click.testing import CliRunner
 from connserver.admin.host import service
 from connserver.admin.output_files import replacing, save
 from connserver.cli import gateway, group
+from connserver.cli.find import load
 from connserver.cli.new import write_folder
 from connserver.errors import ClusterError, PluginLoadError
 from connserver.native.build import build_plugin
 from connserver.supervisor.added_gateways import read_added
+from tests.support.admin import FakeAdmin
+from tests.support.status import cluster_status, process_status
 
 
 def test_a_replacement_is_private_while_it_is_written_and_gone_if_that_fails(tmp_path: Path) -> None:
@@ -95,11 +99,15 @@ def test_a_gateway_that_does_not_start_is_not_remembered(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (tmp_path / "cluster.toml").touch()
-    cluster = MagicMock()
-    failed = {"node": "n1", "name": "gw-n1-9001", "state": "failed", "reason": "address in use"}
-    cluster.__enter__().ask.return_value = {"processes": [failed]}
-    monkeypatch.setattr(gateway, "admin", lambda context: cluster)
-    monkeypatch.setattr(gateway, "listens", lambda endpoint: True)
+
+    class Cluster(FakeAdmin):
+        def answer(self, command: str, arguments: dict[str, Any]) -> object:
+            return cluster_status(
+                processes=[process_status("gw-n1-9001", state="failed", reason="address in use")]
+            )
+
+    monkeypatch.setattr(gateway, "admin", lambda context: Cluster(load(context)))
+    monkeypatch.setattr("connserver.admin.gateways.listens", lambda endpoint: True)
     words = ["--cluster", str(tmp_path / "cluster.toml"), "--state-dir", str(tmp_path), "gateway", "add"]
     done = CliRunner().invoke(group, [*words, "--listen", "127.0.0.1:9001"])
     assert "was not added: address in use" in str(done.exception)

@@ -11,6 +11,7 @@ from click.testing import CliRunner
 
 from connserver import Context, HttpRequest, Plugin, Reply, secret
 from connserver.admin import plugin_secrets
+from connserver.admin.cluster_secret import create_secret_file, replace_secret_file
 from connserver.cli import keygen
 from connserver.cli.plugin_secrets import _read_value, set_command
 from connserver.cluster.admin_api.plugins import SetSecret
@@ -107,12 +108,12 @@ def group_secrets(file: Path) -> PluginSecrets:
 
 def test_the_advice_for_a_missing_key_is_safe_after_another_secret_was_set(tmp_path: Path) -> None:
     file, original = tmp_path / "cluster.secret", tmp_path / "original"
-    keygen.create(original, ["x" * 40])
+    create_secret_file(original, ["x" * 40])
     restored = encrypt(original, "OLD", "old value")
     advice = "Append the lines of the original .* copy it there if that file does not exist"
     with pytest.raises(SecretUnavailable, match=advice):
         decrypt(file, "OLD", restored)
-    keygen.create(file, ["y" * 40])
+    create_secret_file(file, ["y" * 40])
     new = encrypt(file, "NEW", "new value")
     with pytest.raises(SecretUnavailable, match=advice):
         decrypt(file, "OLD", restored)
@@ -125,18 +126,18 @@ def test_the_advice_for_a_missing_key_is_safe_after_another_secret_was_set(tmp_p
 
 def test_the_list_follows_the_key_file_while_plugins_keep_their_values(tmp_path: Path) -> None:
     file = tmp_path / "cluster.secret"
-    keygen.create(file, ["x" * 40])
+    create_secret_file(file, ["x" * 40])
     secrets = group_secrets(file)
     read = secrets.source()
     for value in ("first", "second"):
         secrets.set("A", EncryptedSecret(encrypt(file, "A", value), 1.0))
         assert read("A") == value
-    keygen.replace(file, ["y" * 40])
+    replace_secret_file(file, ["y" * 40])
     assert "cannot be decrypted" in str(secrets.describe()[0]["problem"]) and read("A") == "second"
     read_after_restart = secrets.source()
     with pytest.raises(SecretUnavailable):
         read_after_restart("A")
-    keygen.replace(file, ["y" * 40, "x" * 40])
+    replace_secret_file(file, ["y" * 40, "x" * 40])
     assert not secrets.describe()[0]["problem"] and read_after_restart("A") == "second"
 
 

@@ -6,7 +6,7 @@ import socket
 
 import pytest
 
-from connserver.cli.group_ports import described, next_ports, refuse_blocked_ports
+from connserver.admin.group_ports import describe_ports, next_ports, refuse_blocked_ports
 from connserver.config import ClusterConfig, ClusterSection, NodeConfig
 from connserver.errors import ClusterError
 from tests.support.ports import free_port
@@ -22,8 +22,8 @@ def config(**starts: int) -> ClusterConfig:
 
 
 def test_the_port_of_the_next_group_is_known_before() -> None:
-    assert described(next_ports(config(n1=9400, n2=9400), 2)) == "9404 of each node"
-    assert described(next_ports(config(n1=9400, n2=9500), 2)) == "9404 of n1, 9504 of n2"
+    assert describe_ports(next_ports(config(n1=9400, n2=9400), 2)) == "9404 of each node"
+    assert describe_ports(next_ports(config(n1=9400, n2=9500), 2)) == "9404 of n1, 9504 of n2"
     assert next_ports(config(n1=9400), 2) == {}, "one machine needs none"
 
 

@@ -1,4 +1,4 @@
-"""The TCP ports of a partition group before it is made. Firewalls between machines must allow them."""
+"""The TCP ports of a partition group that a split will create. Firewalls must allow them beforehand."""
 
 from __future__ import annotations
 
@@ -11,33 +11,33 @@ from connserver.errors import ClusterError
 if TYPE_CHECKING:
     from connserver.config import ClusterConfig
 
-CONNECT_S: Final = 3.0
+CONNECT_TIMEOUT_S: Final = 3.0
 
 
 def next_ports(config: ClusterConfig, group: int) -> dict[str, int]:
-    """Node → the port of this group's worker. Empty if all nodes are on one machine, or no port is left."""
+    """Return the port of this group's worker on each node that has a port left; none on a single machine."""
     from connserver.config import is_one_machine, worker_ports
 
     if is_one_machine(config.nodes):
         return {}
     ports = {node.name: worker_ports(config, node.name, group + 1) for node in config.nodes}
-    return {name: found[group] for name, found in ports.items() if len(found) > group}
+    return {name: node_ports[group] for name, node_ports in ports.items() if len(node_ports) > group}
 
 
-def described(ports: Mapping[str, int]) -> str:
-    """These ports as text, such as `9406 of each node`."""
+def describe_ports(ports: Mapping[str, int]) -> str:
+    """Format ports for a message, such as `9406 of each node`."""
     if len(numbers := {*ports.values()}) == 1:
         return f"{numbers.pop()} of each node"
     return ", ".join(f"{port} of {name}" for name, port in ports.items())
 
 
 def refuse_blocked_ports(config: ClusterConfig, group: int, nodes: Collection[str]) -> None:
-    """ClusterError if this machine cannot connect to the workers of a new group on these nodes."""
+    """Raise ClusterError if this machine cannot connect to the workers of a new group on these nodes."""
     ports = next_ports(config, group)
     for name in ports.keys() & nodes:
         host = config.node(name).host
         try:
-            socket.create_connection((host, ports[name]), CONNECT_S).close()
+            socket.create_connection((host, ports[name]), CONNECT_TIMEOUT_S).close()
         except OSError as error:
             raise ClusterError(
                 f"this machine cannot connect to {host}, TCP port {ports[name]}, where group {group} of "
