@@ -99,7 +99,6 @@ COMMANDS: Final = {name: entry for section in SECTIONS.values() for name, entry 
 """Command → its module and its one-line summary."""
 
 CHANGING: Final[dict[str, tuple[str, ...]]] = {
-    "node": ("add", "remove", "replace"),
     "drill": (),
 }
 """Commands that change a running cluster, with their subcommands: the log of operators has who ran them."""

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import click
 
-from connserver.cli.find import load
 from connserver.admin.group_ports import describe_ports
+from connserver.cli.find import load
 from connserver.cli.output import ChangingText, echo, json_option, print_json
 from connserver.errors import ConfigError
 

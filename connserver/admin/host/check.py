@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 from msgspec import field
 
 from connserver.admin.client import Admin
+from connserver.admin.group_ports import next_ports
 from connserver.admin.host.deletions import deletions_at_start
 from connserver.admin.host.prerequisites import (
     certificate_problem,
@@ -20,7 +21,6 @@ from connserver.admin.host.prerequisites import (
 from connserver.admin.host.stored_state import database_problem, missing_nodes_problem, state_problem
 from connserver.admin.operations import ignore
 from connserver.admin.plugins.check import plugin_problem
-from connserver.admin.group_ports import next_ports
 from connserver.cluster.admin_api.base import AdminRecord
 from connserver.errors import ConfigError, Fault
 

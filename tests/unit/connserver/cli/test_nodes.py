@@ -8,18 +8,20 @@ from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from click.testing import CliRunner, Result
 
 from connserver.cli import group, nodes
-from connserver.cli.host import settings
+from connserver.cluster.admin_api.base import to_document
 from connserver.cluster.feature_levels import KNOWN, Level
 from connserver.config import Locations, Overrides, load_cluster
 from connserver.config.in_force import InForce, NodeSettings, store_settings
 from connserver.config.shared import changes, digest_of, shared_text
 from connserver.errors import ClusterError
 from connserver.supervisor.node_settings import write_settings
+from tests.support.status import cluster_status, group_status, node_status
 
 FILE = """
 [cluster]
@@ -64,16 +66,8 @@ class World:
         self.read_files: list[str] = []
         self.after_apply: Callable[[], None] = lambda: None
 
-    def __enter__(self) -> World:
-        return self
-
-    def __exit__(self, *exception: object) -> None:
-        pass
-
-    def ask_within(self, timeout_s: float, command: str, **arguments: Any) -> Any:
-        return self.ask(command, **arguments)
-
-    def ask(self, command: str, **arguments: Any) -> Any:
+    def send(self, command: str, arguments: dict[str, Any], timeout_s: float) -> object:
+        """Stands in for `Admin.send`, on every connection."""
         if command == "settings.file":
             self.read_files.append(arguments["text"])
         if command == "settings.propose":
@@ -84,15 +78,17 @@ class World:
             self.after_apply()
         if command.startswith("settings"):
             digest = digest_of(self.text)
-            uses = {name: {"running": digest, "file": digest} for name in self.states}
-            return {"number": 1, "text": self.text, "digest": digest, "nodes": uses}
-        row = {"replicas": self.replicas, "moving_to": [], "move": ""}
-        return {
-            "level": self.level,
-            "even": True,
-            "nodes": [{"name": name, "state": state} for name, state in self.states.items()],
-            "groups": [{"id": number, **row} for number in range(2)],
-        }
+            use = {"running": digest, "file": digest, "is_edited": False, "turn": "", "waits": ""}
+            uses = dict.fromkeys(self.states, use)
+            return {"number": 1, "text": self.text, "digest": digest, "former": "", "nodes": uses}
+        return to_document(
+            cluster_status(
+                level=self.level,
+                even=True,
+                nodes=[node_status(name, state) for name, state in self.states.items()],
+                groups=[group_status(number, self.replicas) for number in range(2)],
+            )
+        )
 
     def enable_history_elsewhere(self) -> None:
         """Another machine applies a change, so that this one's file is outdated."""
@@ -117,13 +113,13 @@ class World:
 
 @pytest.fixture
 def world(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> World:
-    made = World(tmp_path)
-    for module in (nodes, settings):
-        monkeypatch.setattr(module, "Admin", lambda config, locations: made)
-    monkeypatch.setattr(nodes, "POLL_INTERVAL_S", 0.0)
-    monkeypatch.setattr(settings.RunningSettings, "follow", lambda *arguments: None)
-    monkeypatch.setattr("connserver.cli.node_edits.storage_problem", lambda config: ("", ""))
-    return made
+    world = World(tmp_path)
+    monkeypatch.setattr("connserver.admin.client._Connection", Mock())
+    monkeypatch.setattr("connserver.admin.client.Admin.send", world.send)
+    monkeypatch.setattr("connserver.admin.nodes.changes.POLL_INTERVAL_S", 0.0)
+    monkeypatch.setattr("connserver.admin.nodes.node_list.follow_change", Mock())
+    monkeypatch.setattr("connserver.admin.nodes.node_list.storage_problem", lambda config: ("", ""))
+    return world
 
 
 def test_a_new_node_is_written_down_and_the_user_told_how_to_start_it(world: World) -> None:
@@ -275,7 +271,7 @@ def test_an_interrupted_command_waits_when_it_is_repeated(
 
     world.states["n3"] = state
     assert world.run(*words, "--yes", "--detach").exit_code == 0
-    monkeypatch.setattr("connserver.cli.nodes.time.sleep", finish_moves)
+    monkeypatch.setattr("time.sleep", finish_moves)
     done = world.run(*words)
     assert done.exit_code == 0, done.exception
     assert "n4" in world.states, "it has waited"

@@ -4,68 +4,71 @@ from __future__ import annotations
 
 import pytest
 
-from connserver.cli.node_outlook import Outlook, refuse_lost_groups
+from connserver.admin.nodes.forecast import Forecast
+from connserver.admin.status import refuse_lost_groups
 from connserver.errors import ClusterError
+from tests.support.status import cluster_status, group_status, node_status
 
 THREE = ("n1", "n2", "n3")
 
 
-def outlook(*holders: str, dead: str = "", groups: int = 4) -> Outlook:
+def forecast(*holders: str, dead: str = "", groups: int = 4) -> Forecast:
     placed = holders[:3] if len(holders) >= 3 else holders[:1]
-    return Outlook([placed] * groups, holders, [name for name in holders if name not in dead.split()])
+    return Forecast([placed] * groups, holders, [name for name in holders if name not in dead.split()])
 
 
 def test_a_fourth_node_gets_its_share() -> None:
-    assert outlook(*THREE).after(added="n4") == ["n4 gets a copy of 3 of 4 groups."]
+    assert forecast(*THREE).after(added="n4") == ["n4 gets a copy of 3 of 4 groups."]
 
 
 def test_from_one_node_to_three_and_back() -> None:
-    assert outlook("n1").after(added="n2") == [
+    assert forecast("n1").after(added="n2") == [
         "n2 serves clients, and gets groups once there are three nodes."
     ]
-    assert outlook("n1", "n2").after(added="n3") == [
+    assert forecast("n1", "n2").after(added="n3") == [
         "n2 gets a copy of 4 of 4 groups.",
         "n3 gets a copy of 4 of 4 groups.",
     ]
-    (line,) = outlook(*THREE).after(removed="n1")
+    (line,) = forecast(*THREE).after(removed="n1")
     assert line.startswith("From then on n2 has the only copy of all groups")
-    assert outlook("n1", "n2").after(removed="n2") == []
-    assert outlook("n1", "n2", groups=1).after(removed="n1") == ["n2 gets a copy of group 0."]
+    assert forecast("n1", "n2").after(removed="n2") == []
+    assert forecast("n1", "n2", groups=1).after(removed="n1") == ["n2 gets a copy of group 0."]
 
 
 def test_a_dead_node_is_replaced() -> None:
-    assert outlook(*THREE, dead="n2").after(added="n5", removed="n2") == ["n5 gets a copy of 4 of 4 groups."]
+    assert forecast(*THREE, dead="n2").after(added="n5", removed="n2") == ["n5 gets a copy of 4 of 4 groups."]
 
 
 @pytest.mark.parametrize(
     ("now", "removed", "words"),
     [
-        (outlook("n1"), "n1", "n1 is the only node with groups"),
+        (forecast("n1"), "n1", "n1 is the only node with groups"),
         (
-            outlook(*THREE, dead="n1 n2"),
+            forecast(*THREE, dead="n1 n2"),
             "n3",
             "group 0 has no majority and cannot move: n1 and n2 of its nodes",
         ),
         (
-            outlook(*THREE, "n4", dead="n4"),
+            forecast(*THREE, "n4", dead="n4"),
             "n3",
             "n3 must keep group 0, because only n1 and n2 could take it",
         ),
     ],
 )
-def test_a_removal_that_would_stop_a_group_is_refused(now: Outlook, removed: str, words: str) -> None:
+def test_a_removal_that_would_stop_a_group_is_refused(now: Forecast, removed: str, words: str) -> None:
     with pytest.raises(ClusterError, match=words):
         now.after(removed=removed)
 
 
 def test_a_file_without_a_node_that_has_groups_is_refused() -> None:
-    groups = [{"id": 0, "replicas": [*THREE]}, {"id": 1, "replicas": []}]
-    status = {"nodes": [{"name": name, "state": "alive"} for name in (*THREE, "n4")], "groups": groups}
+    groups = [group_status(0), group_status(1, [])]
+    nodes = [node_status(name) for name in (*THREE, "n4")]
+    status = cluster_status(nodes=nodes, groups=groups)
     refuse_lost_groups(status, [*THREE, "n5"])
     with pytest.raises(ClusterError, match="n3 has group 0, and cluster"):
         refuse_lost_groups(status, ["n1", "n2", "n4"])
-    status["nodes"][2]["state"] = "dead"
+    nodes[2] = node_status("n3", "dead")
     refuse_lost_groups(status, ["n1", "n2", "n4"])
-    status["nodes"][1]["state"] = "dead"
+    nodes[1] = node_status("n2", "dead")
     with pytest.raises(ClusterError, match="n2 has group 0"):
         refuse_lost_groups(status, ["n1", "n4"])

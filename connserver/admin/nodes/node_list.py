@@ -10,22 +10,26 @@ Invariants:
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
-from typing import Any, Final
+from typing import Final, TypeAlias
 
-import click
-
+from connserver.admin.client import Admin
 from connserver.admin.host.ports import refuse_taken_endpoints
 from connserver.admin.host.prerequisites import storage_problem
-from connserver.admin.host.settings import on_this_host
+from connserver.admin.host.settings import (
+    SettingsChange,
+    Snapshot,
+    follow_change,
+    on_this_host,
+    plan_change,
+    propose_change,
+    read_snapshot,
+)
 from connserver.admin.output_files import save
 from connserver.admin.polling import until
-from connserver.cli.find import load
-from connserver.cli.host.settings import Change, RunningSettings
-from connserver.cli.node_outlook import refuse_lost_groups
-from connserver.cli.output import echo
-from connserver.config import ClusterConfig, Locations, NodeConfig, worker_ports
+from connserver.admin.status import refuse_lost_groups
+from connserver.config import ClusterConfig, NodeConfig, worker_ports
 from connserver.config.checks import check_all
 from connserver.config.differences import Difference, differences
 from connserver.config.in_force import stored_settings
@@ -35,53 +39,56 @@ from connserver.errors import ClusterError
 from connserver.supervisor.node_settings import read_settings, with_dsn
 from connserver.util.text_file import decode_text, encode_like
 
-PLACEMENT_WAIT_S: Final = 10.0
+PLACEMENT_TIMEOUT_S: Final = 10.0
+
+ConfigLoader: TypeAlias = Callable[[str | None], ClusterConfig]
+"""Loads this host's configuration from cluster.toml, or from the given text in its place."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeEdit:
-    """A checked change. `content`: the new cluster.toml, and `file`: its configuration. `unapplied`: how that
-    still differs from the new settings."""
+    """A validated change. `content` is the new cluster.toml and `file` its configuration; `unapplied` lists
+    how that still differs from the new settings."""
 
-    change: Change
+    change: SettingsChange
     content: bytes
     file: ClusterConfig
     unapplied: list[Difference]
 
 
 class NodeList:
-    """The cluster and cluster.toml as they are now.
+    """A snapshot of the running cluster and of cluster.toml.
 
-    `file`: the configuration in cluster.toml. `active`: the one that the cluster uses. `local_nodes`: the
-    nodes that run on this host.
+    `file` is the configuration in cluster.toml, `active` the one that the cluster uses, and `local_nodes` are
+    the nodes that run on this host.
     """
 
-    def __init__(self, context: click.Context) -> None:
-        self._context = context
-        self.file = load(context)
+    def __init__(self, admin: Admin, load_config: ConfigLoader) -> None:
+        self._admin = admin
+        self._load_config = load_config
+        self.file = load_config(None)
         self._content = self.file.file.read_bytes()
-        self._locations = Locations(self.file)
-        self._settings = RunningSettings(self.file, self._locations, echo)
-        self.status = self._placed_status()
-        self._running = read_settings(self._locations.cluster_dir)
+        self._snapshot = self._snapshot_with_placement()
+        self.status, settings = self._snapshot
+        self._running = read_settings(admin.locations.cluster_dir)
         self.local_nodes = list(self._running)
-        first, settings = next(iter(self._running.values())), self.status["settings"]
-        if not settings["text"] and len({use["running"] for use in settings["nodes"].values()}) > 1:
+        first = next(iter(self._running.values()))
+        if not settings.text and len({node.running for node in settings.nodes.values()}) > 1:
             raise ClusterError(
                 "the nodes run with different settings; run `cs-cluster apply` on the machine with the "
                 "correct cluster.toml first"
             )
-        self.active = with_shared(first, settings["text"] or shared_text(first))
+        self.active = with_shared(first, settings.text or shared_text(first))
 
     def plan(self, nodes: Sequence[NodeConfig], *, added: str = "", removed: str = "") -> NodeEdit:
-        """Check a change to this node list. ClusterError or ConfigError if it is impossible.
+        """Validate a change to the node list `nodes`. Raises ClusterError or ConfigError.
 
         The tables of `added` and `removed` change in cluster.toml, and those that it lacks are added.
         """
         config = replace(self.active, nodes=tuple(nodes))
         text = self._edited_text(config, added, removed)
-        file = load(self._context, text=text)  # first, because it validates the new node's name and address
-        change = Change.to(config, self._running, self.status["settings"])
+        file = self._load_config(text)  # first, because it validates the new node's name and address
+        change = plan_change(config, self._running, self._snapshot.settings)
         unapplied = differences(config, on_this_host(file, self.active))
         self._refuse_new_problems(config)
         if added:
@@ -92,7 +99,7 @@ class NodeList:
         content = encode_like(text, self._content)
         return NodeEdit(change=change, content=content, file=file, unapplied=unapplied)
 
-    def apply(self, edit: NodeEdit) -> None:
+    def apply(self, edit: NodeEdit, say: Callable[[str], None]) -> None:
         """Write cluster.toml, change the settings, and wait until the nodes have restarted."""
         path = self.file.file
         if path.read_bytes() != self._content:
@@ -101,28 +108,28 @@ class NodeList:
         read_file = "" if self._has_pending_edits() else shared_text(edit.file)
         save(path, edit.content)
         try:
-            number = self._settings.propose(edit.change, self.status, read_file)
+            number = propose_change(self._admin, edit.change, self._snapshot, read_file)
         except BaseException:
             save(path, self._content)
             raise
-        self._settings.follow(edit.change, self.status, number)
+        follow_change(self._admin, edit.change, self._snapshot, number, say)
 
-    def _placed_status(self) -> Mapping[str, Any]:
-        """The cluster's status. A node that has just started does not know yet where the groups are."""
+    def _snapshot_with_placement(self) -> Snapshot:
+        """Read a snapshot. A node that has just started does not know the placement yet."""
 
-        def poll() -> Mapping[str, Any] | None:
-            status = self._settings.status()
-            return status if all(group["replicas"] for group in status["groups"]) else None
+        def poll() -> Snapshot | None:
+            snapshot = read_snapshot(self._admin)
+            return snapshot if all(group.replicas for group in snapshot.status.groups) else None
 
-        status = until(poll, PLACEMENT_WAIT_S)
-        if status is None:
+        snapshot = until(poll, PLACEMENT_TIMEOUT_S)
+        if snapshot is None:
             raise ClusterError("the cluster has not placed its groups yet; `cs-cluster status` says why")
-        return status
+        return snapshot
 
     def _has_pending_edits(self) -> bool:
         """Whether cluster.toml was edited since the active settings took effect, rather than left behind."""
         text = shared_text(self.file)
-        stored = (stored_settings(self._locations.node_dir(node)) for node in self._running)
+        stored = (stored_settings(self._admin.locations.node_dir(node)) for node in self._running)
         return any(settings.start(text).is_edited for settings in stored)
 
     def _edited_text(self, config: ClusterConfig, added: str, removed: str) -> str:
@@ -141,7 +148,7 @@ class NodeList:
         return text
 
     def _refuse_new_problems(self, config: ClusterConfig) -> None:
-        """ClusterError if the node list does not fit the active settings, which the file may not show."""
+        """Validate the node list against the active settings, which may differ from the file."""
         old, new = with_dsn(self.active), with_dsn(config)
         known = {problem.message for problem in check_all(old, frozenset())}
         problems = [
@@ -153,8 +160,8 @@ class NodeList:
             raise ClusterError("; ".join(problems))
 
     def _refuse_other_ports(self, config: ClusterConfig) -> None:
-        """ClusterError if a new node would change the ports of others, which firewalls may not allow."""
-        groups = len(self.status["groups"])
+        """Refuse a new node that would change the ports of others, which firewalls may not allow."""
+        groups = len(self.status.groups)
         for node in self.active.nodes:
             if any(other.name == node.name for other in config.nodes):
                 before = worker_ports(self.active, node.name, groups)

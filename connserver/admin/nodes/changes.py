@@ -1,0 +1,243 @@
+"""Operations that add, remove and replace nodes.
+
+Each changes the node list and nothing else. The cluster then moves the groups by itself, one at a time
+(`gossip.placement.moves`). Repeating an interrupted operation waits for the change that it has begun.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from dataclasses import dataclass, replace
+from typing import Final
+
+from connserver.admin.client import Admin
+from connserver.admin.host.prerequisites import few_nodes
+from connserver.admin.nodes.forecast import forecast_from
+from connserver.admin.nodes.node_list import ConfigLoader, NodeEdit, NodeList
+from connserver.admin.operations import Effect, operation
+from connserver.admin.roles import OPERATOR
+from connserver.admin.status import current_move, live_nodes
+from connserver.cluster.admin_api.status import GetStatus
+from connserver.config import Endpoint, NodeConfig, node_ports, ranges
+from connserver.config.new_node import new_node
+from connserver.errors import ClusterError
+from connserver.util.addresses import is_host
+
+POLL_INTERVAL_S: Final = 0.5
+CONTINUES: Final = "This continues by itself if you end the command"
+
+
+@dataclass(frozen=True, slots=True)
+class NodePlan:
+    """What a change of the nodes will do, and warnings about it."""
+
+    effects: list[str]
+    warnings: list[str]
+
+
+@dataclass(frozen=True, slots=True)
+class Callbacks:
+    """What the operations need from their caller. Nothing changes before `approve` has returned."""
+
+    load_config: ConfigLoader
+    approve: Callable[[NodePlan], None]
+    say: Callable[[str], None]
+
+
+@operation("node.add", OPERATOR, Effect.CHANGES, in_console=False)
+def add_node(admin: Admin, name: str, address: str, *, detach: bool, callbacks: Callbacks) -> None:
+    """Add a node at `HOST[:PORT]` and, unless `detach`, wait until it has its share of the groups."""
+    change = _NodeChange(admin, callbacks)
+    change.add(name, address)
+    change.run(detach=detach)
+
+
+@operation("node.remove", OPERATOR, Effect.DISRUPTS, in_console=False)
+def remove_node(admin: Admin, name: str, *, detach: bool, callbacks: Callbacks) -> None:
+    """Drain a node and remove it. With `detach`, a node that has groups is only drained."""
+    change = _NodeChange(admin, callbacks)
+    change.remove(name)
+    change.run(detach=detach)
+
+
+@operation("node.replace", OPERATOR, Effect.DISRUPTS, in_console=False)
+def replace_node(
+    admin: Admin, old: str, new: str, address: str, *, detach: bool, callbacks: Callbacks
+) -> None:
+    """Add the node `new` and remove `old` in a single change."""
+    change = _NodeChange(admin, callbacks)
+    change.add(new, address)
+    change.remove(old)
+    change.run(detach=detach)
+
+
+class _NodeChange:
+    """One change of the node list, from its validation until the groups have moved."""
+
+    def __init__(self, admin: Admin, callbacks: Callbacks) -> None:
+        from gossip.admin.upgrade import refuse_unfinished
+
+        self._admin = admin
+        self._callbacks = callbacks
+        self._say = callbacks.say
+        self._list = NodeList(admin, callbacks.load_config)
+        self._status = self._list.status
+        self._groups = len(self._status.groups)
+        refuse_unfinished(self._status.level)
+        self._active = {node.name: node for node in self._list.active.nodes}
+        self._written = {node.name: node for node in self._list.file.nodes}
+        self._nodes = dict(self._active)
+        """The node list after the change."""
+        self._added = self._removed = ""
+
+    def add(self, name: str, address: str) -> None:
+        """Add a node. If the cluster already has it at this address, at most the file changes."""
+        host, port = _parse_address(address)
+
+        def has_address(node: NodeConfig) -> bool:
+            return node.host == host and port in (None, node.gossip_port) and not node.leaving
+
+        if name in self._active:
+            if not has_address(node := self._active[name]):
+                detail = "which is being removed" if node.leaving else "with another address"
+                raise ClusterError(f"there is a node {name} already, {detail}: choose another name")
+        elif name in self._written and has_address(self._written[name]):
+            self._nodes[name] = self._written[name]
+        else:
+            self._nodes[name] = new_node(self._list.active, name, host, port, self._groups)
+        self._added = name
+
+    def remove(self, name: str) -> None:
+        """Remove a node. If it was already removed on another machine, only the file changes."""
+        if name == self._added:
+            raise ClusterError(f"{name} cannot replace itself: choose another name for the new node")
+        is_repeated = self._added in self._active or self._has_groups(name)
+        if name not in self._active and name not in self._written and not is_repeated:
+            raise ClusterError(f"there is no node {name}; the nodes are {', '.join(self._active)}")
+        if self._list.local_nodes == [name] and len(self._nodes) > 1:
+            raise ClusterError(f"{name} runs on this machine: run this command on another one")
+        self._removed = name
+        if name in self._active and self._needs_draining():
+            self._nodes[name] = replace(self._nodes[name], leaving=True)
+        else:
+            self._nodes.pop(name, None)
+
+    def run(self, *, detach: bool) -> None:
+        """Make the change and, unless `detach`, wait until it is complete."""
+        self._apply()
+        self._wait(detach=detach)
+
+    def _apply(self) -> None:
+        """Ask for approval, and activate the new node list."""
+        leaving = {name for name, node in self._active.items() if node.leaving}
+        added = "" if self._added in self._active else self._added
+        removed = self._removed if self._removed in self._active else ""
+        lines = forecast_from(self._status, leaving).after(added=added, removed=removed)
+        if self._has_begun():
+            self._say("The cluster already has this change.")
+            for line in lines if removed else ():
+                self._say(line)
+            return
+        edit = self._list.plan([*self._nodes.values()], added=self._added, removed=self._removed)
+        if self._nodes == self._active:
+            lines = [f"The cluster already has this change, so only {edit.file.file.name} is updated."]
+        warnings = [note for note in (few_nodes(edit.change.config).note, _unapplied_note(edit)) if note]
+        self._callbacks.approve(NodePlan(lines, warnings))
+        self._list.apply(edit, self._say)
+
+    def _wait(self, *, detach: bool) -> None:
+        """Report what the operator must still do, and the progress until all groups have moved."""
+        if self._added and not self._is_running(self._added):
+            self._say(self._start_instructions(self._nodes[self._added]))
+        if detach:
+            if self._removed in self._nodes or (self._removed in self._active and self._has_begun()):
+                self._say(
+                    f"{self._removed} stays in the cluster until you run `cs-cluster node remove "
+                    f"{self._removed}`, which waits until it has no groups."
+                )
+            return
+        reported = None
+        while blocker := self._blocker():
+            if blocker != reported:
+                self._say(blocker)
+                reported = blocker
+            time.sleep(POLL_INTERVAL_S)
+        if self._removed:
+            self._finish_removal()
+            self._say(f"{self._removed} was removed. If it runs, it stops latest.")
+
+    def _has_begun(self) -> bool:
+        """Whether an earlier command has made this change, so that this one only waits for it."""
+        if self._added and not (self._added in self._active and self._added in self._written):
+            return False
+        if self._removed in self._active:
+            return self._active[self._removed].leaving
+        return self._removed not in self._written
+
+    def _finish_removal(self) -> None:
+        """Take the drained node out of the settings, which others may have changed while its groups moved."""
+        latest = NodeList(self._admin, self._callbacks.load_config)
+        if any(node.name == self._removed for node in (*latest.active.nodes, *latest.file.nodes)):
+            remaining = [node for node in latest.active.nodes if node.name != self._removed]
+            latest.apply(latest.plan(remaining, removed=self._removed), self._say)
+
+    def _needs_draining(self) -> bool:
+        """Whether the removed node runs and has groups, which it keeps until other nodes have them."""
+        return self._has_groups(self._removed) and self._is_running(self._removed)
+
+    def _has_groups(self, name: str) -> bool:
+        return any(name in group.replicas for group in self._status.groups)
+
+    def _is_running(self, name: str) -> bool:
+        return name in live_nodes(self._status)
+
+    def _start_instructions(self, node: NodeConfig) -> str:
+        """Return what the operator must do on the new machine."""
+        config = replace(self._list.active, nodes=tuple(self._nodes.values()))
+        if config.local.node is None:  # this host's supervisor runs all nodes
+            return f"{node.name} starts on this machine."
+        file, secret = self._list.file.file.name, config.cluster_secret_file
+        return (
+            f"Start {node.name}: copy {file}{f' and {secret.name}' if secret else ''} to a folder on "
+            f"{node.host}, and run `cs-cluster up {file} --detach` there. The other machines must reach its "
+            f"TCP ports {ranges(node_ports(config, node.name, self._groups))}."
+        )
+
+    def _blocker(self) -> str | None:
+        """Return what the change is still waiting for, if anything."""
+        try:
+            self._admin.disconnect()
+            status = self._admin.call(GetStatus())
+        except ClusterError as error:  # this host's gossip process may be restarting
+            return str(error)
+        if self._added and self._added not in live_nodes(status):
+            return f"Waiting for {self._added} to start. {CONTINUES}."
+        if move := current_move(status):
+            return move
+        remaining = [group.id for group in status.groups if self._removed in group.replicas]
+        return f"{self._removed} still has group {remaining[0]}" if remaining else None
+
+
+def _unapplied_note(edit: NodeEdit) -> str | None:
+    """Return a warning if cluster.toml differs from the cluster in other settings than the nodes."""
+    if not edit.unapplied:
+        return None
+    return "\n".join(
+        [
+            f"{edit.file.file.name} differs from the active settings. This command does not apply the rest:",
+            *(f"  {difference}" for difference in edit.unapplied),
+            "If the file is outdated, update it before you copy it or run `cs-cluster apply`.",
+        ]
+    )
+
+
+def _parse_address(text: str) -> tuple[str, int | None]:
+    """Parse HOST[:PORT]. An IPv6 address with a port is written in brackets."""
+    if is_host(text):
+        return text, None
+    try:
+        endpoint = Endpoint.parse(text)
+    except ValueError as error:
+        raise ClusterError(str(error)) from None
+    return endpoint.host, endpoint.port
