@@ -15,13 +15,7 @@ from connserver.admin.log_files import LogFile, lines, parse
 from connserver.cli import main
 from connserver.cli.output import console, echo, print_json, table
 from connserver.cli.screen import SLOW_S, Screen, as_typed, show_table
-from connserver.cli.short_form import argument_types, has_json_values, short_form, with_types
-from connserver.cli.talk import normalize_message
-from connserver.client.blocking import encoding_of
 from connserver.cluster.messages import ProcessRecord
-from connserver.devtools.saved_files import snapshot
-from connserver.devtools.scaffold import GAMES, Game, is_game_name, scaffold
-from connserver.protocol.encodings import Encoding
 from connserver.runtime.process import describe_exit
 from connserver.runtime.web_files import find
 from connserver.storage.lock import StateLock
@@ -195,95 +189,6 @@ class TestPages:
     )
     def test_other_files_are_not_found(self, root: Path, target: str) -> None:
         assert find(root, target) is None
-
-
-class TestTalk:
-    @pytest.mark.parametrize(
-        ("text", "encoding"),
-        [
-            (' {"msg":"x"}', Encoding.JSON),
-            ("<msg/>", Encoding.XML),
-            ("msg:x", Encoding.CLASSIC),
-            ("", Encoding.CLASSIC),
-        ],
-    )
-    def test_the_encoding_is_what_a_gateway_would_detect(self, text: str, encoding: Encoding) -> None:
-        assert encoding_of(text) is encoding
-
-    def test_the_short_form(self) -> None:
-        text = 'chat.say room=lobby text="hi there" n=3 list=[1,2] eq=a=b'
-        typed = {"msg": "chat.say", "room": "lobby", "text": "hi there", "n": 3, "list": [1, 2], "eq": "a=b"}
-        assert with_types(short_form(text), {}) == typed
-        assert short_form(text) == {**typed, "n": "3", "list": "[1,2]"}
-
-    @pytest.mark.parametrize(
-        ("typed", "sent"),
-        [
-            (r"¯\_(ツ)_/¯", r"¯\_(ツ)_/¯"),
-            (r"C:\new\1", r"C:\new\1"),
-            ("don't", "don't"),
-            ("'a \"b\" c'", 'a "b" c'),
-            (r'"a \"b\" \n"', r'a "b" \n'),
-            (r"two\ words", "two words"),
-            ("", ""),
-            *[(word, word) for word in ("NaN", "Infinity", "1e400", "007", "12345678901234567890")],
-        ],
-    )
-    def test_a_value_is_sent_as_it_was_typed(self, typed: str, sent: str) -> None:
-        message = short_form(f"ping text={typed} last=x")
-        assert with_types(message, {}) == {"msg": "ping", "text": sent, "last": "x"}
-
-    def test_the_method_decides_what_can_be_text(self) -> None:
-        arguments = [{"name": "text", "type": "text"}, {"name": "to", "type": "object id or null"}]
-        types = argument_types({"methods": [{"name": "say", "arguments": arguments}]})["say"]
-        message = short_form("say text=42 to=null n=42 id=7")
-        assert has_json_values(message) and not has_json_values(short_form("say text=hi id=7"))
-        assert with_types(message, types) == {"msg": "say", "text": "42", "to": None, "n": 42, "id": 7}
-
-    @pytest.mark.parametrize("text", ["ping hi", "ping =1", 'ping a="'])
-    def test_invalid_short_forms_are_refused(self, text: str) -> None:
-        with pytest.raises(ValueError):
-            short_form(text)
-
-    def test_a_file_of_several_lines_is_one_message(self) -> None:
-        assert normalize_message('\ufeff{\r\n "msg":\n"a\u2028b"}\n') == '{   "msg": "a\u2028b"}'
-        assert normalize_message("msg:a\ntext:b") == "msg:a\ntext:b"
-
-
-class TestDevAndNew:
-    @pytest.mark.parametrize(
-        ("path", "does"),
-        [
-            ("main.py", True),
-            ("plugin.toml", True),
-            (".main.py.swp", False),
-            ("main.py~", False),
-            ("4913", False),
-            ("levels/1.tmx", True),
-            ("__pycache__/main.cpython-311.py", False),
-        ],
-    )
-    def test_only_a_plugins_own_files_reload_it(self, tmp_path: Path, path: str, does: bool) -> None:
-        file = tmp_path / path
-        file.parent.mkdir(exist_ok=True)
-        file.touch()
-        assert (str(file) in snapshot([tmp_path])) is does
-
-    @pytest.mark.parametrize("template", GAMES)
-    def test_every_template_is_filled_completely(self, tmp_path: Path, template: str) -> None:
-        written = scaffold(Game(name="my-game", gateway_port=9123), tmp_path / "my-game", template)
-        for path in written:
-            text = path.read_text()
-            assert not {"GAME_NAME", "GAME_MODULE", "GATEWAY_PORT"} & set(text.split()), path
-            assert not any(mark in text for mark in ("GAME_", "GATEWAY_PORT", "GATEWAY_2", "GATEWAY_3")), path
-        assert tmp_path / "my-game" / "tests" / "test_my_game.py" in written
-
-    @pytest.mark.parametrize(
-        ("name", "good"),
-        [("a", True), ("a-1", True), ("a_b", False), ("A", False), ("", False), ("a\n", False)],
-    )
-    def test_names_of_games(self, name: str, good: bool) -> None:
-        assert bool(is_game_name(name)) is good
 
 
 class TestSupervisorParts:

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from connserver.devtools import saved_files
-from connserver.devtools.saved_files import SavedFiles
+from connserver.devtools.saved_files import SavedFiles, snapshot
 from connserver.limits import PLUGIN_FILES
 
 
@@ -74,3 +74,22 @@ def test_polling_slows_down_for_many_files_or_a_slow_drive(
     monkeypatch.setattr(saved_files.time, other, lambda: 0.0)
     assert asyncio.run(SavedFiles([tmp_path]).next()) == ["0.py"]
     assert pauses[0] == pause_s
+
+
+@pytest.mark.parametrize(
+    ("path", "is_watched"),
+    [
+        ("main.py", True),
+        ("plugin.toml", True),
+        (".main.py.swp", False),
+        ("main.py~", False),
+        ("4913", False),
+        ("levels/1.tmx", True),
+        ("__pycache__/main.cpython-311.py", False),
+    ],
+)
+def test_only_a_plugins_own_files_reload_it(tmp_path: Path, path: str, is_watched: bool) -> None:
+    file = tmp_path / path
+    file.parent.mkdir(exist_ok=True)
+    file.touch()
+    assert (str(file) in snapshot([tmp_path])) is is_watched
