@@ -25,6 +25,11 @@ def confirm(question: str, *, yes: bool) -> None:
         return
     if not at_terminal():
         raise ClusterError(f"{question} Confirm with --yes")
+    ask_or_abort(question)
+
+
+def ask_or_abort(question: str) -> None:
+    """Ask a yes-or-no question at the terminal, and abort the command unless the answer is yes."""
     try:
         click.confirm(question, abort=True, err=True)
     except click.Abort:

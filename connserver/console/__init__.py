@@ -1,7 +1,6 @@
-"""The console: a page in the browser for people who run a world.
+"""The web console, with which operators monitor and manage a cluster.
 
-`cs-cluster console` (`command`) lets the supervisor start the process `console` (`process`), and prints an
-address for its page. `server` serves the files in `page` and the operations, `access` decides who may do
-what. `operations` is the table of all operations. They call the same functions as the commands; what takes
-long runs in `jobs`.
+`cs-cluster console` asks the supervisor to start the `console` process (`process`), and prints a login URL.
+`server` serves the files in `page` and the API, and `access` authenticates operators. `operations` exposes
+the functions of `connserver.admin`, which the command line calls too; long ones run as `jobs`.
 """

@@ -1,4 +1,4 @@
-"""The operations of the console on the cluster itself, its plugins and its logs; see `operations`."""
+"""The operations that only the console offers, or that need its state. `operations` registers them."""
 
 from __future__ import annotations
 

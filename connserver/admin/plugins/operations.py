@@ -160,7 +160,7 @@ def _collecting_deletions(
     admin: Admin, sentences: list[str], show: Callable[[str], None]
 ) -> DataLossHandlers:
     return DataLossHandlers(
-        on_shorter_retention=lambda kinds: sentences.extend(room_deletions(admin.config, kinds))
+        on_shorter_retention=lambda kinds: sentences.extend(room_deletions(admin.config, kinds, show))
     )
 
 

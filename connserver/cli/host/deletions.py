@@ -10,6 +10,7 @@ import click
 
 from connserver.cli.output import ChangingText, echo
 from connserver.cli.typed_lines import can_answer
+from connserver.cli.waiting import ask_or_abort
 
 if TYPE_CHECKING:
     from connserver.config import ClusterConfig
@@ -32,7 +33,7 @@ def announce(lines: Sequence[str], question: str, *, yes: bool) -> None:
     for line in lines:
         echo(line, err=True)
     if lines and not yes and is_attended():
-        click.confirm(question, abort=True, err=True)
+        ask_or_abort(question)
 
 
 def confirm_start(config: ClusterConfig, *, yes: bool) -> None:

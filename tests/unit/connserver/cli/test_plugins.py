@@ -81,3 +81,12 @@ def test_json_keys_of_a_change(
     result = CliRunner().invoke(plugins.plugin_command, [command, "toys", folder, "--json"])
     keys = {"action", "plugin", "was", "now", "groups", "same", "took_ms", "invisible"}
     assert json.loads(result.stdout).keys() == keys | extra_keys
+
+
+def test_a_declined_change_is_not_in_the_audit_log(monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster = PluginCluster(toys="old")
+    cluster.plan_extras = {"resets": [RESET]}
+    monkeypatch.setattr(plugins, "admin", lambda context: cluster)
+    monkeypatch.setattr(deletions, "is_attended", lambda: True)
+    assert CliRunner().invoke(plugins.plugin_command, ["rollback", "toys"], input="n").exit_code == 1
+    assert cluster.audited == []
