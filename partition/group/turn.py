@@ -82,14 +82,14 @@ def without_volatile(batch: OutputBatch) -> OutputBatch | None:
 
 
 class TurnBuilder(Struct):
-    """The current turn. A later image of an object replaces an earlier one; outputs keep their order.
+    """The current turn. A later image of an object replaces an earlier one, and outputs keep their order.
 
-    `now`: the time of everything that happens, in Unix seconds.
-    `size`: upper estimate of the entry's size in bytes.
-    `absent_gateways`: boots of gateways presumed dead; outputs for them are dropped.
-    `end_if_large`: ends the turn if it is large; for loops that can stop between two steps.
-    `causes`: why objects have changed; None if no history is kept.
-    `writes`: how many images were added, in all turns.
+    * `now`: the current time of the group, in Unix seconds.
+    * `size`: an upper estimate of the entry's size in bytes.
+    * `absent_gateways`: the boots of gateways that are presumed dead. Their outputs are dropped.
+    * `end_if_large`: ends the turn if it is large. Long loops call it wherever they can safely commit.
+    * `causes`: why objects have changed, or None if no history is recorded.
+    * `writes`: the total number of images added, across all turns.
     """
 
     now: float = 0.0

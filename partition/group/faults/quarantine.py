@@ -39,8 +39,8 @@ MAX_REPORTED = 16
 CACHED_SOURCES = 16_384
 
 CLEAR_AFTER_RUNS, CLEAR_AFTER_S = 100, 600.0
-"""A timed callback often runs during crashes that it has not caused. It is no longer suspected after so
-many runs over so many seconds without a crash."""
+"""A timed callback often runs during crashes that it did not cause, so it is cleared once it has run this
+often and for this long without one."""
 
 log = telemetry.get_logger(__name__)
 
@@ -76,7 +76,7 @@ class Quarantine(HangGuard):
         self._suspects = suspects
         self._store_incident = store_incident
         self._good_runs: dict[int, tuple[int, float]] = {}
-        """For each suspected key: runs in this worker, and the time of the first (Unix seconds)."""
+        """For each suspected key: its runs in this worker, and the time of the first (Unix seconds)."""
         self._started = group.now
         self._input_sources: dict[tuple[int, Method], Source] = {}
         """A cache by session and method, because a player sends many inputs a second."""

@@ -83,8 +83,7 @@ class Progress(Record, omit_defaults=True):
 
 
 def footprint_of(outcome: Outcome, kinds: Kinds) -> frozenset[str]:
-    """What a step has changed: fields of `me`, other objects and the targets of calls that it does not
-    await."""
+    """Return what a step has changed: fields of `me`, other objects, and the targets of unawaited calls."""
     changed: set[str] = set()
     for image in outcome.images:
         if outcome.before is not None and image.oid == outcome.before.oid and image.data is not None:

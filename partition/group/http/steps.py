@@ -34,7 +34,9 @@ log = telemetry.RateLimited(telemetry.get_logger(__name__), burst=1_000)
 
 
 class Payment(NamedTuple):
-    """What an operator needs to find a webhook with a `key` at its provider. `name`: that of its object."""
+    """Identifies a webhook with a `key`, so that an operator can find it at the provider. `name` is its
+    object.
+    """
 
     route: str
     key: str

@@ -38,7 +38,7 @@ class BufferedInput(NamedTuple):
 
 
 class JitterBuffer:
-    """One member's waiting inputs. Those to other methods keep their place, but take no time."""
+    """One member's queued inputs. Inputs to other methods keep their order, but do not count as steps."""
 
     __slots__ = ("_due", "_missed", "_period_s", "_spare_since", "_step_hz", "_tick", "inputs", "steps")
 

@@ -31,7 +31,7 @@ from partition.group.sessions.held_calls import HeldCalls
 from partition.group.turn import TurnBuilder
 
 REJECTIONS_HZ: Final = 1.0
-"""How often a connection is told of a rejected input."""
+"""The rate limit for rejection events to one connection."""
 
 _DECODERS: Final = msgspec.msgpack.Decoder(InputFrame).decode, msgspec.json.Decoder(InputFrame).decode
 

@@ -52,6 +52,7 @@ class CallRouter:
     def send(self, oid: int, operation: Operation) -> None:
         """Send an operation to the group of this object, exactly once."""
         target = self.groups.of(oid)
+        # A local operation must not overtake this group's own messages that are still in the outbox.
         if target == self._group and self._hops < MAX_HOPS_PER_TURN and self._outbox.all_received(target):
             self._hops += 1
             self._local.append(operation)

@@ -426,10 +426,11 @@ class Sweep(Operation, tag="sweep"):
 
 
 class Reversal(Record, omit_defaults=True):
-    """An object returns from the fields `present` to `target`, by way of the intermediate state `common`.
+    """Reverts an object from the fields `present` to `target`, via the intermediate state `common`.
 
-    Only fields that differ are in them. None: there is no object. The remaining members are for
-    `partition.objects.undo_steps.Expectation`; `timers` names those that the object had in the plan.
+    These hold only the fields that differ; None means that the object does not exist. The remaining members
+    are for `partition.objects.undo_steps.Expectation`. `timers` names the timers that the object had when the
+    undo was planned.
     """
 
     oid: int
@@ -464,7 +465,7 @@ class Undo(Operation, tag="undo"):
 
 
 class Undone(Operation, tag="undo.done"):
-    """The result of an undo. `problem`: why it was refused, or what could not be given back."""
+    """The result of an undo. `problem` says why it was refused, or what could not be restored."""
 
     record: int
     is_refused: bool
@@ -478,7 +479,9 @@ class EraseUser(Operation, tag="erase"):
 
 
 class EraseEvents(Operation, tag="erase.events"):
-    """Remove a user's events from the rooms of a group, from the id `first` on. `record`: of the erasure."""
+    """Remove a user's events from a group's rooms, starting at the id `first`. `record` is the erasure's
+    id.
+    """
 
     record: int
     name: str
@@ -486,7 +489,7 @@ class EraseEvents(Operation, tag="erase.events"):
 
 
 class EventsErased(Operation, tag="erase.events.done"):
-    """The answer to EraseEvents. `following`: where to continue; None after the last group."""
+    """The answer to `EraseEvents`. `following` is the id to continue at, or None after the last group."""
 
     record: int
     following: int | None

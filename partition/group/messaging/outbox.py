@@ -162,6 +162,7 @@ class Outbox:
     def accept(self, source: int, number: int) -> bool:
         """If this is the source's next message, advance the cursor in this turn's entry and return True."""
         cursor = self._cursors.get(source, 0)
+        # Confirm a duplicate again, because the first confirmation may have been lost.
         if number <= cursor:
             self._objects.turn.confirm_outbox(source, cursor)
             return False

@@ -1,4 +1,4 @@
-"""Who is in a room, as its plugin sees it."""
+"""A room's members and spectators, as its plugin sees them."""
 
 from __future__ import annotations
 

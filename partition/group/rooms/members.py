@@ -228,6 +228,7 @@ class Members:
     def _on_leave(self, leave: Leave) -> None:
         room = self._inputs.flush(leave.room)
         viewer = room.viewers.get(leave.session) if room is not None else None
+        # A leave that was delayed past a later join of the same session must not cancel that join.
         if room is not None and viewer is not None and viewer.number <= leave.number:
             self.leave(room, viewer, REMOVED if leave.removed else "")
         if leave.question is not None:

@@ -32,7 +32,7 @@ _NAME_LETTERS = 10
 
 
 class _Search(Struct):
-    """The open rooms of one search. `free`: those that have more free seats than unanswered joins."""
+    """The open rooms of one search. `free` lists the rooms with more free seats than unanswered joins."""
 
     openings: dict[str, tuple[int, StoredOpening]] = field(default_factory=dict)
     """Room name → (id, stored opening)."""

@@ -54,6 +54,7 @@ class ClientCalls:
                 )
             return
         request = PendingRequest(session.oid, key, (gateway, connection, sequence), msg, request_id)
+        # Its reply may have been evicted, so running the request could execute it twice.
         if session.replies.is_expired(key):
             error = ClientError(
                 "id_expired",

@@ -101,8 +101,10 @@ class Connections:
         message = body["message"]
         assert isinstance(message, dict)
         request = (gateway, connection, sequence)
+        # A gateway resends a resume after a failover, and its replay must not be sent twice.
         if self._sessions.has_resumed(oid, request):
             return
+        # An abandoned resume that arrives late would take the session from the client's live connection.
         if not body.get("confirmed") and self._sessions.may_be_abandoned(oid, digest, binding):
             self._unconfirmed.add(binding)
             self._turn.message(gateway, connection, OutputKind.CONFIRM, {}, sequence)

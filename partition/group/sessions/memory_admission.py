@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from partition.group.group import Group
 
 USER_REPLY_BYTES: Final = 4 * CACHE_BYTES
-"""What the replies to all sessions of a user may take while memory is short."""
+"""The limit on a user's cached replies, across all sessions, while memory is short."""
 ALWAYS_ALLOWED: Final = frozenset({"logout", "ping", "room.leave"})
 
 

@@ -93,6 +93,7 @@ class Presence:
         while self._unnotified and self._turn.size <= max_size:
             session = self._sessions.get(next(iter(self._unnotified)))
             self._unnotified.pop(next(iter(self._unnotified)))
+            # The session may have resumed or ended since it was queued.
             if session is not None and session.binding is None:
                 key = key_of("loss of session", format_oid(session.oid))
                 self._router.run_timed(guard, key, "loss of session", partial(self.lost, session, guard))

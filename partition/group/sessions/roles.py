@@ -20,7 +20,7 @@ USER_ROLE = "cs.user.roles"
 
 
 class UserRoles:
-    """The roles that operators gave to the users of this group."""
+    """The roles that operators have granted to this group's users."""
 
     def __init__(self, objects: SystemObjects, sessions: SessionRegistry) -> None:
         self._objects = objects
@@ -35,7 +35,7 @@ class UserRoles:
             self._apply_to_sessions(stored["user"], frozenset(stored["roles"]))
 
     def of(self, user: int) -> frozenset[str]:
-        """The roles that operators gave to this user."""
+        """Return the roles that operators have granted to a user."""
         return self._sessions.granted_roles.get(user, NO_ROLES)
 
     def change(self, name: str, add: Iterable[str], remove: Iterable[str]) -> None:
@@ -81,7 +81,7 @@ class UserRoles:
             session.granted_roles = NO_ROLES if session.bot else roles
 
     def check_invariants(self) -> None:
-        """Every session has the roles that its user was given."""
+        """Assert that every session has its user's granted roles."""
         for session in self._sessions.all():
             assert session.granted_roles == (NO_ROLES if session.bot else self.of(session.user)), session
 

@@ -53,6 +53,7 @@ class TokenRoles:
         while self.next_due() <= self._turn.now and self._turn.size <= max_size and has_time_left():
             until, oid = heappop(self._due)
             session = self._sessions.get(oid)
+            # The heap entry is stale if the session has ended, or has logged in with a newer token.
             if session is not None and session.roles_until == until and _will_end(session):
                 self.change(session, frozenset(), until)
 

@@ -49,7 +49,7 @@ class TickUpdates:
         self._held_until = 0.0
 
     def hold(self) -> None:
-        """Let updates gather, because a series of ticks begins."""
+        """Start coalescing updates, because a series of ticks is starting."""
         self._held_until = self._turn.now + GATHER_S
 
     def release(self) -> None:

@@ -307,7 +307,7 @@ def _distance(old: Any, new: Any, angles: Mapping[str, float]) -> float:
 
 
 def _between(old: Any, new: Any, part: float, turn: float, angles: Mapping[str, float]) -> Any:
-    """The value at this part of the way. `turn`: a full turn if it is an angle, else 0."""
+    """Interpolate by the fraction `part`. `turn` is a full turn if the value is an angle, and otherwise 0."""
     if type(old) in _NUMBERS and type(new) in _NUMBERS:
         if turn:
             return (old + ((new - old + turn / 2) % turn - turn / 2) * part) % turn

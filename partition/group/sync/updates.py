@@ -67,7 +67,7 @@ class Updates:
     # --- schedule ---
 
     def claim_after_tick(self, now: float) -> bool:
-        """A tick has left changes: use a slot for them if one is free, and return whether there was one."""
+        """Claim a free slot for the changes of a tick. Return whether there was one."""
         self._ticked_at = now
         slot = int(now * self.send_hz + SLOT_TOLERANCE)
         if slot == self._slot and self._sends_every_tick and now > self._sent_at:
