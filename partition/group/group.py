@@ -243,7 +243,7 @@ class Group:
             self.turn.output(gateway, [connection], _REPLY, body, sequence)
         elif kind == RequestKind.GONE:
             self.held.drop((gateway, connection))
-            self.session_services.connections.gone(gateway, connection)
+            self.session_services.connections.on_closed(gateway, connection)
         self.router.deliver_local()
 
     def outbox_message(

@@ -200,7 +200,7 @@ class Joins:
         if is_new and join.user in room.former:
             room.former.remove(join.user)
             self._rooms.write(room)
-        self._members.arrived(room, kind, join)
+        self._members.on_arrival(room, kind, join)
         self._outcomes.apply_effects(outcome, join.caller)
         if join.user not in room.users:
             return  # the plugin has already removed the user
@@ -208,7 +208,7 @@ class Joins:
         if is_new:
             self._members.start_if_ready(room, is_first=len(room.users) == 1)
         elif not was_online:
-            self._members.back(room, join.user)
+            self._members.on_reconnect(room, join.user)
         self._members.check_profile(room, join.user, known)
 
     def _viewer(

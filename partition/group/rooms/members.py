@@ -130,9 +130,9 @@ class Members:
         object_ = room_object_id(name) if kind.kind is not None else 0
         return self._rooms.open(name, kind=kind.name, object_=object_, search=search, secret=secret)
 
-    def arrived(self, room: Room, kind: RoomKind, join: Join) -> None:
+    def on_arrival(self, room: Room, kind: RoomKind, join: Join) -> None:
         """Reserve seats for a new member's party, and schedule their expiry."""
-        until = self.seats.follow(room, kind, join)
+        until = self.seats.reserve_for_party(room, kind, join)
         if until:
             heappush(self._starting, (until, room.name))
 
@@ -143,7 +143,7 @@ class Members:
         if self.seats.forget(room, user):
             self.start_if_ready(room)
 
-    def back(self, room: Room, user: int) -> None:
+    def on_reconnect(self, room: Room, user: int) -> None:
         """Handle the reconnection of a lost member."""
         self.run_hook(room, "on_back", user)
         self.start_if_ready(room)

@@ -71,7 +71,7 @@ class Resumes:
         if resume.seq is not None:
             self._replay(room, viewer, resume.seq)
         if not (was_online or viewer.watches):
-            self._members.back(room, viewer.user)
+            self._members.on_reconnect(room, viewer.user)
         self._members.check_profile(room, viewer.user, known)
 
     def _replay(self, room: Room, viewer: Viewer, seen: int) -> None:

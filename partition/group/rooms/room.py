@@ -256,7 +256,7 @@ class Room(Struct):
         else:
             self.unlimited.pop(viewer.session, None)
         if self.fast is not None:
-            self.fast.look(viewer)
+            self.fast.update_viewer(viewer)
 
     def remove(self, viewer: Viewer) -> None:
         """Remove a session."""

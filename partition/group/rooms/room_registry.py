@@ -162,7 +162,7 @@ class RoomRegistry:
         """Store a changed room."""
         self._objects.put(room.oid, stored_room(room))
 
-    def used(self, room: Room) -> None:
+    def touch(self, room: Room) -> None:
         """Restart an empty room's idle timeout, because an event was sent to it.
 
         This is not stored. At worst, the empty room is deleted early after a failover.
@@ -232,7 +232,7 @@ class RoomRegistry:
         self._objects.delete(viewer.oid, StoredViewer.KIND)
         self._changed_views.pop((room.oid, viewer.session), None)
         if room.volatile is not None or room.loaded:  # it may have had values before a failover
-            self.changing(room).leave(viewer.session)
+            self.modify_volatile(room).leave(viewer.session)
         if not room.viewers:
             self._mark_empty(room)
 
@@ -251,7 +251,7 @@ class RoomRegistry:
         """Change a view without storing it, in a room whose fast fields are to be published anyway."""
         room.set_view(viewer, view)
         if room.has_placed_values:
-            self.changing(room).set_view(viewer.session, view)
+            self.modify_volatile(room).set_view(viewer.session, view)
 
     def set_follow(self, room: Room, viewer: Viewer, follow: Follow | None) -> None:
         """Change the entry that a session's view follows. This is stored at once: games set it only once."""
@@ -280,7 +280,7 @@ class RoomRegistry:
             room.volatile = VolatileValues(room.name, restarted=room.loaded)
         return room.volatile
 
-    def changing(self, room: Room) -> VolatileValues:
+    def modify_volatile(self, room: Room) -> VolatileValues:
         """Return a room's volatile values for modification, and schedule their publication."""
         self.changed_values[room.name] = room
         return self.volatile(room)

@@ -64,7 +64,7 @@ class RoomRequests:
     def _publish(self, room: Room, send: Send) -> int:
         # A newcomer must get its initial state first, and then this event as a live one.
         self._turn.send_postponed()
-        self._rooms.used(room)
+        self._rooms.touch(room)
         seq, sender = room.history.last + 1, room.shown(send.sender)
         body = pack({"msg": "room.message", "room": room.name, "seq": seq, "from": sender, **send.fields})
         room.history.add(body)

@@ -70,7 +70,7 @@ class RoomSearch:
             # the plugin has changed since the join was sent
             self._enter(msgspec.structs.replace(find.join, room=find.kind, search=0))
             return
-        search, refused = self._changing(find.search), find.join.refused
+        search, refused = self._modify(find.search), find.join.refused
         open_rooms = self._with_seats(search, 1 + len(find.join.party))
         open_rooms = islice(open_rooms, len(refused) + 1 if len(refused) < MAX_REFUSALS else 0)
         name = next((room for room in open_rooms if room not in refused), "")
@@ -94,7 +94,7 @@ class RoomSearch:
 
     def _on_report(self, report: Report) -> None:
         """Update a room's number of free seats."""
-        search = self._changing(report.search)
+        search = self._modify(report.search)
         sent = max(0, self._seats(search, report.room)[1] - report.answered)
         if report.free > 0 or sent:
             self._write(StoredOpening(report.search, report.kind, report.room, report.free, sent))
@@ -111,7 +111,7 @@ class RoomSearch:
         opening = search.openings.get(room)
         return (opening[1].free, opening[1].sent) if opening is not None else (0, 0)
 
-    def _changing(self, search: int) -> _Search:
+    def _modify(self, search: int) -> _Search:
         """Return a search for modification, converting it from the legacy format if necessary."""
         state = self._searches.setdefault(search, _Search())
         if self._legacy.pop(search, ""):

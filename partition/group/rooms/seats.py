@@ -69,7 +69,7 @@ class Seats:
         known = {*room.users, *self.expected(room)}
         return [(user, session) for user, session in dict(join.party).items() if user not in known]
 
-    def follow(self, room: Room, kind: RoomKind, join: Join) -> float:
+    def reserve_for_party(self, room: Room, kind: RoomKind, join: Join) -> float:
         """Reserve seats for a new member's party, and make the party join.
 
         Returns when the reservations expire, or 0 if none were made.

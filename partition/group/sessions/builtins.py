@@ -136,7 +136,7 @@ def login(group: Group, session: Session, request: PendingRequest, fields: Messa
 
     Without a session, the gateway handles logins and resumes.
     """
-    group.session_services.logins.again(session, request, fields)
+    group.session_services.logins.refresh(session, request, fields)
     return None
 
 

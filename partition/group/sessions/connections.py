@@ -76,13 +76,13 @@ class Connections:
 
     # --- connections ---
 
-    def gone(self, gateway: int, connection: int) -> None:
+    def on_closed(self, gateway: int, connection: int) -> None:
         """Handle a closed connection. Its session waits for a resume."""
         self._unconfirmed.discard((gateway, connection))
         session = self._sessions.at(gateway, connection)
         if session is not None:
             self._sessions.disconnect(session)
-            self._presence.lost(session)
+            self._presence.mark_lost(session)
 
     def awaits_confirmation(self, gateway: int, connection: int) -> bool:
         """Whether the gateway will repeat the connection's requests, beginning with its resume."""
@@ -135,7 +135,7 @@ class Connections:
         self._replay_direct(session, body)
         self._shared.rates.add(session.user, self._turn.size - before)
         self._resume_rooms(session, body)
-        self._presence.back(session)
+        self._presence.mark_online(session)
 
     def _rebind(self, binding: Binding, oid: int, digest: str, body: Message) -> None:
         """Confirm the session that a gateway reports for one of its connections after a failover."""

@@ -95,8 +95,8 @@ class Logins:
                 )
                 session.address = address_in(body)
                 self._token_roles.watch(session)
-                self._presence.back(session, is_new=True)
-                self._presence.tell("on_join", session)
+                self._presence.mark_online(session, is_new=True)
+                self._presence.run_hook("on_join", session)
             send_binding(turn, session)
             self._user_states.send_own(session)
             fields = self._sessions.describe(session)
@@ -107,7 +107,7 @@ class Logins:
             data = pack_reply("login", message.get("id"), answer)
             turn.output(gateway, [connection], OutputKind.REPLY, data, sequence)
 
-    def again(self, session: Session, request: PendingRequest, body: Message) -> None:
+    def refresh(self, session: Session, request: PendingRequest, body: Message) -> None:
         """Refresh a session's roles and claims from a newer token.
 
         Raises ClientError if the login is refused, or is for another user.
@@ -175,7 +175,7 @@ class Logins:
         if not disconnected:
             return ClientError("conflict", f"{name} already has {SESSIONS_PER_USER} sessions: log out of one")
         oldest = min(disconnected, key=lambda session: session.expires)
-        self._presence.tell("on_expire", oldest)
+        self._presence.run_hook("on_expire", oldest)
         self._terminator.end(oldest)
         return None
 

@@ -196,7 +196,7 @@ class Memberships:
     def _sync_binding(self, session: Session, room: str, joined: Joined) -> None:
         """Tell a room if the session disconnected or changed connections during the search."""
         if session.binding is None and not session.bot:
-            self.lost(session, room)
+            self.report_loss(session, room)
         elif (session.binding or NOT_CONNECTED) != joined.binding:
             self._resume(session, room, SINCE_JOIN)
 
@@ -262,14 +262,14 @@ class Memberships:
 
     # --- connections ---
 
-    def lost(self, session: Session, room: str) -> None:
+    def report_loss(self, session: Session, room: str) -> None:
         """Tell a room that a session has no connection."""
         self._router.send(named_id("room", room), Lose(room, session.oid))
 
     def lose_all(self, session: Session) -> None:
         """Report a session's disconnect to all rooms that track presence."""
         for room in self.rooms_tracking_presence(session):
-            self.lost(session, room)
+            self.report_loss(session, room)
 
     def rooms_tracking_presence(self, session: Session) -> list[str]:
         """Return the session's rooms that track whether it is connected: those with an object."""

@@ -55,7 +55,7 @@ class Presence:
             if session.binding is None and not session.bot and not session.lost
         }
 
-    def tell(self, hook: Hook, session: Session, guard: CrashGuard = NO_GUARD) -> None:
+    def run_hook(self, hook: Hook, session: Session, guard: CrashGuard = NO_GUARD) -> None:
         """Run the callbacks of all plugins for a hook, on the session's user."""
         self._sessions.leaving = session if hook == "on_leave" else None
         for method in self._outcomes.plugins.hooks.get(hook, ()):
@@ -96,9 +96,9 @@ class Presence:
             # The session may have resumed or ended since it was queued.
             if session is not None and session.binding is None:
                 key = key_of("loss of session", format_oid(session.oid))
-                self._router.run_timed(guard, key, "loss of session", partial(self.lost, session, guard))
+                self._router.run_timed(guard, key, "loss of session", partial(self.mark_lost, session, guard))
 
-    def lost(self, session: Session, guard: CrashGuard = NO_GUARD) -> None:
+    def mark_lost(self, session: Session, guard: CrashGuard = NO_GUARD) -> None:
         """Mark a session as lost, and run `on_lost` if the user has no other connected session."""
         self._unnotified.pop(session.oid, None)
         if session.lost:
@@ -106,9 +106,9 @@ class Presence:
         self._sessions.set_lost(session, lost=True)
         self._memberships.lose_all(session)
         if not self._others_connected(session):
-            self.tell("on_lost", session, guard)
+            self.run_hook("on_lost", session, guard)
 
-    def back(self, session: Session, *, is_new: bool = False) -> None:
+    def mark_online(self, session: Session, *, is_new: bool = False) -> None:
         """Handle a new or reconnected session, and run `on_back` if the user was lost."""
         self._unnotified.pop(session.oid, None)
         others = [
@@ -118,14 +118,14 @@ class Presence:
         if session.lost:
             self._sessions.set_lost(session, lost=False)
         if was_lost:
-            self.tell("on_back", session)
+            self.run_hook("on_back", session)
 
-    def ended(self, session: Session) -> None:
+    def on_session_end(self, session: Session) -> None:
         """Handle the end of a session, and run `on_lost` if all the user's remaining sessions are lost."""
         self._unnotified.pop(session.oid, None)
         others = [other for other in self._sessions.of_user(session.user) if not other.bot]
         if others and not session.lost and not session.bot and all(other.lost for other in others):
-            self.tell("on_lost", others[0])
+            self.run_hook("on_lost", others[0])
 
     def _others_connected(self, session: Session) -> bool:
         others = self._sessions.of_user(session.user)

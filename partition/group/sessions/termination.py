@@ -52,7 +52,7 @@ class SessionTerminator:
             if session.binding is not None:
                 close(turn, *session.binding, CloseCode.SESSION_EXPIRED, "the last login is too long ago")
                 self._sessions.disconnect(session)
-            self._presence.tell("on_expire", session, guard)
+            self._presence.run_hook("on_expire", session, guard)
             key = key_of("end of session", format_oid(session.oid))
             router.run_timed(guard, key, "end of session", partial(self.end, session))
         return True
@@ -67,7 +67,7 @@ class SessionTerminator:
         turn = self._sessions.turn
         turn.output(gateway, [connection], OutputKind.REPLY, request.pack_reply({}), sequence)
         close(turn, gateway, connection, CloseCode.NORMAL, "logged out")
-        self._presence.tell("on_leave", session)
+        self._presence.run_hook("on_leave", session)
         self.end(session)
 
     def kick(self, user: int, spared: int = 0, *, deletes_guest: bool = True) -> int:
@@ -77,7 +77,7 @@ class SessionTerminator:
             if session.binding is not None:
                 close(self._sessions.turn, *session.binding, CloseCode.KICKED, "kicked")
             if not session.bot:
-                self._presence.tell("on_leave", session)
+                self._presence.run_hook("on_leave", session)
             self.end(session, deletes_guest=deletes_guest)
         return len(sessions)
 
@@ -85,7 +85,7 @@ class SessionTerminator:
         """End a session; a guest's user object is deleted with its last one."""
         self._memberships.end(session)
         self._sessions.end(session)
-        self._presence.ended(session)
+        self._presence.on_session_end(session)
         if deletes_guest and GUEST_ROLE in session.roles and not self._sessions.of_user(session.user):
             gone = self._outcomes.dispatcher.admin_delete(session.user, SYSTEM_CALLER, "logout")
             gone.is_temporary_user = True

@@ -127,11 +127,11 @@ class FastFields:
                 viewers = (each for each in room.viewers.values() if self._audience.may_see(name, each))
                 spatial.begin(self.values[name], viewers)
 
-    def look(self, viewer: Viewer) -> None:
+    def update_viewer(self, viewer: Viewer) -> None:
         """Update the spatial fields for a viewer that is new, or whose view or roles may have changed."""
         for spatial in self._spatial_fields.values():
             if spatial.used and self._audience.may_see(spatial.field, viewer):
-                spatial.look(viewer)
+                spatial.update_viewer(viewer)
             else:
                 spatial.leave(viewer.session)
 
@@ -140,7 +140,7 @@ class FastFields:
         for spatial in self._spatial_fields.values():
             spatial.leave(session)
 
-    def everything(self, room: Room) -> Iterator[tuple[Connections, Message]]:
+    def resync_all(self, room: Room) -> Iterator[tuple[Connections, Message]]:
         """Yield messages that replace all fast fields on the clients."""
         gone: list[Value] = [[name] for name in self.values]
         if self._audience.is_open and not (self._spatial_fields and room.has_views):

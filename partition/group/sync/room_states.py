@@ -229,7 +229,7 @@ class RoomStates:
         fast = room.fast
         if fast is None:
             fast = room.fast = FastFields(kind, live, *self._present(room, kind, live))
-            return list(fast.everything(room))
+            return list(fast.resync_all(room))
         values, size = present(kind, live, entries)
         fast.max_bytes += size
         if fast.of is not live or fast.max_bytes > OBJECT_BYTES:

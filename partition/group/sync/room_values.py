@@ -47,7 +47,7 @@ class RoomValues:
                 self._rooms.place_values(room)
             owner = update.session if update.session in room.viewers else ROOM_OWNER
             sender = room.shown(update.name)
-            self._rooms.changing(room).update(owner, sender, update.key, update.value, update.at)
+            self._rooms.modify_volatile(room).update(owner, sender, update.key, update.value, update.at)
 
     @property
     def has_changes(self) -> bool:

@@ -30,9 +30,9 @@ class SpatialField:
         for key, entry in entries.items():
             self._interest.put(key, self._position(entry))
         for viewer in viewers:
-            self.look(viewer)
+            self.update_viewer(viewer)
 
-    def look(self, viewer: Viewer) -> None:
+    def update_viewer(self, viewer: Viewer) -> None:
         """Apply a viewer's current view."""
         assert self._interest is not None
         self._interest.set_view(viewer.session, viewer.view)
@@ -56,12 +56,17 @@ class SpatialField:
         changed, removed = self._apply(change, entries, interest) if change else ({}, {})
         interest.begin()
         for session in interest.due():
-            seen = interest.look(session)
-            if seen.entered or seen.left or seen.changed:
-                keys = frozenset(seen.entered), frozenset(seen.left), frozenset(seen.changed), seen.had_all
+            delta = interest.look(session)
+            if delta.entered or delta.left or delta.changed:
+                keys = (
+                    frozenset(delta.entered),
+                    frozenset(delta.left),
+                    frozenset(delta.changed),
+                    delta.had_all,
+                )
                 part = field, keys
                 if part not in parts:
-                    parts[part] = self._difference(seen, entries, changed, removed)
+                    parts[part] = self._difference(delta, entries, changed, removed)
                 own.setdefault(session, []).append(part)
         interest.end()
         if not interest.has_views:
@@ -85,15 +90,15 @@ class SpatialField:
         return changed, removed
 
     def _difference(
-        self, seen: ViewDelta[str], entries: Message, changed: Message, removed: dict[str, list[Value]]
+        self, delta: ViewDelta[str], entries: Message, changed: Message, removed: dict[str, list[Value]]
     ) -> Message:
         field, values = self.field, {}
         # If it is unknown what the client has of an entry, replace the entry entirely.
-        gone = seen.left | seen.entered if seen.had_all else seen.left
+        gone = delta.left | delta.entered if delta.had_all else delta.left
         paths: list[Value] = [[field, key] for key in sorted(gone)] if gone else []
-        for key in sorted(seen.entered):
+        for key in sorted(delta.entered):
             values[key] = entries[key]
-        for key in sorted(seen.changed):
+        for key in sorted(delta.changed):
             if key in changed:
                 values[key] = changed[key]
             if key in removed:
