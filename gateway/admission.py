@@ -30,7 +30,7 @@ IPV6_SITE_BITS: Final = 64
 
 
 class ClientRates(Struct, frozen=True):
-    """How much a client may send per second. `burst`: so many seconds' worth may come at once."""
+    """How much a client may send per second. `burst` is the size of the token buckets, in seconds."""
 
     messages_per_s: float
     bytes_per_s: float
@@ -91,11 +91,10 @@ class ConnectionCounts:
         self.total = 0
 
     def admit(self, address: str) -> Admission:
-        """Decide about a new connection, and count it unless it is dropped. `address` comes from
-        `address_key`.
+        """Decide on a new connection, and count it unless it is dropped. `address` comes from `address_key`.
 
-        An address may have twice as many connections as configured if the others resume sessions: players
-        behind one address all come here if their gateway has crashed.
+        An address may have twice the configured number of connections if the extra ones resume sessions: all
+        players behind one address may arrive here when their gateway crashes.
         """
         here = self._by_address.get(address, 0)
         most_here = self._limits.connections_per_address
@@ -124,13 +123,13 @@ class ConnectionCounts:
 
 
 class CountedClient:
-    """One connection, counted for the address of its client.
+    """One connection, counted against its client's address.
 
-    All connections through a proxy come from the address of the proxy, so each is counted alone until it has
-    said who the client is: in a PROXY header, or in the headers of a WebSocket request. `has_header`: whether
-    the connection must begin with a PROXY header. If the proxies are known, others need not send one.
-    `_is_crowded`: there are too many connections from its address. `_sender`: the peer of the socket, or the
-    one that the PROXY header names.
+    All connections through a proxy share the proxy's address, so each is counted on its own until a PROXY
+    header or the headers of a WebSocket request identify the client. `has_header`: whether the connection
+    must begin with a PROXY header; if trusted proxies are configured, other peers need not send one.
+    `_is_crowded`: its address has too many connections. `_sender`: the socket's peer, or the address in the
+    PROXY header.
     """
 
     __slots__ = ("_counts", "_is_crowded", "_is_known", "_key", "_peer", "_proxies", "_sender", "has_header")
@@ -153,7 +152,7 @@ class CountedClient:
         self._is_crowded = False
 
     def admit(self) -> Admission:
-        """Decide about the new connection. One whose client is not known yet is only dropped or admitted."""
+        """Decide on the new connection. While its client is unknown, it is either dropped or admitted."""
         entry = self._counts.admit(self._key)
         if entry is Admission.DROPPED:
             self._key = ""
@@ -161,12 +160,12 @@ class CountedClient:
         return entry if self._is_known or entry is Admission.DROPPED else Admission.ADMITTED
 
     def proxied(self, address: str | None) -> Admission:
-        """A PROXY header has named this client, or none: then the proxy itself is the client."""
+        """Use the address in a PROXY header. None means that the proxy itself is the client."""
         self._peer = self._sender = address or self._peer
         return Admission.ADMITTED if self._peer in self._proxies else self.settle()
 
     def forwarded(self, clients: Iterable[Sequence[str]]) -> Admission:
-        """A WebSocket request has headers with addresses; see `TrustedProxies.client`."""
+        """Use the forwarding headers of a WebSocket request; see `TrustedProxies.client`."""
         if not self._is_known:
             self._peer = self._proxies.client(self._peer, clients)
         return self.settle()
@@ -186,13 +185,14 @@ class CountedClient:
         return names_others and self._sender not in self._proxies
 
     def crowded_proxy(self, clients: Iterable[Sequence[str]]) -> str:
-        """The address for which this connection counts, if too many do, and a request with these headers
-        shows that it is a proxy's; else ""."""
+        """The address that this connection counts against, if it has too many connections and these headers
+        show that it is a proxy's. Otherwise an empty string.
+        """
         is_proxy = any(not is_same(address_of(nodes[0]), self._peer) for nodes in clients)
         return self._peer if self._is_crowded and is_proxy else ""
 
     def settle(self) -> Admission:
-        """Nothing more will be said about the client: decide about the connection, unless that is done."""
+        """Treat the current address as final, and decide on the connection unless that has been done."""
         if self._is_known or not self._key:
             return Admission.ADMITTED
         self._is_known = True

@@ -35,15 +35,18 @@ class Authenticator(Protocol):
         """Why some or all tokens cannot be verified now, in a sentence; or ""."""
 
     def identify(self, message: Message, wall: float) -> UserIdentity:
-        """The user that this `login` is for; ClientError if it is not accepted. Undecided if that cannot be
-        said yet."""
+        """Authenticate a `login`. Raises ClientError if it is rejected, and Undecided if it must be retried
+        later.
+        """
 
     def refresh(self, wall: float) -> None:
-        """Use secrets and keys that have changed. Called at intervals, and after SIGHUP."""
+        """Reload secrets and keys that have changed. Called periodically and on SIGHUP."""
 
 
 class Anonymous:
-    """Accepts every user name, and gives guests a name: a lasting one if they have a key. For development."""
+    """Accepts any user name, for development. Guests get a generated name, which persists if they have a
+    key.
+    """
 
     __slots__ = ("_nonce", "implicit")
     problem = ""

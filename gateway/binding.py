@@ -1,4 +1,4 @@
-"""A connection as its session's worker knows it, with its unanswered requests; and batches of requests."""
+"""The binding of a connection to its session's worker, and batches of requests for a worker."""
 
 from __future__ import annotations
 
@@ -24,17 +24,16 @@ LOGINS: Final = (int(RequestKind.LOGIN), int(RequestKind.RESUME))
 
 
 class Binding:
-    """One connection as its session's worker knows it, with its unanswered requests in order, by sequence
-    number.
+    """The state that ties a connection to a worker. `pending`: its unanswered requests, by sequence number.
 
-    `group`: the group whose worker gets the requests, -1 for none. `token`: the newest resume token of the
-    session, hashed; "" while there is none. `last_event`: number of the last direct event sent to the client.
+    `group`: the group whose worker gets the requests, or -1. `token`: the session's newest resume token,
+    hashed; empty before login. `last_event`: the number of the last direct event sent to the client.
     `link_attempt`: the attempt of the worker link on which the worker was told about this connection.
 
-    For inputs: `cycle` forwards the connection's latest input, unless that went at once or a call followed.
-    `barrier`: the last request that a call must not overtake as an input. `bound_at`: when the connection got
-    its session. `receipts`: the methods of the unanswered calls that went to `receipts_group` as inputs.
-    `receipt_at`: since when the next receipt is awaited.
+    For inputs: `cycle` forwards the connection's latest input, unless that was sent immediately or a call
+    followed it. `barrier`: the last request that a call converted to an input must not overtake. `bound_at`:
+    when the connection got its session. `receipts`: the methods of the unanswered calls that went to
+    `receipts_group` as inputs. `receipt_at`: when the wait for the next receipt began.
     """
 
     __slots__ = (
@@ -129,8 +128,9 @@ class RequestBatch:
         self.size += len(body)
 
     def parts(self) -> list[tuple[int, int]]:
-        """Split the batch into messages: (first, after) of each part, with at most BATCH_ITEMS requests and
-        about BATCH_BYTES."""
+        """Split the batch into messages of at most BATCH_ITEMS requests and about BATCH_BYTES. Returns the
+        half-open index range of each.
+        """
         count = len(self._connections)
         if count <= BATCH_ITEMS and self.size <= BATCH_BYTES:
             return [(0, count)] if count else []

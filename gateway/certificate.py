@@ -51,14 +51,14 @@ class Certificate:
         log.info("tls.renewed", file=str(self._config.tls_certificate_file))
 
     def problem(self, now: datetime) -> str:
-        """What must be repaired, in a sentence; or ""."""
+        """A sentence that says what the operator must fix, or an empty string."""
         if self._not_renewed or self._validity is None:
             return self._not_renewed
         problem = expiry_problem(*self._validity, now)
         return problem and f"The TLS certificate {self._config.tls_certificate_file} {problem}"
 
     def is_valid(self, now: datetime) -> bool:
-        """Whether clients accept its dates."""
+        """Whether the certificate is within its validity period."""
         return self._validity is None or self._validity[0] <= now < self._validity[1]
 
     def _read_validity(self) -> tuple[datetime, datetime] | None:
@@ -112,7 +112,7 @@ def _as_pem(file: Path, kind: str) -> Iterator[str]:
     if content.startswith(text[:10].encode()):
         yield str(file)
         return
-    # A byte order mark or UTF-16, which OpenSSL does not know. The key must not get a second path.
+    # OpenSSL reads neither a byte order mark nor UTF-16. The converted key must not be left on disk.
     with system.anonymous_file("pem", text.encode()) as converted:
         yield system.descriptor_path(converted.fileno())
 

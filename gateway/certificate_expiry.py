@@ -1,6 +1,6 @@
-"""When a TLS certificate expires. Pure.
+"""Reads the validity period of a TLS certificate.
 
-Nothing else of a certificate is read here, because a library for them needs 8 MB in each gateway.
+Nothing else is parsed here, because an X.509 library would add 8 MB to each gateway.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from datetime import UTC, datetime, timedelta
 from typing import Final
 
 SOON: Final = timedelta(days=7)
-"""So long before its end a certificate should have been renewed. Short-lived ones: in the last quarter."""
+"""A certificate should be renewed this long before it expires, or in the last quarter of a short lifetime."""
 
 _FORM: Final = "%Y-%m-%d %H:%M UTC"
 
@@ -23,7 +23,7 @@ _VALIDITY: Final = re.compile(rb"\x30[\x1e-\x22]" + _TIME + _TIME)
 
 
 def validity(pem: str) -> tuple[datetime, datetime] | None:
-    """From when to when the first certificate in a PEM file is valid; None if that cannot be found."""
+    """The validity period of the first certificate in a PEM file; None if it cannot be found."""
     first = _FIRST.search(pem)
     found = _VALIDITY.search(b64decode(first[1])) if first else None
     return (_time(found[1]), _time(found[2])) if found else None

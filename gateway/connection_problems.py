@@ -1,7 +1,7 @@
-"""Remembers why clients could not connect because of the configuration, for the log and for an alert.
+"""Records configuration problems that keep clients from connecting, for the log and for an alert.
 
-They cannot show it: a browser tells a page nothing but that the connection failed. Anyone can cause these
-entries, so there are few of them. Pure; times in seconds.
+Clients cannot report these problems: a browser tells a page only that the connection failed. Anyone can cause
+an entry, so their number is limited. No I/O; times are in seconds.
 """
 
 from __future__ import annotations
@@ -18,13 +18,13 @@ limited_log = telemetry.RateLimited(telemetry.get_logger(__name__))
 
 
 class ConnectionProblems:
-    """`advice` says in sentences which clients are refused and what to change."""
+    """Recent advice to the operator on which clients are refused and what to change."""
 
     def __init__(self) -> None:
         self._last: dict[str, float] = {}
 
     def add(self, origin: str, advice: str, now: float) -> None:
-        """A client was refused. `origin`: that of a browser's page, or ""."""
+        """Record that a client was refused. `origin` is the origin of a browser's page, or empty."""
         limited_log.warning("client.refused", origin=origin, advice=advice)
         if advice in self.advice(now) or len(self._last) < ENTRIES:
             self._last[advice] = now

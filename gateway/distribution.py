@@ -112,8 +112,9 @@ class Distribution:
                 limited_log.error("output.refused", group=link.group, kind=kind, reason=repr(error))
 
     def _log_in_elsewhere(self, link: WorkerLink, number: int, sequence: int) -> None:
-        """Repeat a login with the next form of its name, and the requests after it. They get new numbers, so
-        replies to the old ones are ignored."""
+        """Retry a login with the next spelling of the user name, followed by the later requests. All get new
+        sequence numbers, so replies to the old ones are ignored.
+        """
         found = self._of(link, number)
         if found is None or found[1].pending.get(sequence, (0,))[0] != RequestKind.LOGIN:
             return
@@ -129,7 +130,7 @@ class Distribution:
         client.perform([AssignGroup(home_of_user(names[0], self._rules.groups)), Forward(items)])
 
     def _of(self, link: WorkerLink, number: int) -> tuple[ClientProtocol, Binding] | None:
-        """The connection, if its session belongs to the worker of this link."""
+        """The client and its binding, if its session belongs to the worker of this link."""
         client = self._clients.get(number)
         if client is None or client.binding is None or client.binding.group != link.group:
             return None
@@ -213,7 +214,9 @@ class Distribution:
         self._counts.payloads += len(targets)
 
     def _prepare_updates(self, link: WorkerLink, number: int, room: str) -> None:
-        """A client gets the whole state of a real-time room, from a worker at `Level.INPUTS`."""
+        """Prepare for the updates that follow a snapshot of a real-time room from a worker at
+        `Level.INPUTS`.
+        """
         writer = self._writers.get(number)
         if writer is None:
             return

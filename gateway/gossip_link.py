@@ -1,7 +1,7 @@
-"""Reports to a gossip process every second, or every two while idle, and passes on what it answers.
+"""Reports to a gossip process every second (every two while idle), and passes its replies to the gateway.
 
-A gateway of a node reports to the gossip process of that node. One that has joined from another machine
-reports to that of any node: to the next one if the present one is silent.
+A node's gateway reports to that node's gossip process. A gateway that has joined from another machine reports
+to any node, and switches to the next one if the current one is silent.
 """
 
 from __future__ import annotations
@@ -23,13 +23,13 @@ from connserver.transport.driver import Port
 from connserver.transport.sockets import Context
 
 FIRST_REPORT_S: Final = 0.1
-"""From the start until the first report: time to connect. `cs-cluster up --detach` waits for it."""
+"""Delay before the first report, to allow for connecting. `cs-cluster up --detach` waits for it."""
 REPORT_S: Final = 1.0
 IDLE_REPORT_S: Final = 2.0
-"""The same while nothing happens."""
+"""Report interval while the gateway is idle."""
 SOON_S: Final = 0.05
 UNANSWERED: Final = 3
-"""After so many reports without an answer, a gateway that has joined tries the next node."""
+"""A joined gateway tries the next node after this many unanswered reports."""
 
 log = telemetry.get_logger(__name__)
 limited_log = telemetry.RateLimited(log)
@@ -77,7 +77,7 @@ class GossipLink:
         self._timer = loop.call_later(FIRST_REPORT_S, self._report)
 
     def report_soon(self) -> None:
-        """Report now, because something has changed; reports of one moment are sent as one."""
+        """Report a change early. Changes within SOON_S are coalesced into one report."""
         if self._timer.when() > self._loop.time() + SOON_S:
             self._timer.cancel()
             self._timer = self._loop.call_later(SOON_S, self._report)

@@ -1,8 +1,8 @@
 """Decides how HTTP requests are answered: with a file, by the worker of a plugin's object, or with an error.
 
-A gateway does not know which paths plugins answer. It asks a worker, which knows the plugins that run, or
-says which group has the object (`partition.group.http.requests`). Until the reply is there, the request is
-one of the connection's unanswered requests, so it is repeated to the next worker after a failover.
+A gateway does not know which paths plugins serve. It asks a worker, which either responds or names the group
+that has the object (`partition.group.http.requests`). Until the reply arrives, the request is one of the
+connection's unanswered requests, so it is resent to the next worker after a failover.
 """
 
 from __future__ import annotations
@@ -45,8 +45,9 @@ if TYPE_CHECKING:
     from gateway.server import Gateway
 
 HOPS: Final = 8
-"""A request goes to at most so many groups. More mean that its plugin is being replaced, and the versions
-disagree."""
+"""Maximum number of groups that a request visits. More hops mean that its plugin is being replaced and the
+versions disagree.
+"""
 KEYS_S: Final = 4.0
 """How long a request waits for the keys of an identity provider."""
 PREFLIGHT_S: Final = 600
@@ -59,7 +60,7 @@ NOT_YET: Final = ClientError(
 
 
 class HttpService:
-    """Answers HTTP requests. `connections`: the numbers of those that send some, which are no players.
+    """Answers HTTP requests. `connections`: the numbers of HTTP connections, which do not count as players.
 
     `level`: the one that the cluster uses (`connserver.cluster.feature_levels`).
     """
@@ -76,7 +77,7 @@ class HttpService:
 
     @property
     def problem(self) -> str:
-        """What an operator must repair, or ""."""
+        """What an operator must fix about the static files, or an empty string."""
         return site_problem(self._site) if self._site is not None else ""
 
     def close(self) -> None:
@@ -101,7 +102,7 @@ class HttpService:
 
     @staticmethod
     def _continue(client: HttpClient, step: Callable[..., None], *given: object) -> None:
-        """Go on with a request after a pause. An error ends only its connection."""
+        """Continue a request from a callback. An error closes only its connection."""
         try:
             step(client, *given)
         except Exception:
@@ -162,10 +163,10 @@ class HttpService:
     # --- plugins and calls ---
 
     def _ask(self, client: HttpClient, exchange: Exchange, is_foreign: bool) -> None:
-        """Let a worker answer."""
+        """Forward a request to a worker, unless the gateway can answer or must refuse it."""
         if is_foreign:
             self._refuse_page(client, exchange)
-        elif exchange.method == "OPTIONS":  # a browser asks whether a page may send a request
+        elif exchange.method == "OPTIONS":  # a CORS preflight request
             requested = exchange.plain_headers().get("access-control-request-headers", "")
             allowed = {
                 "access-control-allow-methods": http.METHODS,
@@ -204,7 +205,7 @@ class HttpService:
         return HttpCall(method=method, target=path, headers=headers, call=name, arguments=arguments)
 
     def _log_in(self, client: HttpClient, exchange: Exchange, call: HttpCall, until: float) -> None:
-        """Add the user whose token came with a request, and send it."""
+        """Authenticate the credentials of a request, if it has any, and forward it."""
         gateway, given = self._gateway, call.headers.get("authorization", "")
         if client.exchange is not exchange:
             return
@@ -219,7 +220,7 @@ class HttpService:
                     return
                 client.refuse(ClientError("unavailable", "the keys for this token cannot be fetched now"))
                 return
-            except ClientError as error:  # it can be meant for a plugin
+            except ClientError as error:  # the credentials may be meant for a plugin
                 call = replace(call, refusal=error.reason)
         groups = gateway.rules.groups
         user = call.login.get("user")
@@ -238,7 +239,7 @@ class HttpService:
         self._gateway.ask(client.connection, group, pack_record(call))
 
     def replied(self, client: HttpClient, reply: Message) -> None:
-        """A worker has answered, or says which group does."""
+        """Handle a worker's reply: either the response, or a redirect to another group."""
         exchange = client.exchange
         if exchange is None or exchange.call is None:
             return

@@ -90,7 +90,7 @@ class InputRouter:
             self.is_enabled = True
 
     def forget_routes(self) -> None:
-        """A group was split, so some rooms have moved."""
+        """Clear the route cache, because a split has moved some rooms."""
         self._routes.clear()
 
     def _route(self, room: str) -> WorkerLink:
@@ -100,7 +100,7 @@ class InputRouter:
         return link
 
     def take(self, client: ClientProtocol, binding: Binding, now: float) -> bool:
-        """Forward the inputs at the front of a logged-in client's backlog; whether that has emptied it.
+        """Forward the inputs at the front of a logged-in client's backlog. Returns True if it is now empty.
 
         This is the hot path. It stops at anything unusual, and leaves that to the connection's machine.
         """
@@ -166,7 +166,7 @@ class InputRouter:
             return False
         link = self._routes.get(room) or self._route(room)
         period_s = link.input_methods.get(head.msg)
-        # The call must not reach the room before the news of which session this connection has.
+        # The call must not reach the room before its worker knows which session this connection has.
         if link.group == binding.group:
             is_known = binding.link_attempt == link.attempt
         else:

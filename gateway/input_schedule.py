@@ -93,8 +93,9 @@ class InputSchedule:
                 timer.cancel()
 
     def added(self, group: int, period_s: float) -> Cycle | None:
-        """An input for a tick of this period is in the batch of this group. Returns the cycle that will
-        forward it, or None if it is forwarded at once."""
+        """Record that the group's batch holds an input for a tick of this period. Returns the cycle that will
+        forward it, or None if it is forwarded immediately.
+        """
         self.count += 1
         cycle = self._cycles.get(period_s)
         if cycle is None:

@@ -1,7 +1,7 @@
-"""Tells a page that a gateway has served to which gateways it can connect.
+"""Tells a page that was served by a gateway which gateways it can connect to.
 
-The first is the one that has served it, under the name that the browser knows. The others follow if the page
-was opened at a gateway's own port: behind a proxy, that one chooses the gateway.
+The serving gateway comes first, under the name that the browser used. The others are listed only if the page
+was opened at a gateway's own port: behind a proxy, the proxy chooses the gateway.
 """
 
 from __future__ import annotations
@@ -46,8 +46,9 @@ class PageAddresses:
         return (SCRIPT % json.dumps([other for other in others if other])).encode()
 
     def _address(self, node: str, gateway: Endpoint, page: str) -> tuple[str, int] | None:
-        """Host and port of a gateway for a page of this host; "" for the same host. None if it is not
-        reached."""
+        """The host and port at which a page from the host `page` reaches a gateway, or None if it cannot. An
+        empty host stands for the page's own.
+        """
         if is_loopback(gateway.host):
             return ("", gateway.port) if is_loopback(page) else None
         host = gateway.host

@@ -49,7 +49,7 @@ class PendingReceipts:
             self._expiry_timer.cancel()
 
     def expect(self, client: ClientProtocol, binding: Binding, group: int, method: str, now: float) -> None:
-        """A call of this client was forwarded to this group as an input."""
+        """Wait for the receipt of a call that was forwarded to this group as an input."""
         if not binding.receipts:
             binding.receipts_group, binding.receipt_at = group, now
             self._waiting[binding.number] = client, binding

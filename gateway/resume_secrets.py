@@ -9,9 +9,9 @@ from connserver.auth.resume_tokens import digest_of
 
 
 class ResumeSecrets:
-    """One secret for each connection, made of its number and a key that only this process has.
+    """Derives each connection's secret from its number and a key that only this process has.
 
-    So it is the same when a login is repeated to another worker, and takes no memory.
+    A derived secret takes no memory, and stays the same when a login is resent to another worker.
     """
 
     __slots__ = ("_key",)
@@ -23,9 +23,9 @@ class ResumeSecrets:
         return blake2b(b"%d" % connection, key=self._key, digest_size=16).hexdigest()
 
     def digest(self, connection: int) -> str:
-        """What a worker stores of the secret."""
+        """The hash of the secret, which is all that a worker stores."""
         return digest_of(self._of(connection))
 
     def token(self, connection: int, hashed: str) -> str:
-        """The client's token for the session of a hashed one."""
+        """The client's resume token for the session that a hashed token names."""
         return f"{hashed.partition('.')[0]}.{self._of(connection)}"

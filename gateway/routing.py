@@ -1,4 +1,4 @@
-"""Which partition group handles a client: that of its user, of its resume token, or any before the login."""
+"""Chooses a client's partition group: by user, by resume token, or arbitrarily before login."""
 
 from __future__ import annotations
 
@@ -40,8 +40,7 @@ def home_of(binding: Binding, groups: Groups) -> int | None:
 
 
 def distribute(links: Sequence[WorkerLink], groups: Groups) -> set[int]:
-    """Let each connection use the link of the group that has its session now. Returns the groups that got
-    some."""
+    """Move each connection to the link of its session's group. Returns the groups that gained connections."""
     found = set()
     for link in links:
         for binding in list(link.bindings.values()):

@@ -1,9 +1,9 @@
 """The gateway process: it accepts clients and connects them to the workers.
 
-A gateway keeps nothing that must survive it: sessions are kept by workers, and a client that loses its
-gateway resumes its session through another. A stop is orderly: within `drain_ms` received messages are
-answered and every client is told to connect again. The same happens while `gateway.service` says that other
-gateways can serve the clients and this one cannot.
+A gateway has no durable state. Workers keep the sessions, and a client that loses its gateway resumes through
+another. Shutdown is graceful: within `drain_ms`, received messages are answered and every client is told to
+reconnect. Clients are drained in the same way when `gateway.service` decides that other gateways can serve
+them and this one cannot.
 """
 
 from __future__ import annotations
@@ -63,12 +63,13 @@ BACKLOG: Final = 4_096
 """Connections that may wait to be accepted: after a failover all clients connect at once."""
 
 ACCEPTS_PER_TURN: Final = 16
-"""uvloop accepts one connection per listening socket and loop turn, so the gateway listens with so many
-descriptors of its socket. With one, clients that connect at once would each cost a turn here and in their
-worker."""
+"""The number of descriptors with which the gateway listens on its socket, because uvloop accepts one
+connection per descriptor and event loop iteration. With only one, each of many simultaneous clients would
+cost an iteration here and in its worker.
+"""
 
 DRAIN_PER_TURN: Final = 512
-"""Clients sent away in one loop turn."""
+"""Clients told to reconnect in one event loop iteration."""
 
 SETTLE_S: Final = 0.5
 """After the last client has left, workers have this long to acknowledge that the connections are gone."""
@@ -78,10 +79,10 @@ STOPPING: Final = CloseConnection(
 )
 
 FILES_S: Final = 30.0
-"""Interval for looking whether certificates, secrets and keys have changed."""
+"""Interval at which certificates, secrets and keys are checked for changes."""
 
 SHORTEST_S: Final = 0.5
-"""Requests of a shorter time say little about their rate."""
+"""Minimum interval over which the request rate is computed; shorter samples are too noisy."""
 
 # looked up once for the message path: reading an enum member is slow in Python 3.11
 _AVAILABLE, _UNAVAILABLE, _OVERLOADED, _LINK_OPEN = (
@@ -179,7 +180,7 @@ class Gateway:
         return self._certificate.context
 
     def next_number(self) -> int:
-        """A number for a new connection; it is never used again."""
+        """Allocate a connection number. Numbers are never reused."""
         self._last_number += 1
         return self._last_number
 
@@ -222,7 +223,7 @@ class Gateway:
         self.forward(client, [(int(RequestKind.HTTP), body)])
 
     def answered(self, client: ClientProtocol) -> None:
-        """An HTTP request has its answer. Workers need not be told when its connection is closed."""
+        """Unbind a connection whose HTTP request was answered, so that no worker is told when it closes."""
         binding = client.binding
         if binding is not None and binding.group >= 0:
             self._links[binding.group].remove_binding(binding, self.loop.time(), gone=False)
@@ -304,11 +305,11 @@ class Gateway:
         self.on_status(self._service.reason or waiting)
 
     def link_lost(self, group: int) -> None:
-        """Nothing more arrives on the link that this group had until now."""
+        """Stop waiting for receipts from a link that was closed."""
         self.inputs.receipts.link_lost(group)
 
     def advised(self, advice: GatewayAdvice) -> None:
-        """The gossip process has compared this gateway with those of other nodes."""
+        """Handle the gossip process's comparison of this gateway with those of other nodes."""
         self.http.level = advice.level
         self.inputs.is_enabled |= advice.level >= Level.INPUTS
         if advice.settings != self._settings:
@@ -340,18 +341,19 @@ class Gateway:
         )
 
     def _advice(self, now: float) -> list[str]:
-        """What an operator must repair so that all clients can connect and log in."""
+        """The problems that an operator must fix so that all clients can connect and log in."""
         wall, who = datetime.now(UTC), self.rules.authenticator
         keys = who.problem
         if keys:
-            who.refresh(wall.timestamp())  # it may be over
+            who.refresh(wall.timestamp())  # the problem may have been resolved
         found = filter(None, (self._certificate.problem(wall), keys, self.http.problem))
         texts = [*self.connection_problems.advice(now), *found]
         return [text[:RECORD_TEXT_CHARS] for text in texts]
 
     def _send_away(self, clients: list[ClientProtocol], closing: CloseConnection) -> None:
-        """Tell these clients to connect again, in portions. They first get the answers that their worker can
-        still give, within `drain_ms`."""
+        """Tell clients to reconnect, in batches. They first get the replies that their worker can still give
+        within `drain_ms`.
+        """
         missing = self._worker_links.missing
         for client in clients[:DRAIN_PER_TURN]:
             client.leave(closing, at_once=client.binding is not None and client.binding.group in missing)
@@ -365,7 +367,7 @@ class Gateway:
             client.leave(closing, at_once=True)
 
     def groups_known(self, groups: Groups) -> None:
-        """A worker knows these groups. If one was divided, some sessions are in another one now."""
+        """Adopt the groups that a worker reports. After a split, some sessions belong to another group."""
         if len(groups) > len(self.rules.groups):
             log.info("groups.divided", groups=len(groups))
             self.rules.groups = groups
@@ -373,17 +375,17 @@ class Gateway:
             self._worker_links.follow(groups)
 
     def read_again(self) -> None:
-        """Use certificates, secrets and keys that have changed: called at intervals, and after SIGHUP."""
+        """Reload certificates, secrets and keys that have changed. Called periodically and on SIGHUP."""
         self._files_timer.cancel()
         self._files_timer = self.loop.call_later(FILES_S, self.read_again)
-        self.rules.clock()  # left unread, it would make up for a step of the system clock all at once
+        self.rules.clock()  # if rarely read, it would absorb a step of the system clock at once
         if self._options.joined:
             self._worker_links.request_configuration()
         self._certificate.refresh()
         self.rules.authenticator.refresh(time.time())
 
     def configured(self, configuration: Configuration) -> None:
-        """A gateway that has joined gets the files of a node again."""
+        """Store the files that a node has sent to a joined gateway, and reload them."""
         update_files(self._options.config, configuration)
         self._certificate.refresh()
         self.rules.authenticator.refresh(time.time())
@@ -405,8 +407,9 @@ class Gateway:
         ]
 
     async def drain(self) -> None:
-        """Answer what was received, tell every client to connect again, and wait until clients and workers
-        know."""
+        """Answer received messages, tell every client to reconnect, and wait until the clients have left and
+        the workers have acknowledged that.
+        """
         self._draining = True
         deadline = self.loop.time() + self._drain_s
         self._send_away(list(self.clients.values()), STOPPING)

@@ -19,25 +19,26 @@ from typing import Final
 from connserver.util.backoff import Backoff
 
 PATIENCE_S: Final = 1.2
-"""A reason to leave must last for this long, which is longer than a failover; the gossip process may know
-that it has. A silent worker is noticed within three seconds, so clients leave within five."""
+"""How long a reason to leave must persist, unless the gossip process knows that it already has. This is
+longer than a failover. A silent worker is noticed within three seconds, so clients leave within five.
+"""
 
 RETURN_S: Final = Backoff(1.0, 60.0)
-"""The reason must be over for this long before clients are accepted again; doubled with each time that the
-gateway had to leave."""
+"""How long the reason must be absent before clients are accepted again. Doubles with each departure."""
 
 STEADY_S: Final = 600.0
-"""After serving for this long, earlier times do not count."""
+"""The backoff of RETURN_S is reset after serving for this long."""
 
 START_S: Final = 30.0
-"""A starting gateway waits this long for all groups. Then it serves with those that it reaches."""
+"""A starting gateway waits this long for all groups, then serves with those that it can reach."""
 
 SILENT_S: Final = 3.0
-"""The gossip process answers at least every two seconds; after this silence it gives no advice."""
+"""Advice expires after this time. The gossip process answers at least every two seconds."""
 
 BLOCKED_S: Final = 2.0
-"""`update` is called at least once a second, except while `is_settled`. If it was not for this long, this
-process was blocked, and that time does not count."""
+"""`update` is called at least once a second, except while `is_settled`. A gap of this length means that the
+process was blocked, and does not count toward any timeout.
+"""
 
 
 class ServiceState(Enum):
@@ -59,12 +60,12 @@ class Service:
         self._advice = ""
         self._at_once = False
         self._advised_at = self._updated_at = self._started_at = now
-        self._differs_since = inf  # since when the state is not what the reasons demand
+        self._differs_since = inf  # when the state began to disagree with the reasons
         self._departures = 0
         self._returned_at = now
 
     def advised(self, leave: str, now: float, *, at_once: bool = False) -> None:
-        """The gossip process of this node has answered a report. `leave`, `at_once`: as in GatewayAdvice."""
+        """Record the gossip process's reply to a report. `leave` and `at_once` are from GatewayAdvice."""
         self._advice, self._at_once, self._advised_at = leave, at_once, now
 
     def update(self, missing: Collection[int], now: float) -> bool:
@@ -95,7 +96,7 @@ class Service:
 
     @property
     def is_settled(self) -> bool:
-        """Whether the state is right and is not about to change."""
+        """Whether the gateway is serving and has no reason to leave."""
         return self.state is ServiceState.SERVING and self._differs_since == inf
 
     @property

@@ -1,16 +1,14 @@
-"""A gateway's link to the worker of one group: numbered streams, and requests until they are answered.
+"""A gateway's link to the worker of one group: numbered streams, and the unanswered requests.
 
-It provides the gateway's half of exactly-once. A request is kept until its reply has arrived. When the group
-gets another worker (a new grant), the link opens new streams, tells the worker which session each connection
-has (a *rebind*: RESUME with `rebind`) and sends the unanswered requests again, in order. The worker
-recognizes those that have run. If a group has no worker for UNAVAILABLE_S, its requests are answered with an
-error.
+The link is the gateway's half of exactly-once delivery. It keeps each request until the reply has arrived.
+When the group gets another worker (a new grant), the link opens new streams, tells the worker which session
+each connection has (a *rebind*: RESUME with `rebind`) and resends the unanswered requests in order. The
+worker recognizes those that have already run. If a group has no worker for UNAVAILABLE_S, its requests fail.
 
-Each OpenStream names the last outputs of the group that were delivered, under any grant; the new stream
-begins after them.
+Each OpenStream names the group's last delivered outputs, under any grant; the new stream begins after them.
 
-An *attempt* is one connection with one pair of streams. Each has a channel of its own. The worker can still
-answer an earlier attempt on the newest channel, so OpenStream and its answer carry the attempt's number.
+An *attempt* is one connection with one pair of streams and its own channel. The worker can still answer an
+earlier attempt on the newest channel, so OpenStream and its reply carry the attempt's number.
 """
 
 from __future__ import annotations
@@ -46,25 +44,28 @@ UNAVAILABLE_S: Final = 10.0
 """How long requests wait for a group without a worker: several times the length of a failover."""
 
 OPENING_S: Final = Backoff(0.1, 1.0)
-"""How long a worker may take to open the streams before the link connects again. Short at first, as the
-worker may not know its grant yet; doubled each time, as it may be busy."""
+"""How long a worker may take to open the streams before the link reconnects. The timeout is short at first,
+because the worker may not know its grant yet, and doubles each time, because it may be busy.
+"""
 
 RETRY_S: Final = Backoff(0.01, 0.1)
-"""Pause before a refused link is tried again with the same route, doubled each time: the gateway may know a
-route before the worker knows its grant. A new route is tried at once."""
+"""Exponential backoff before a refused link retries the same route: the gateway may learn a route before the
+worker learns its grant. A new route is tried immediately.
+"""
 
 HEARTBEAT_S: Final = 1.0
-"""Interval of heartbeats. The worker answers them, and takes a silent gateway for dead."""
+"""Heartbeat interval. The worker answers heartbeats, and considers a silent gateway dead."""
 
 IDLE_HEARTBEAT_S: Final = 2.0
-"""The same while the gateway has no clients."""
+"""Heartbeat interval while the gateway has no clients."""
 
 HEARTBEATS_MISSED: Final = 3
-"""After so many unanswered heartbeats the link connects again."""
+"""The link reconnects after this many unanswered heartbeats."""
 
 HANG_S: Final = 2.5
-"""A worker that hangs is replaced within this time. So a new one that does not open the streams yet is not
-missing: it may still execute what another gateway has sent."""
+"""A hung worker is replaced within this time. Until then, a new worker that has not opened the streams does
+not count as missing: it may still be executing a request from another gateway.
+"""
 
 UNANSWERED_BYTES: Final = 64 << 20
 """Size of all unanswered requests for one group; above it new requests are refused as `overloaded`."""
@@ -80,7 +81,7 @@ GONE_NOTICE_S: Final = 30.0
 """GONE is sent again to each new grant for this long. By then the log has it, or the session has expired."""
 
 GONE_NOTICES: Final = 65_536
-"""GONE notices kept at most. If one is lost, the session stays until its client resumes it."""
+"""Maximum number of GONE notices kept. If one is lost, the session stays until its client resumes it."""
 
 
 class LinkState(Enum):
@@ -144,7 +145,7 @@ class WorkerLink:
         self._digest = digest
         self._open_by = self._retry_at = self._heartbeat_at = now
         self._was_open = False
-        self._routed_at = now  # when the present worker could open the streams first
+        self._routed_at = now  # the earliest time at which the current worker could open the streams
         self._refused = 0  # consecutive attempts with the same route that failed
         self._last_op = 0  # op of the last outputs delivered
         self._overflowed = False
@@ -210,7 +211,7 @@ class WorkerLink:
         return self.state is not _OPEN and self.route is not None and self.route.state == "ready"
 
     def is_missing(self, now: float) -> bool:
-        """Whether the group is not served, or this gateway does not reach its worker."""
+        """Whether the group has no worker, or this gateway cannot reach it."""
         if self.route is None or self.route.state != "ready":
             return True  # also if the link is open: without a majority a worker answers nothing
         return self.state is not _OPEN and not (self._was_open and now - self._routed_at < HANG_S)
@@ -248,7 +249,7 @@ class WorkerLink:
     # --- messages from the worker -----------------------------------------------------------------------
 
     def hears(self, now: float) -> None:
-        """A part of a long message of the worker has arrived."""
+        """Record that a chunk of a long message has arrived, which shows that the worker is alive."""
         self._duplex.hears(now)
 
     def receive(self, message: object, now: float) -> list[LinkEffect]:
@@ -331,7 +332,9 @@ class WorkerLink:
             self._batch.add(connection, int(kind), 0, body)
 
     def confirm(self, binding: Binding, sequence: int) -> None:
-        """The client still waits for this resume: repeat it with `confirmed`, and the requests after it."""
+        """Confirm that the client still waits for this resume: resend it with `confirmed`, followed by the
+        later requests.
+        """
         kind, body, since = binding.pending.get(sequence, (0, b"", 0.0))
         if kind != RequestKind.RESUME or binding.link_attempt != self.attempt:
             return
@@ -357,7 +360,7 @@ class WorkerLink:
         return dropped
 
     def remove_binding(self, binding: Binding, now: float, *, gone: bool) -> None:
-        """The connection does not use this link any more. `gone`: it is closed, and the worker is told."""
+        """Detach a connection from this link. With `gone`, the worker is told that it has closed."""
         self.drop_requests(binding)
         del self.bindings[binding.number]
         binding.group = -1
@@ -373,14 +376,13 @@ class WorkerLink:
             self._batch.add(binding.number, RequestKind.GONE, binding.sequence, b"")
 
     def of_new_group(self, group: int, now: float) -> WorkerLink:
-        """The link for a group that came from this one, which knows which connections are closed."""
+        """Create the link for a group that was split off this one. It inherits the GONE notices."""
         link = WorkerLink(group, self._name, self.boot, self._digest, now)
         link._gone_notices.extend(self._gone_notices)
         return link
 
     def give(self, binding: Binding, other: WorkerLink) -> None:
-        """Let another link serve a connection, because the session is in that group now. The requests without
-        a reply go there, too."""
+        """Move a connection and its unanswered requests to the link of the group that now has its session."""
         size = sum(len(body) for _, body, _ in binding.pending.values())
         del self.bindings[binding.number]
         self.unanswered_bytes -= size
@@ -424,7 +426,7 @@ class WorkerLink:
     # --- sending ----------------------------------------------------------------------------------------
 
     def _rebind(self) -> None:
-        """Tell the worker about connections and repeat their requests, as many as fit into one batch."""
+        """Announce connections to the worker and resend their requests, as many as fit into one batch."""
         while self._to_rebind and not self._batch.is_full:
             binding = self.bindings.get(self._to_rebind.popleft())
             if binding is None or binding.link_attempt == self.attempt:

@@ -32,14 +32,14 @@ TICK_S: Final = 0.1
 """Interval of `WorkerLink.tick` while messages are in flight."""
 
 OPENING_TICK_S: Final = 0.003
-"""The same while a link is being opened: clients are waiting for it."""
+"""Tick interval while a link is being opened, and clients are waiting for it."""
 
 GONE_DELAY_S: Final = 0.01
 """How long the notice of a closed connection can wait for other messages to its worker. No client waits for
 it."""
 
 EXPIRE_S: Final = 0.5
-"""Interval of looking for requests that no worker has answered, and for the routes of missing groups."""
+"""Interval at which unanswered requests are expired and the routes of missing groups are requested."""
 
 log = telemetry.get_logger(__name__)
 limited_log = telemetry.RateLimited(log, per_s=1.0, burst=20)
@@ -52,15 +52,16 @@ class LinksOwner(GossipOwner, Protocol):
         """A link was opened or closed."""
 
     def link_lost(self, group: int) -> None:
-        """Nothing more arrives on the link that this group had until now."""
+        """The group's link was closed, and nothing more will arrive on it."""
 
     def groups_known(self, groups: Groups) -> None:
-        """A worker knows these groups."""
+        """A worker has reported the cluster's groups."""
 
 
 class WorkerLinks:
-    """The sockets and timers of all worker links. `links`: the link of each group. `boot`: that of this
-    gateway."""
+    """The sockets and timers of all worker links. `links` has one link per group, and `boot` identifies this
+    run of the gateway.
+    """
 
     def __init__(
         self,
@@ -110,7 +111,7 @@ class WorkerLinks:
         self._context.term()
 
     def request_configuration(self) -> None:
-        """Let the owner get the configuration of a node again."""
+        """Request a node's configuration, which is passed to the owner when it arrives."""
         self._gossip.request_configuration()
 
     # --- for clients ------------------------------------------------------------------------------------
@@ -132,7 +133,7 @@ class WorkerLinks:
 
     @property
     def missing(self) -> list[int]:
-        """The groups that are not served or not reached."""
+        """The groups that have no worker or are unreachable."""
         now = self._loop.time()
         return [link.group for link in self._links if link.is_missing(now)]
 
@@ -160,7 +161,7 @@ class WorkerLinks:
             self._tick_in(TICK_S)
 
     def follow(self, groups: Groups) -> None:
-        """Some groups are new: let each connection use the link of the group that has its session."""
+        """After a split, create links for the new groups and move each connection to its session's group."""
         now = self._loop.time()
         for new in range(len(self._links), len(groups)):
             former = Groups(groups.firsts[:new]).of(object_id(groups.firsts[new], 0))
@@ -251,7 +252,7 @@ class WorkerLinks:
         now = self._loop.time()
         for entry in entries:
             log.info("group.routed", group=entry.group, state=entry.state, at=entry.node, view=entry.view)
-            if entry.group < len(self._links):  # else the group is so new that no worker has spoken of it
+            if entry.group < len(self._links):  # otherwise no worker has reported this new group yet
                 self._perform(self._links[entry.group].set_route(entry, now))
 
     # --- deadlines and timers ---------------------------------------------------------------------------

@@ -1,6 +1,7 @@
 """Everything about one client connection, from bytes to requests and back.
 
-`client_protocol` is the asyncio protocol of a connection. It passes received bytes to `framer`, which cuts
-them into messages, and the messages to `connection_machine`, which decides what follows from each.
-`client_writer` is its sending half.
+`client_protocol` is the connection's asyncio protocol, and owns the other objects. `client_reader` decrypts
+received bytes and has `framer` split them into messages. `connection_machine` decides what follows from each
+message, and `client_writer` sends the output. `client_address` applies the connection limits, and
+`http_client` answers HTTP requests.
 """

@@ -33,8 +33,9 @@ from gateway.routing import home_of_connection, home_of_token, home_of_user
 
 @dataclass(slots=True)
 class Rules:
-    """What all connections of a gateway share: settings, and the present groups. `wall` returns Unix
-    seconds. `is_dev`: the cluster runs under `cs-cluster dev`."""
+    """The settings and current groups, shared by all connections of a gateway. `wall` returns Unix seconds.
+    `is_dev`: the cluster runs under `cs-cluster dev`.
+    """
 
     limits: Limits
     groups: Groups
@@ -75,9 +76,9 @@ class FirstRequests(Struct, frozen=True):
 def handle_before_login(
     message: Message, number: int, address: str, encoding: Encoding, rules: Rules
 ) -> LocalReply | FirstRequests:
-    """What follows from a message before login; ClientError if it is invalid or needs a session.
+    """Handle a message before login. Raises ClientError if it is invalid or needs a session.
 
-    `number` is that of the connection, and `address` that of its client.
+    `number` is the connection's number, and `address` is the client's address.
     """
     match message["msg"]:
         case "hello":
@@ -119,7 +120,8 @@ def _identify(message: Message, address: str, rules: Rules) -> UserIdentity:
     if (limited := rules.logins.refusal(address, now)) is not None:
         raise limited
     try:
-        identity = rules.authenticator.identify(message, now)  # if it is Undecided, it comes again
+        # an Undecided login is counted when it is retried
+        identity = rules.authenticator.identify(message, now)
     except ClientError:
         rules.logins.count(address, now)
         raise
@@ -143,15 +145,16 @@ def _login(
 
 
 def login_again(message: Message, address: str, rules: Rules) -> Message:
-    """A login on a connection that has a session, as its worker gets it: with the identity, not the token.
+    """Prepare a login on a connection that already has a session: the worker gets the identity, not the
+    token.
 
-    ClientError if it is not accepted. Undecided if that cannot be said yet.
+    Raises ClientError if it is rejected, and Undecided if it must be retried later.
     """
     return {**_head(message), **described(_identify(message, address, rules), address)}
 
 
 def described(identity: UserIdentity, address: str) -> Message:
-    """An identity for a worker, with the address of its client."""
+    """The fields that describe an identity and its client's address to a worker."""
     name, *others = forms_of(identity.user)
     fields: Message = {"user": name, "roles": [*identity.roles], "address": address}
     if others:

@@ -86,9 +86,10 @@ class ByteStream:
         return events
 
     def end_whole_message(self, data: bytes) -> list[FrameEvent]:
-        """End the message that has begun in `data`, the bytes given last, if it is whole without its end.
+        """Terminate the pending message if it lies entirely in `data`, the bytes fed last, and lacks only its
+        terminator.
 
-        It is known of JSON and XML: their brackets are closed.
+        This can be recognized in JSON and XML, by balanced brackets.
         """
         splitter = self.splitter
         if splitter is None or not splitter.is_pending:
@@ -104,7 +105,7 @@ class ByteStream:
         return skip(self._first)
 
     def take_first(self) -> bytes:
-        """Remove and return them."""
+        """Remove and return `first`."""
         first, self._first = self.first, b""
         return first
 

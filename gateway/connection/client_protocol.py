@@ -1,4 +1,4 @@
-"""The asyncio protocol of one client connection: it performs what the connection's machine decides.
+"""The asyncio protocol of one client connection: it performs the effects of the connection's state machine.
 
 An error while handling one client's bytes closes that connection and no other. Reads are paused while the
 client has unprocessed messages here, so that at most one read is kept.
@@ -61,10 +61,10 @@ CLOSE_TIMEOUT_S: Final = 5.0
 ELSEWHERE: Final = CloseConnection(
     CloseCode.RECONNECT, "this gateway cannot serve now: connect to another one", send_goodbye=True
 )
-"""Sends a client away while `gateway.service` says so."""
+"""Tells a client to use another gateway while this one is not serving (see `gateway.service`)."""
 
 UNREAD_SHARE: Final = 4
-"""While more than a quarter of `unsent_bytes` is unread, no further requests of the client are processed."""
+"""A client's requests are not processed while more than a quarter of `unsent_bytes` is unread."""
 
 _BOUND = ConnectionState.BOUND  # looked up once: reading an enum member is slow in Python 3.11
 
@@ -162,7 +162,7 @@ class ClientProtocol(asyncio.Protocol):
             self.failed("bytes from a client")
 
     def eof_received(self) -> bool:
-        """The client sends nothing more. It still gets its replies."""
+        """Handle a half-close. The client still gets its replies."""
         self._eof_received = True
         if self.machine.is_closed:
             return False
@@ -174,12 +174,13 @@ class ClientProtocol(asyncio.Protocol):
         return True
 
     def pause_writing(self) -> None:
-        """The client reads more slowly than it is sent to."""
+        """Apply backpressure, because the client reads too slowly."""
         self.writer.is_blocked = True
 
     def resume_writing(self) -> None:
-        """The kernel has taken everything: send the volatile values that were held back, and process requests
-        again."""
+        """Send the volatile values that were held back during backpressure, and resume processing
+        requests.
+        """
         self.writer.is_blocked = self.writer.window is not None and self.writer.window.is_full
         if self.machine.is_closed or self.writer.is_blocked:
             return
@@ -235,7 +236,7 @@ class ClientProtocol(asyncio.Protocol):
     # whose remainder would be too short to wake the gateway.
 
     def _poll_with(self, cycle: Cycle | None) -> None:
-        """Let this cycle poll the socket from now on, or none."""
+        """Have this cycle poll the socket from now on. None stops polling."""
         if cycle is None:
             self.stop_polling()
             return
@@ -261,8 +262,8 @@ class ClientProtocol(asyncio.Protocol):
 
     def poll(self, now: float) -> None:
         """Read and process what has arrived."""
-        # The connection can have been paused or closed since this round began, and a new connection can
-        # already have its descriptor.
+        # The connection may have been paused or closed since this round began, and a new connection may
+        # already have reused its descriptor.
         if self._cycle is None or self._transport.is_closing():
             return
         try:
@@ -447,9 +448,9 @@ class ClientProtocol(asyncio.Protocol):
             self._transport.write_eof()
 
     def leave(self, closing: CloseConnection, *, at_once: bool) -> None:
-        """Receive nothing more, and close like this once everything received is answered.
+        """Stop receiving, and close with `closing` once every received message is answered.
 
-        `at_once`: do not wait for answers. The client gets them after it has resumed its session.
+        With `at_once`, close without waiting. The client gets the replies after it has resumed its session.
         """
         if self.machine.is_closed:
             return
@@ -467,7 +468,7 @@ class ClientProtocol(asyncio.Protocol):
         self._transport.abort()
 
     def failed(self, what: str) -> None:
-        """Close this connection after an internal error, and log the traceback. `what` was being handled."""
+        """Abort the connection after an internal error while handling `what`, and log the traceback."""
         limited_log.error(
             "client.failed", connection=self.number, what=what, traceback=traceback.format_exc()
         )
@@ -477,7 +478,7 @@ class ClientProtocol(asyncio.Protocol):
     # --- deadlines and timers ---------------------------------------------------------------------------
 
     def check_deadlines(self, now: float) -> None:
-        """A deadline that was set for this client has passed: do what is due, and set the next one."""
+        """Handle the deadlines that have passed, and schedule the next check."""
         if now + STEP_S < self._next_check:
             return
         if self.machine.is_closed:
@@ -510,7 +511,7 @@ class ClientProtocol(asyncio.Protocol):
             self._timer = None
 
     def bound(self) -> None:
-        """The client is logged in."""
+        """Record that the client has logged in, and lift the size limit that applies before login."""
         self.machine.bound()
         if self.binding is not None:
             self.binding.bound_at = self._gateway.loop.time()

@@ -35,8 +35,9 @@ if TYPE_CHECKING:
     from gateway.http_service import HttpService
 
 SLICE_BYTES: Final = 4_096
-"""Bytes of a WebSocket processed at once: they can hold hundreds of empty frames, each of which takes
-time."""
+"""Bytes of a WebSocket processed per event loop iteration. They can hold hundreds of empty frames, each of
+which takes time.
+"""
 
 limited_log = telemetry.RateLimited(telemetry.get_logger(__name__), per_s=1.0, burst=20)
 
@@ -141,7 +142,7 @@ class ClientReader:
                     return
 
     def _slice(self, data: bytes) -> bytes:
-        """The part of the received bytes to process in this turn."""
+        """Return the bytes to process in this iteration, and buffer the rest."""
         if self.buffered or self._machine.is_answering:
             self.buffered += data
             return b""
@@ -169,7 +170,7 @@ class ClientReader:
                 self.buffered = event.exchange.following + self.buffered
                 self._machine.backlog.append(event)
             case Send() | Refuse() | Close():
-                self._writer.choose_frames()  # after a close frame there are no others
+                self._writer.choose_frames()  # no frame may follow a close frame
                 self._machine.backlog.append(event)
             case ProxiedPeer():
                 self._address.on_proxy_header(event.address)
@@ -183,7 +184,7 @@ class ClientReader:
                 pass
 
     def receive_eof(self) -> None:
-        """The client sends nothing more."""
+        """Handle the end of the client's stream."""
         self._machine.backlog.extend(
             event for event in self._framer.end() if isinstance(event, (Refuse, Close))
         )

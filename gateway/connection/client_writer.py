@@ -1,8 +1,7 @@
-"""The sending half of a client connection: encodes messages, queues them, and writes them at the end of the
-turn.
+"""The sending half of a client connection.
 
-All messages of one loop turn for a client are sent in one write, except that a state update is written at
-once if nothing is queued. How much a client can leave unread is limited.
+All messages for a client from one event loop iteration (a *turn*) are sent in one write, except that a state
+update is written immediately if nothing is queued. A client that leaves too much unread is disconnected.
 """
 
 from __future__ import annotations
@@ -35,7 +34,7 @@ TOO_SLOW: Final = CloseConnection(
     "too many unread messages: read faster, and resume the session",
     send_goodbye=True,
 )
-"""Closes the connection of a client that does not read. It is sent after the unread output."""
+"""Closes the connection of a client that does not read. The reason follows the unread output."""
 
 _JSON, _MSGPACK = Encoding.JSON, Encoding.MSGPACK
 
@@ -111,15 +110,15 @@ class ClientWriter:
         self._is_held = False
         """The queue is not written until something else is added to it, or `release` is called."""
         self._shared_frames: Encoding | None = None
-        """Set if the client gets messages for many in the same WebSocket frames as others. Sending them uses
-        only this object of the client: those of many clients are never all in the processor's caches."""
+        """The client's encoding, if it gets broadcasts in the same WebSocket frames as others. Sending those
+        touches only the writer, because the objects of many clients do not all fit into the CPU caches."""
         self.sent_at = now
         self._burst_bytes = 0
         self._last_number = -1
-        """Of the messages sent; -1 if they have no numbers."""
+        """The sequence number of the last message; -1 if messages are not numbered."""
         self.window: Window | None = None
         self.compact: CompactTables | None = None
-        """The client reads compact updates, and has these names."""
+        """The name tables of a client that reads compact updates."""
         self.number = machine.number
         self.is_blocked = False
         self.is_direct = True
@@ -149,8 +148,8 @@ class ClientWriter:
     def send_update(self, update: StateUpdate, ack: int, plain: PlainUpdate | None) -> PlainUpdate | None:
         """Send a change of fast fields, or merge it with earlier ones if the client is blocked.
 
-        `ack`: 0 for none. `plain`: its plain form, if another client has needed that. It is returned for the
-        next client.
+        `ack` is the client's acknowledgement, or 0. `plain` caches the update's plain form: pass the return
+        value on to the next client's writer.
         """
         encoding = self._shared_frames
         if self.compact is not None and update.compact and not self.is_blocked:
@@ -199,7 +198,9 @@ class ClientWriter:
         return b"".join([frame(_JSON if payload[0] < 0x80 else _MSGPACK, payload) for payload in payloads])
 
     def _write_now(self, data: bytes) -> None:
-        """Write to a client that is not blocked, at once unless more than held replies are queued."""
+        """Write to an unblocked client: immediately, unless the queue holds more than held replies or TLS is
+        used.
+        """
         if (self._queue is not None and not self._is_held) or self._tls is not None:
             self._write_soon(data)
         elif not self._transport.is_closing():
@@ -220,7 +221,7 @@ class ClientWriter:
                 self.release()
 
     def hold(self, reply: Broadcast) -> bool:
-        """Queue a reply that can wait for the next message. True: the caller must call `release` later."""
+        """Queue a reply that can wait for the next message. If True is returned, call `release` later."""
         if self._queue is not None and not self._is_held:
             self.send_broadcast(reply)
             return False
@@ -248,13 +249,13 @@ class ClientWriter:
         self.write(data)
         if self.is_blocked and not self._machine.is_closed:
             if not was_blocked:
-                # a client that had read everything is not slow just because this turn has much for it
+                # a client that had caught up is not slow just because this turn has a burst for it
                 self._burst_bytes = min(len(data) + held, BURST_BYTES)
             if self.unsent_bytes + held > self._gateway.rules.limits.unsent_bytes + self._burst_bytes:
                 self._too_slow()
 
     def begin_delivery(self, asked: Deliver) -> None:
-        """The client has said in its `hello` how it wants its messages."""
+        """Apply the delivery options in the client's `hello`."""
         is_packed = self._machine.encoding is Encoding.MSGPACK
         self._last_number = 0 if asked.numbers else -1
         has_json_frames = self._machine.encoding is _JSON and self._framer.has_frames
@@ -282,13 +283,13 @@ class ClientWriter:
             self.write_raw(self._tls.outgoing)
 
     def choose_frames(self) -> None:
-        """Decide whether the client gets shared frames: it has logged in, or its connection is closing."""
+        """Decide whether the client can share frames with others. Call this after login and when closing."""
         has_own = self._last_number >= 0 or self.window is not None
         has_own = has_own or self._machine.reads_names_only or not self._framer.takes_frames
         self._shared_frames = None if has_own else self._machine.encoding
 
     def take_acks(self, payloads: list[bytes]) -> list[bytes]:
-        """These frames without those that say how much a client with a window has read."""
+        """Process the flow control acknowledgements among these frames, and return the other frames."""
         assert self.window is not None
         messages = [payload for payload in payloads if payload != READ]
         if len(messages) < len(payloads):

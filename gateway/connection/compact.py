@@ -1,10 +1,10 @@
-"""Completes the compact updates that workers have packed, for one connection:
+"""Completes, for one connection, the compact updates that workers have packed:
 
-    [room, time, set, gone, names, ack]     `gone`, `names` and `ack` only if needed
+    [room, time, set, gone, names, ack]        `gone`, `names` and `ack` only if needed
 
-The connection has its own numbers for rooms, and is sent each name once. The numbers of names are the
-worker's. When an update uses one for another name than the client knows, as after a failover, the client
-starts a new table. So a table is never larger than that of the worker.
+Each connection numbers its rooms itself, and is sent each name once. The worker numbers the names. If an
+update reuses a number for a different name, as after a failover, the client starts a new table. A client's
+table is therefore never larger than the worker's.
 """
 
 from __future__ import annotations
@@ -62,7 +62,7 @@ class CompactTables:
         return b"%c%c%b%b%b" % (header + 1, table.number, compact[1:], tail, packed_ack)
 
     def restart(self, room: str) -> None:
-        """The client gets a room's whole state, and may have dropped its table when it left the room."""
+        """Reset a room's table before a snapshot: the client may have dropped it when it left the room."""
         table = self._tables.get(room)
         if table is not None:
             table.names, table.last = {}, b""

@@ -1,11 +1,11 @@
-"""The state machine of one client connection: it decides what follows from each message.
+"""The state machine of one client connection: it decides what follows from each message and deadline.
 
-* Before login the gateway answers by itself what needs no session. From login on all messages, also refused
-  ones, go to the session's worker, so that replies come in the order of the requests.
-* Only checked messages in canonical form are forwarded; invalid bytes end here. Inputs are the exception:
-  only their shape is checked. Most never get here, because `InputRouter.take` sees the backlog first.
-* How many messages of a client are processed in one loop turn is limited. The others wait, and reads are
-  paused.
+* Before login, the gateway itself answers messages that need no session. After login, all messages go to the
+  session's worker, including rejected ones, so that replies keep the order of the requests.
+* Only validated messages in canonical form are forwarded. Inputs are the exception: only their shape is
+  checked. Most never get here, because `InputRouter.take` sees the backlog first.
+* The number of a client's messages processed per event loop iteration is limited. The rest wait, and reading
+  is paused.
 """
 
 from __future__ import annotations
@@ -58,19 +58,19 @@ BYTES_PER_TURN: Final = 65_536
 """Size of the messages decoded for one client in a loop turn: about a millisecond for XML."""
 
 REFILL_S: Final = 0.05
-"""Shortest interval at which an allowance that is not used up is refilled."""
+"""Minimum interval between refills of token buckets that are not empty."""
 
 SHORTEST_PAUSE_S: Final = 0.005
-"""Shortest pause of a client that is over its rate: event loops may round shorter ones down to 0."""
+"""Minimum pause of a rate-limited client: event loops may round shorter delays down to 0."""
 
 UNDECIDED_S: Final = 0.05
 """A login whose keys are being fetched is tried again after this time."""
 
 LOGIN_ATTEMPTS: Final = 8
-"""A connection is closed after so many refused logins."""
+"""A connection is closed after this many refused logins."""
 
 SHORTEST_WAITING_S: Final = 1.0
-"""Shortest `waiting_ms` of a client."""
+"""Lower bound for a client's `waiting_ms`."""
 
 RETRY_AFTER_MS: Final = 1_000
 """`retry_after_ms` of errors with the code `overloaded`."""
@@ -79,18 +79,20 @@ REPLY_TIMEOUT_S: Final = 30.0
 """If a worker has not answered a request after this time, the gateway answers it with `timeout`."""
 
 PING_EARLY: Final = 1 / 8
-"""This part of `keepalive_ms` before a ping is due, it is sent along with a keepalive, so that an idle phone
-wakes up once."""
+"""The fraction of `keepalive_ms` by which a ping may be early, to go out together with a keepalive. An idle
+phone then wakes up only once.
+"""
 
 LOGIN_PATIENCE_S: Final = 5.0
-"""After this time a client that waits for its login gets no sign of life any more."""
+"""A client that has waited this long for its login stops getting the keepalives of `waiting_ms`."""
 
 HTTP_IDLE_S: Final = 75.0
-"""An HTTP connection is closed after so long without a request, or if the client reads nothing of an answer.
-Load balancers keep theirs for a minute, and must be the first to close them."""
+"""An HTTP connection is closed after this long without a request, or without the client reading its response.
+Load balancers keep idle connections for a minute, and must be the first to close them.
+"""
 
 LEAVING_S: Final = 1.0
-"""A client that has sent a close frame gets the replies of requests that are not older than this."""
+"""A client that has sent a close frame still gets the replies to requests younger than this."""
 
 _CLOSE_CODES: Final = {"too_large": CloseCode.TOO_LARGE, "overloaded": CloseCode.OVERLOADED}
 """Error → the code with which the connection is closed after it; CloseCode.POLICY for others."""
@@ -99,13 +101,13 @@ _CLOSE_CODES: Final = {"too_large": CloseCode.TOO_LARGE, "overloaded": CloseCode
 # Looked up once: in Python 3.11 reading an enum member costs as much as decoding a small message.
 _OPEN, _CLOSED, _AVAILABLE = ConnectionState.OPEN, ConnectionState.CLOSED, Availability.AVAILABLE
 _PING: Message = {"msg": "ping"}
-"""Sent by client libraries while nothing happens, and answered here, because worker and leases may rest."""
+"""Sent by idle client libraries. The gateway answers it, so that workers and leases can stay quiescent."""
 
 _CALL, _REJECTED = int(RequestKind.CALL), int(RequestKind.REJECTED)
 
 
 class HalfClosed:
-    """The place in the backlog after which the client sends nothing more."""
+    """Marks the end of the client's stream in the backlog."""
 
 
 HALF_CLOSED: Final = HalfClosed()
@@ -114,15 +116,13 @@ Received: TypeAlias = bytes | Send | Refuse | Close | HalfClosed | Asked
 
 
 class ConnectionMachine:
-    """The machine of one connection. `backlog`: received messages and events that are not processed yet, in
-    order.
+    """The state of one connection. `backlog`: the received messages and events that await processing.
 
-    `address`: the client's, see `admission.address_key`. `reads_names_only`: see `earlier_clients.py`.
-    `uses_padding`: see `client_protocol.py`.
-
-    `ignores_input`: nothing is received any more. `_final_close`: how to close once everything received is
-    answered. `_is_left`: the client has sent a close frame. `is_answering`: an HTTP request is being
-    answered. `waiting_s`: while the client waits for a reply, it wants a sign of life after so much silence.
+    `address`: the client's `admission.address_key`. `reads_names_only`: see `earlier_clients.py`.
+    `uses_padding`: see `client_protocol.py`. `ignores_input`: further bytes are discarded. `is_answering`: an
+    HTTP request is being answered. `waiting_s`: the keepalive interval while the client waits for a reply.
+    `_final_close`: how to close once every received message is answered. `_is_left`: the client has sent a
+    close frame.
     """
 
     __slots__ = (
@@ -186,17 +186,18 @@ class ConnectionMachine:
     # --- events of the connection -------------------------------------------------------------------------
 
     def refuse(self, reason: ClientError | CloseConnection, *, but_resumes: bool = False) -> None:
-        """Do not admit the connection: once its encoding is known, it gets this `overloaded` error, or is
-        closed like this. `but_resumes`: it may resume a session."""
+        """Refuse the connection as soon as its encoding is known, with an `overloaded` error or by closing
+        it. With `but_resumes`, it may still resume a session.
+        """
         self._refusal = reason
         self._may_resume = but_resumes
 
     def asks(self) -> None:
-        """The client sends an HTTP request, which may take long."""
+        """Record that an HTTP request has begun, which exempts the connection from the login timeout."""
         self._step("asked")
 
     def answered(self, now: float) -> None:
-        """The client has the answer to its HTTP request, and the next one can begin."""
+        """Record that the HTTP response is complete, so that the next request can begin."""
         self.is_answering = False
         self._open_since = now
 
@@ -236,7 +237,7 @@ class ConnectionMachine:
             self._close(CloseConnection(CloseCode.POLICY, "too many refused logins", send_goodbye=True))
 
     def drain(self, closing: CloseConnection) -> None:
-        """Receive nothing more, because the gateway sends its clients away. Call `process` afterwards."""
+        """Stop receiving, and close once every received message is answered. Call `process` afterwards."""
         if self._final_close is None:
             self._final_close = closing
             self.ignores_input = True
@@ -306,11 +307,10 @@ class ConnectionMachine:
     def _forward_messages(
         self, rules: Rules, index: int, most: int, in_flight: int, worker: Availability
     ) -> tuple[int, int, bool]:
-        """Forward messages to the worker: the next index in the backlog, and the requests in flight.
+        """Forward messages to the worker. Nearly every message takes this path, so it is a single loop.
 
-        The last value: whether the next message is a login that cannot be checked yet.
-
-        Nearly every message takes this path, so it is one loop.
+        Returns the next index in the backlog, the number of requests in flight, and whether the next message
+        is a login that cannot be verified yet.
         """
         backlog, limits, encoding = self.backlog, rules.limits, self.encoding
         assert encoding is not None
@@ -370,7 +370,7 @@ class ConnectionMachine:
             self._close(self._final_close)
 
     def _read_before_login(self, payload: bytes, rules: Rules) -> int:
-        """Handle a message before login; how many requests it has put in flight."""
+        """Handle a message before login. Returns the number of requests that it has put in flight."""
         assert self.encoding is not None
         try:
             message = read_message(self.encoding, payload, rules.limits)
@@ -464,11 +464,11 @@ class ConnectionMachine:
         received: float | None = None,
         refusal: Refuse | None = None,
     ) -> tuple[list[ConnectionEffect], float]:
-        """The effects of all deadlines that have passed, and the time of the next one.
+        """Return the effects of all deadlines that have passed, and the time of the next one.
 
-        `unfinished`: when an incomplete message began; `refusal`: how it is refused. `oldest`: when the
-        oldest unanswered request was received (inf: none). `sent`: when something was last sent.
-        `received`: the same, of a client that must answer pings.
+        `unfinished`: when an incomplete message began; `refusal`: the error for it. `oldest`: when the oldest
+        unanswered request was received, or inf. `sent`: the time of the last write. `received`: the time of
+        the last read, if the client must answer pings.
         """
         limits = rules.limits
         keepalive_s = rules.keepalive_ms / 1000
@@ -510,9 +510,10 @@ class ConnectionMachine:
         return self._out.take(), next_check
 
     def _check_silence(self, received: float, now: float, keepalive_s: float) -> float:
-        """Ping a silent client, and give it up if it does not answer; when to check again.
+        """Ping a silent client, and close the connection if it does not answer. Returns the time of the next
+        check.
 
-        A proxy keeps the connection of a client that has vanished open, so TCP does not notice it.
+        TCP cannot detect a dead client behind a proxy, because the proxy keeps the connection open.
         """
         if self._pinged_at <= received:
             if now - received < keepalive_s * (1 - PING_EARLY):
@@ -524,7 +525,9 @@ class ConnectionMachine:
         return self._pinged_at + keepalive_s
 
     def _awaits_reply(self, now: float, oldest: float) -> bool:
-        """Whether the client shall wait for a reply. If a login takes long, it shall try another gateway."""
+        """Whether the client should keep waiting for a reply. After a slow login it should try another
+        gateway.
+        """
         return oldest != inf and (self.state is ConnectionState.BOUND or now - oldest < LOGIN_PATIENCE_S)
 
     def _time_out(self, reason: str, refusal: Refuse | None) -> None:

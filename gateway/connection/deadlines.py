@@ -1,7 +1,7 @@
-"""Deadlines of many connections, in steps of STEP_S, without a loop timer for each.
+"""A timing wheel with a resolution of STEP_S, so that connections need no event loop timer each.
 
-A deadline cannot be removed: when it is due, its connection decides whether there is something to do. Pure;
-times are in seconds.
+A deadline cannot be cancelled: when it is due, its connection decides whether there is anything to do. No
+I/O; times are in seconds.
 """
 
 from __future__ import annotations
@@ -20,7 +20,9 @@ KEYS_PER_TURN: Final = 512
 
 
 class Deadlines(Generic[K]):
-    """Keys by the step in which they are due. `wake(when)`: call `due` then, and at no earlier time."""
+    """Keys, grouped by the step in which they are due. `wake(when)` must schedule a call of `due` for that
+    time, replacing the previous one.
+    """
 
     __slots__ = ("_due", "_next", "_steps", "_wake", "_wakes")
 

@@ -20,12 +20,15 @@ from gateway.connection import earlier_clients
 from gateway.connection.websocket import frame
 
 BURST_BYTES: Final = 16 << 20
-"""Output of one turn that a client may leave unread beyond `unsent_bytes`, if it had read everything before:
-the history or the values of a room. It also limits the volatile values kept for a blocked client. The values
-of a busy room must fit, or a disconnected client would be disconnected again as soon as it resumes."""
+"""How much of one turn's output, such as a room's history or values, a client that had caught up may leave
+unread beyond `unsent_bytes`. It also limits the volatile values kept for a blocked client. The values of a
+busy room must fit, or a disconnected client would be disconnected again as soon as it resumes.
+"""
 
 RECOUNT_BYTES: Final = BURST_BYTES // 4
-"""Replaced values count until so much was added, because computing what is left takes milliseconds."""
+"""Slack above BURST_BYTES before the size of the kept values is recomputed, which takes milliseconds. Until
+then, replaced values still count.
+"""
 
 VALUE_BYTES: Final = 128
 """Memory for a kept value besides its packed size."""
@@ -56,9 +59,10 @@ class Broadcast:
 
     @property
     def change(self) -> tuple[Message, Message, int]:
-        """Volatile values or fast fields: the other fields of the message, what changes as a difference
-        (`shared_changes`), and its size. A volatile value is in a list there, because it replaces the one
-        before as a whole."""
+        """For volatile values or fast fields: the message's other fields, the change as a diff
+        (`shared_changes`), and the diff's size. A volatile value is wrapped in a list, so that it replaces
+        its predecessor instead of being merged with it.
+        """
         if self._change is None:
             head = dict(self.message)
             listed, gone, values = head.pop("changes", None), head.pop("gone", []), head.pop("set", {})
@@ -74,7 +78,7 @@ class Broadcast:
 
     @property
     def with_names(self) -> Broadcast:
-        """The same for clients that read only names as keys."""
+        """The variant of this broadcast for old clients; see `earlier_clients.py`."""
         if self._with_names is None:
             message = earlier_clients.with_names(self.message)
             self._with_names = self if message is self.message else Broadcast(self.body, message)
@@ -121,7 +125,7 @@ class PlainUpdate(Broadcast):
 
 
 def _size(difference: Message) -> int:
-    """About the memory that a difference takes."""
+    """The approximate memory use of a diff."""
     values: Any = difference.get("set", ())
     return len(pack(difference)) + VALUE_BYTES * (1 + len(values))
 
@@ -185,7 +189,7 @@ class LatestChanges:
         return sum(_size(one.difference) for one in self._missed.values())
 
     def drop_outdated(self, broadcast: Broadcast) -> None:
-        """A blocked client is sent this message: if it has everything, it replaces the changes before it."""
+        """Discard the kept changes that this message supersedes, if it is a full snapshot."""
         if self._missed and broadcast.message.get("all"):
             self._missed.pop(_place(broadcast.message), None)
 

@@ -1,7 +1,7 @@
-"""Detects what a client uses, from the first bytes of its connection.
+"""Detects a client's protocol from the first bytes of its connection.
 
-While the bytes can still become two different things, detection waits for more. The PROXY protocol is never
-detected, only configured: otherwise a client could pretend to have any address.
+Detection waits for more bytes while the prefix is ambiguous. The PROXY protocol is configured, never
+detected: otherwise a client could spoof its address.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ _LETTERS: Final = frozenset(b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwx
 
 
 def detect(data: bytes) -> DetectedProtocol | None:
-    """What a connection with these first bytes uses; None if more bytes are needed.
+    """The protocol of a connection with these first bytes; None if more bytes are needed.
 
     At most 16 skipped bytes and 23 more are needed. The caller removes the skipped ones, with `skip`.
     """
@@ -77,7 +77,7 @@ def detect_message(data: bytes) -> Encoding | None:
 
 
 def can_begin_message(data: bytes) -> bool:
-    """Whether the first of these bytes can be that of a message on a stream."""
+    """Whether a message on a stream can begin with the first of these bytes."""
     return not data or data[0] in b"{<" or data[0] in _LETTERS
 
 

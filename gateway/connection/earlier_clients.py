@@ -1,6 +1,6 @@
-"""Messages for earlier Python clients, which give up a connection if a key in a message is no name.
+"""Compatibility with old Python clients, which disconnect if a key in a message is not a valid name.
 
-They get a name made of the key in its place, the same one in all messages.
+Such keys are replaced by a name derived from their hash, which is the same in all messages.
 """
 
 from __future__ import annotations
@@ -12,13 +12,13 @@ from typing import Any, Final
 from connserver.protocol.model import Message, Value, is_name
 
 NAMES_ONLY: Final = "connserver-python/0.1.0"
-"""`client` in the `hello` of these clients. Today's client says more (`connserver/client/machine.py`)."""
+"""The `client` field in the `hello` of these clients. Current clients send a longer string."""
 
 _MADE_CHARS: Final = 34
 
 
 def with_names(message: Message) -> Message:
-    """The message with names as all keys; the same object if it has no others."""
+    """The message with invalid keys replaced; the same object if it has none."""
     found = _named(message)
     if message.get("msg") in ("room.shared", "session.shared"):  # their paths consist of keys, too
         gone, splices = message.get("gone"), message.get("splice")
@@ -33,7 +33,7 @@ def with_names(message: Message) -> Message:
 
 def _path(path: Value) -> Value:
     if not isinstance(path, list):
-        return path  # of a plugin's own event with this name
+        return path  # a plugin's own event with the same name
     return [_name_for(key) if isinstance(key, str) else key for key in path]
 
 
@@ -45,8 +45,9 @@ def _named(value: Any) -> Any:
 
 @lru_cache(4_096)
 def _name_for(key: str) -> str:
-    """The key if it is a name, else one made of it. A name that looks like a made one is replaced, too, so
-    that no two keys get the same."""
+    """The key if it is a valid name, otherwise a derived one. A key that looks like a derived name is
+    replaced too, to prevent collisions.
+    """
     if is_name(key) and not (len(key) == _MADE_CHARS and key.startswith("_.")):
         return key
     return f"_.{blake2b(key.encode(), digest_size=(_MADE_CHARS - 2) // 2).hexdigest()}"

@@ -40,7 +40,7 @@ class ForwardInput(Struct, frozen=True):
 
 
 class Pause(Struct, frozen=True):
-    """The client is over its rate: process nothing more for this many seconds."""
+    """Process nothing for this many seconds, because the client has exceeded its rate limit."""
 
     seconds: float
 
@@ -77,9 +77,10 @@ class AddressLimited(Struct, frozen=True):
 
 
 class Deliver(Struct, frozen=True):
-    """How the client wants its messages: with `numbers`, only so many `unread_bytes` of them (0: no limit),
-    and compact updates, in MessagePack (`short`) or beside JSON (`compact`). See `window.py` and
-    `compact.py`."""
+    """The client's delivery options: message `numbers`, a flow control window of `unread_bytes` (0 for none),
+    and compact updates in MessagePack (`short`) or alongside JSON (`compact`). See `window.py` and
+    `compact.py`.
+    """
 
     numbers: bool
     unread_bytes: int
@@ -94,8 +95,9 @@ class Write(Struct, frozen=True):
 
 
 class Answer(Struct, frozen=True):
-    """Answer this HTTP request, and say `answered` afterwards. `refusal`: why the connection is not
-    admitted."""
+    """Answer this HTTP request, then call the machine's `answered`. `refusal`: why the connection is not
+    admitted.
+    """
 
     exchange: Exchange
     refusal: ClientError | CloseConnection | None
@@ -120,8 +122,9 @@ ConnectionEffect: TypeAlias = (
 
 
 class EffectQueue:
-    """The effects of one event, in order. Requests that follow each other are in one effect, and so are
-    answers."""
+    """The effects of one event, in order. Consecutive requests are combined into one effect, as are
+    replies.
+    """
 
     __slots__ = ("_answers", "_effects", "_items")
 

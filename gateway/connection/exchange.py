@@ -21,7 +21,7 @@ from gateway.connection import http
 from gateway.connection.origins import Pages
 
 STEP_BYTES: Final = 1_024
-"""A body can arrive slowly, but in each `message_ms` so many bytes of it must."""
+"""A slow upload must deliver at least this many bytes of its body per `message_ms`."""
 WITHOUT_LENGTH: Final = (HTTPStatus.NO_CONTENT, HTTPStatus.NOT_MODIFIED)
 FRAMING_HEADERS: Final = ("content-length", "transfer-encoding")
 """Only this module says where a response ends."""
@@ -39,11 +39,11 @@ class Refusal(Exception):
 
 
 class Exchange:
-    """`limit`: the largest body in bytes. `pages`: those that may send requests here.
+    """One HTTP request and its response. `limit`: the largest body in bytes. `pages`: the allowed origins.
 
-    `is_complete`: the whole request is there. `is_answered`: its answer has begun, and `unsent_bytes` of its
-    body are still to come. `page`: the origin of the page that sends it, which may read the answer. `call`:
-    what was sent to workers, so far to `hops` of them.
+    `is_complete`: the whole request has arrived. `is_answered`: the response has begun, and `unsent_bytes` of
+    its body remain. `page`: the origin of the requesting page, which may read the response. `call`: the
+    request as sent to workers, and `hops`: the number of workers so far.
     """
 
     __slots__ = (
@@ -81,7 +81,7 @@ class Exchange:
         self.hops = 0
 
     def feed(self, data: bytes) -> bytes:
-        """Take received bytes; returns what to send at once: permission for a large body, or nothing.
+        """Consume received bytes. Returns a `100 Continue` response to send, or nothing.
 
         Refusal if the request is invalid or too large.
         """
@@ -120,7 +120,7 @@ class Exchange:
             raise Refusal(HTTPStatus.REQUEST_ENTITY_TOO_LARGE, reason)
 
     def has_progressed(self) -> bool:
-        """Whether STEP_BYTES of the body have arrived since this was true last."""
+        """Whether STEP_BYTES of the body have arrived since this method last returned True."""
         if self._size - self._counted < STEP_BYTES:
             return False
         self._counted = self._size
@@ -137,7 +137,7 @@ class Exchange:
         return bytes(self._connection.trailing_data[0])
 
     def plain_headers(self) -> dict[str, str]:
-        """The headers by their names in small letters. Several of one name are joined."""
+        """The headers by lowercase name. Repeated headers are joined with commas."""
         found: dict[str, str] = {}
         for name, value in self.headers.raw_items():
             key = name.lower()
@@ -162,12 +162,12 @@ class Exchange:
         return self._connection.send(h11.Response(status_code=status, headers=encoded, reason=reason)) or b""
 
     def part(self, data: bytes) -> bytes:
-        """A part of the body."""
+        """Encode a chunk of the response body."""
         self.unsent_bytes -= len(data)
         return self._connection.send(h11.Data(data=data)) or b""
 
     def end_answer(self) -> bool:
-        """The answer is complete; returns whether the connection can have another request."""
+        """Finish the response. Returns whether the connection can be reused."""
         self._connection.send(h11.EndOfMessage())
         return self._connection.our_state is h11.DONE and self._connection.their_state is h11.DONE
 

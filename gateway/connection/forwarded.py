@@ -1,7 +1,7 @@
-"""Reads what HTTP proxies say of the client: its address, and the host that it asked for.
+"""Reads the forwarding headers of HTTP proxies: the client's address, and the host that it requested.
 
-A proxy adds the address of its own client at the end of `X-Forwarded-For` or `Forwarded` (RFC 7239). What is
-before that came with the request, and counts only if that client is a trusted proxy, too.
+A proxy appends its peer's address to `X-Forwarded-For` or `Forwarded` (RFC 7239). Earlier entries came with
+the request, and are believed only if that peer is also a trusted proxy.
 """
 
 from __future__ import annotations
@@ -19,14 +19,13 @@ HEADERS: Final = frozenset({b"forwarded", b"x-forwarded-for", b"x-real-ip"})
 
 
 def clients(headers: Headers) -> list[list[str]]:
-    """What each of HEADERS says that the request has: the clients of all proxies, that of the last one at the
-    end."""
+    """One list of addresses for each of HEADERS in the request. The nearest proxy's peer comes last."""
     listed = _values(headers, "X-Forwarded-For"), _parameters(headers, "for"), _values(headers, "X-Real-IP")
     return [nodes for nodes in listed if nodes]
 
 
 def is_proxied(headers: Headers) -> bool:
-    """Whether a proxy has passed the request on, and says so. A page cannot set these headers."""
+    """Whether the request has forwarding headers. A page cannot set these headers."""
     return "X-Forwarded-Host" in headers or bool(clients(headers))
 
 
@@ -40,7 +39,7 @@ def hosts(headers: Headers) -> list[str]:
 
 
 def unlisted(proxy: str) -> str:
-    """What to change if clients count together because this address is not known as that of a proxy."""
+    """Advice for the operator when clients share a limit because their proxy is not in `trusted_proxies`."""
     return (
         f"Too many clients count as one, with the address {proxy}, which forwards them. If it belongs to "
         "your proxy or load balancer, add it to `trusted_proxies` under [gateway] in cluster.toml, and "
@@ -49,7 +48,7 @@ def unlisted(proxy: str) -> str:
 
 
 def is_same(first: str, second: str) -> bool:
-    """Whether two texts are the same IP address. An IPv6 socket shows IPv4 addresses in a form of its own."""
+    """Whether two strings denote the same IP address, allowing for IPv4-mapped IPv6 addresses."""
     return first == second or (packed_address(first) is not None and _ip(first) == _ip(second))
 
 
@@ -114,7 +113,7 @@ def address_of(node: str) -> str:
 
 
 def _ip(address: str) -> IPv4Address | IPv6Address | None:
-    """The address, as IPv4 if it stands for one; None if it is none."""
+    """Parse an address, converting an IPv4-mapped one to IPv4; None if it is invalid."""
     try:
         ip = ip_address(address)
     except ValueError:

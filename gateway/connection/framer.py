@@ -1,9 +1,8 @@
 """The state machine that turns the bytes of one connection into events such as complete messages.
 
-A connection goes through stages: a PROXY header if the listener expects one, detection, then either a stream
-of messages, or HTTP requests and perhaps a WebSocket. After a Close nothing is read.
-`pending_since` tells since when something is incomplete, in every stage, so that the caller can time it
-out.
+A connection goes through stages: a PROXY header if the listener expects one, protocol detection, then either
+a stream of messages, or HTTP requests and perhaps a WebSocket. Nothing is read after a Close. In every stage,
+`pending_since` is the time at which incomplete data began, so that the caller can time it out.
 """
 
 from __future__ import annotations
@@ -89,10 +88,9 @@ _STREAM, _WEBSOCKET = _Stage.STREAM, _Stage.WEBSOCKET  # looked up once: nearly 
 class Framer:
     """Frames the bytes of one connection.
 
-    `client`: the address
-    from which they come, if it is no proxy's. Then a PROXY header can be missing, and must name this address:
-    some load balancers send one and keep the client's address on the connection. `local`: see
-    `origins.Pages`. `problem`: why /healthz must fail, or "". Until `message_limit` is set, messages may have
+    `client`: the peer's address, unless the peer is a proxy. If it is set, a PROXY header is optional and
+    must name this address: some load balancers send one and also preserve the client's address. `local`: see
+    `origins.Pages`. `problem`: why /healthz must fail, or empty. Until `message_limit` is set, the limit is
     `login_message_bytes`.
     """
 
@@ -162,12 +160,12 @@ class Framer:
 
     @property
     def takes_frames(self) -> bool:
-        """Whether `websocket.frame` makes of a message what is sent now."""
+        """Whether messages can currently be sent as frames built by `websocket.frame`."""
         return self.has_frames and self._websocket is not None and self._websocket.is_open
 
     @property
     def is_closed(self) -> bool:
-        """Whether nothing is read any more."""
+        """Whether the framer has stopped reading."""
         return self._stage is _Stage.CLOSED
 
     @property
@@ -251,7 +249,7 @@ class Framer:
         return self._websocket.unfinished if self._websocket is not None else self._stream.unfinished
 
     def end(self) -> list[FrameEvent]:
-        """The client sends nothing more. An incomplete message is refused."""
+        """Handle the end of the client's stream. An incomplete message is refused."""
         refusal = self._stream.unfinished if self._stage is _Stage.STREAM else None
         is_begun = self.encoding is None and bool(self._first())
         self._stage = _Stage.CLOSED
@@ -408,8 +406,9 @@ class Framer:
         return events + self.feed(rest, now) if rest else events
 
     def _feed_without_header(self, first: bytes, problem: str, now: float) -> list[FrameEvent]:
-        """A client that comes from no proxy needs no header, nor does a health check: many load balancers
-        send it without one."""
+        """Accept a connection without a PROXY header if it is direct or a health check, which many load
+        balancers send without one.
+        """
         if self._client and not is_header(first):
             self._stage = _Stage.STREAM
             return self.feed(first, now)
@@ -423,5 +422,5 @@ class Framer:
         return self._refuse_header(first, NO_HEADER, f"this listener expects a PROXY header: {problem}")
 
     def _refuse_header(self, first: bytes, advice: str, reason: str) -> list[FrameEvent]:
-        self._head = bytearray(first)  # it decides in which form the client is told the reason
+        self._head = bytearray(first)  # determines the format in which the client is told the reason
         return [Misconfigured("", advice), Close(CloseCode.UNSUPPORTED, reason)]

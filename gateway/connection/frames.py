@@ -63,8 +63,7 @@ class Close(Struct, frozen=True):
 
 
 class StartTls(Struct, frozen=True):
-    """The client uses TLS: decrypt `received` and what follows, and give the result to a new Framer with
-    `secure`."""
+    """The client uses TLS: call `Framer.start_tls`, then feed `received` and all later bytes decrypted."""
 
     received: bytes
 
@@ -83,8 +82,9 @@ class ForwardedFor(Struct, frozen=True):
 
 
 class Misconfigured(Struct, frozen=True):
-    """A client cannot connect because of the configuration. `advice` says what to change. `origin`: that of
-    a browser's page, or ""."""
+    """The configuration keeps a client from connecting. `advice` says what to change, and `origin` is the
+    origin of a browser's page, or empty.
+    """
 
     origin: str
     advice: str
@@ -95,11 +95,13 @@ class Pong(Struct, frozen=True):
 
 
 class Asking(Struct, frozen=True):
-    """An HTTP request has begun that is not answered by its head alone."""
+    """An HTTP request has begun that cannot be answered from its head alone."""
 
 
 class Asked(Struct, frozen=True):
-    """It is complete. `exchange.following` was not consumed, and must be fed again after the answer."""
+    """An HTTP request is complete. `exchange.following` was not consumed; feed it again after the
+    response.
+    """
 
     exchange: Exchange
 
@@ -137,7 +139,7 @@ _RUNS: Final = {
 
 
 def terminator(encoding: Encoding) -> bytes:
-    """What ends a message to a client on a plain socket before the client has sent one."""
+    """The default terminator on a plain socket, used until the client has sent one."""
     return _TERMINATORS[encoding]
 
 

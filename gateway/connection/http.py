@@ -27,10 +27,10 @@ METHODS: Final = "GET, HEAD, OPTIONS, POST, PUT, PATCH, DELETE"
 HEALTH: Final = "/healthz"
 HEALTH_METHODS: Final = "GET, HEAD, OPTIONS"
 WITH_HEAD_ONLY: Final = (b"GET ", b"HEAD ", b"OPTIONS ")
-"""The beginnings of the requests that can be answered here."""
+"""The prefixes of requests that can be answered here."""
 
 CONNECT: Final = "Connect by WebSocket, or send classic, XML or JSON messages to this port.\n"
-"""Shown to who opens a gateway without pages in a browser."""
+"""Shown in a browser that opens a gateway without static files."""
 
 NOT_PASSED_ON: Final = (
     "A WebSocket request came without HTTP/1.1, or without the headers `Upgrade: websocket` and `Connection: "
@@ -65,8 +65,9 @@ def response(
 
 
 def in_origin_form(head: bytes) -> bytes:
-    """The same request with only a path as its target. The host in an absolute target, as clients send it to
-    proxies, takes the place of `Host` (RFC 9112, 3.2.2)."""
+    """Rewrite a request with an absolute target, as sent to proxies, to origin form. The target's host
+    replaces `Host` (RFC 9112, 3.2.2).
+    """
     match = _ABSOLUTE_FORM.match(head)
     if match is None:
         return head
@@ -74,8 +75,9 @@ def in_origin_form(head: bytes) -> bytes:
 
 
 def as_get(head: bytes) -> tuple[bytes, str, bool]:
-    """The same request as GET with HTTP/1.1, which the WebSocket library reads; its method; whether it came
-    with HTTP/1.0, as some proxies and health checks send it."""
+    """Rewrite a request to GET and HTTP/1.1, which the WebSocket library requires. Also returns the original
+    method, and whether the version was HTTP/1.0, as from some proxies and health checks.
+    """
     line, end, rest = head.partition(b"\r\n")
     method, _, target = line.partition(b" ")
     is_old = target.endswith(b" HTTP/1.0")
@@ -87,8 +89,9 @@ def as_get(head: bytes) -> tuple[bytes, str, bool]:
 def answer(
     request: Request, method: str, pages: origins.Pages, problem: str, *, is_old: bool
 ) -> list[FrameEvent] | None:
-    """The events with the response; none if the request may open a WebSocket. None if it is for a page, a
-    file or a plugin. ValueError if a header is invalid."""
+    """The events that answer a request: an empty list if it may open a WebSocket, and None if it is for a
+    file or a plugin. Raises ValueError if a header is invalid.
+    """
     headers, path = request.headers, request.path.partition("?")[0]
     if method == "GET" and ("Sec-WebSocket-Key" in headers or _has(headers, "Upgrade", "websocket")):
         if problem and forwarded.clients(headers):
@@ -119,7 +122,9 @@ def _refused_websocket(headers: Headers, pages: origins.Pages, *, is_old: bool) 
 
 
 def _refusal(headers: Headers, pages: origins.Pages) -> bytes:
-    """Tells a page why its WebSocket is refused, or "": browsers do not show it the response to that."""
+    """Tell a page why its WebSocket would be refused, if at all. Browsers hide a failed handshake's response
+    from pages.
+    """
     origin = headers.get("Origin")
     if origin is None and "Referer" in headers:  # browsers send no origin to the page's own host
         page = urlsplit(headers["Referer"])

@@ -1,4 +1,4 @@
-"""The part of a client connection that answers HTTP requests, one after the other.
+"""Answers the HTTP requests of a client connection, one at a time.
 
 `gateway.http_service` decides what the answer is, perhaps later. A large body is streamed: the next chunk is
 read only when the kernel has taken the previous one, so a slow client holds at most one chunk in memory.
@@ -62,14 +62,16 @@ class HttpClient:
         return self._address.resolve(clients(headers))
 
     def check_login(self) -> None:
-        """Raise a ClientError if the address of an HTTP request with credentials may not try any now."""
+        """Raise ClientError if the client's address has exceeded its login rate limit."""
         rules = self._gateway.rules
         if (limited := rules.logins.refusal(self._machine.address, rules.wall())) is not None:
             self._address.report_limit(LOGIN_LIMIT)
             raise limited
 
     def count_login(self, reply: Message) -> None:
-        """Count an HTTP request as a login if its credentials were wrong. Servers send many right ones."""
+        """Count a request against the login rate limit if its credentials were wrong. Valid ones are not
+        counted, because servers send many.
+        """
         rules = self._gateway.rules
         if reply.get("error") == "unauthorized":
             rules.logins.count(self._machine.address, rules.wall())
@@ -88,16 +90,16 @@ class HttpClient:
                 self.refuse(ClientError("unavailable", closing.reason))
 
     def refuse(self, error: ClientError) -> None:
-        """Answer the present request with an error."""
+        """Answer the current request with an error."""
         fields: Message = {**error.fields()}
         self.respond(answer_of(fields))
 
     def respond(self, answer: HttpAnswer) -> None:
-        """Answer the present request."""
+        """Answer the current request."""
         self.respond_with(answer.status, answer.headers, Body.whole(MemoryContent(answer.body)))
 
     def respond_with(self, status: int, headers: Mapping[str, str], body: Body) -> None:
-        """Answer the present request with a body that can be in a file."""
+        """Answer the current request with a body that may be streamed from a file."""
         exchange = self.exchange
         if exchange is None or exchange.is_answered:
             return
@@ -147,19 +149,18 @@ class HttpClient:
         self.connection.process_soon()
 
     def replied(self, reply: Message) -> None:
-        """A worker has replied to the present request. An answer that cannot be sent ends only this
-        connection."""
+        """Handle a worker's reply to the current request. An error closes only this connection."""
         try:
             self._gateway.http.replied(self, reply)
         except Exception:
             self.connection.failed("the answer to an HTTP request")
 
     def end_exchange(self, reason: str) -> None:
-        """The connection is about to be closed."""
+        """Refuse the current request, if any, because the connection is about to close."""
         if self.exchange is not None:
             self.refuse(ClientError("unavailable", reason or "the connection was closed"))
             self.drop_exchange()
 
     def drop_exchange(self) -> None:
-        """Forget the present request, and release its file."""
+        """Forget the current request, and release its file."""
         self.exchange = self._chunks = None

@@ -1,11 +1,10 @@
-"""Decides which web pages may open a WebSocket, by the origin that browsers name in each request.
+"""Decides which web pages may open a WebSocket, based on the `Origin` header.
 
-This protects the users of browsers: any page that they open could otherwise reach a gateway in their private
-network. Other programs send no origin, or any that they like.
+The check protects browser users: any page that they open could otherwise reach a gateway in their private
+network. Other programs send no origin, or an arbitrary one.
 
-A page's own host proves nothing on a developer's machine: its name can resolve to 127.0.0.1 while the page
-is open. So on a loopback address only the names of the machine itself count, unless a proxy has passed the
-request on.
+With DNS rebinding, a page's own host name can resolve to 127.0.0.1. On a loopback address, only the machine's
+own names are therefore accepted, unless the request came through a proxy.
 """
 
 from __future__ import annotations
@@ -69,14 +68,14 @@ def advice(origin: str) -> str:
 
 
 def _normal(origin: str) -> tuple[str, bytes | str, int | None]:
-    """Scheme, host and port, equal for all ways to write one origin."""
+    """The canonical scheme, host and port of an origin."""
     parts = urlsplit(FILE_ORIGINS[1] if origin == "null" else origin)
     scheme = _PAGE_SCHEMES.get(parts.scheme, parts.scheme)
     return scheme, _address(parts.hostname), parts.port or _DEFAULT_PORTS.get(scheme)
 
 
 def _host(name: str | None) -> bytes | str:
-    """A host, equal for all names of the machine on which the browser runs."""
+    """The canonical form of a host. All names of the browser's own machine map to the same value."""
     host = (name or "").removesuffix(".")
     if host and (is_loopback(host) or is_wildcard(host) or host.endswith(".localhost")):
         return _LOCAL

@@ -1,7 +1,8 @@
-"""Decodes a client's message, and turns its `id` into a number where the encoding has no types.
+"""Decodes a client's message, and converts its `id` to a number in untyped encodings.
 
-Exactly-once needs an `id` that is an integer, or a float with the value of one, but classic and XML have only
-text. A text that is written like such a number counts as one; the reply contains the same text.
+Exactly-once delivery needs an `id` that is an integer or an integral float, but the classic and XML encodings
+have only strings. A string in the canonical form of such a number counts as one, and the reply contains the
+same string.
 """
 
 from __future__ import annotations

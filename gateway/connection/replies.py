@@ -24,7 +24,7 @@ def reply(message: Message, fields: Message) -> Message:
 
 
 def error_reply(message: Message, error: ClientError) -> Message:
-    """The error reply to this request, of which perhaps not even `msg` could be read."""
+    """The error reply to a request, whose `msg` may be missing if it was unreadable."""
     return reply({"msg": UNNAMED, **message}, {**error.fields()})
 
 
@@ -34,7 +34,7 @@ def hello(message: Message, limits: Limits, keepalive_ms: int, wall: float) -> M
 
 
 def ping(message: Message) -> Message:
-    """The reply to `ping`: the same fields."""
+    """The reply to `ping`, which echoes its fields."""
     same = {name: value for name, value in message.items() if name not in RESERVED}
     return reply(message, {"status": 0, **same})
 

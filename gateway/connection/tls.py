@@ -1,7 +1,7 @@
-"""TLS of a client connection: decrypts received bytes and encrypts sent ones.
+"""TLS for a client connection: decrypts received bytes and encrypts sent ones.
 
-OpenSSL works on memory here, not on the socket. So the first bytes of a connection can decide whether it uses
-TLS, and reads and writes are limited as on other connections.
+OpenSSL works on memory buffers rather than the socket. This lets the first bytes of a connection decide
+whether it uses TLS, and applies the same read and write limits as on other connections.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""What a client is told before its connection is closed, if the gateway does not know its encoding.
+"""Error messages for clients whose encoding is unknown when their connection is closed.
 
-An HTTP client gets a response, and any other a line of JSON, which people can read, too.
+An HTTP client gets an HTTP response. Any other gets a line of JSON, which is also human-readable.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ _STATUSES: Final[dict[int, HTTPStatus]] = {
 
 
 def why_refused(first: bytes) -> str:
-    """The reason why no connection can begin with these bytes, which follow allowed blanks."""
+    """Explain why no connection can begin with these bytes. Leading whitespace has been removed."""
     if first[:1] in (b"\0", b"\xfe") or first[1:2] == b"\0":
         return "this is UTF-16: send UTF-8"
     if is_http(first) or first.startswith(POLICY_REQUEST):
@@ -42,7 +42,7 @@ def why_refused(first: bytes) -> str:
 
 
 def farewell(first: bytes, code: int, reason: str) -> bytes:
-    """The last bytes for a client that has sent only these."""
+    """The closing message for a client that has sent only `first`."""
     if is_http(first) or first.startswith(TLS):  # HTTP libraries recognize a response where they expect TLS
         status = _STATUSES.get(code, HTTPStatus.SERVICE_UNAVAILABLE)
         return http.response(status, f"{reason}\n")

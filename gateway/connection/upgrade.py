@@ -1,7 +1,8 @@
-"""The fast path of a WebSocket handshake: the usual request of browsers and programs, answered in one step.
+"""The fast path of the WebSocket handshake, for the typical request of browsers and client libraries.
 
-After a failover all clients connect at once, and the library `websockets` takes ten times as long for the
-same answer. Whatever is unusual, invalid or refused is left to the library, so only it decides how to refuse.
+After a failover all clients connect at once, and the `websockets` library takes ten times as long to produce
+the same response. Anything unusual, invalid or refused is left to the library, so only it decides how to
+refuse.
 """
 
 from __future__ import annotations

@@ -63,8 +63,10 @@ _SILENT: Final = logging.Logger("gateway.connection.websocket", level=logging.CR
 def handshake(
     head: bytes, limit: int, pages: Pages, problem: str
 ) -> tuple[WebSocket | None, list[FrameEvent]] | None:
-    """Answer a complete request head: the WebSocket if the handshake succeeds, else None, and the events with
-    the response. None alone if it is another request. `problem`: why the health check must fail, or ""."""
+    """Answer a complete request head. Returns the WebSocket (None if the handshake failed) and the events
+    with the response, or None for an ordinary HTTP request. `problem`: why the health check must fail, or
+    empty.
+    """
     usual = usual_headers(head)
     is_proxied = usual is not None and not forwarded.HEADERS.isdisjoint(usual)
     if (
@@ -208,8 +210,8 @@ class WebSocket:
         return [Detected(self._encoding)] if self._encoding is not None else []
 
     def messages(self, data: bytes) -> list[bytes] | None:
-        """The messages in these bytes, if they are whole frames with one each, as nearly every read has. That
-        takes an eighth of the time of `feed`.
+        """The messages in these bytes, if they consist of complete, unfragmented frames, as nearly every read
+        does. This takes an eighth of the time of `feed`.
 
         None: nothing was consumed; call `feed`.
         """
@@ -373,7 +375,7 @@ _TEXT: Final = tuple(bytes((0x80 | Opcode.TEXT, size)) for size in range(126))
 _BINARY: Final = tuple(bytes((0x80 | Opcode.BINARY, size)) for size in range(126))
 _TEXT_FRAME, _BINARY_FRAME = _TEXT[0][0], _BINARY[0][0]
 _MASKED: Final = 0x80
-"""The bit beside the length that says that a frame is masked, as all frames from clients must be."""
+"""The mask bit in the length byte. All frames from clients must be masked."""
 _SHORT_HEADER: Final = 6
 """Bytes before the data of a masked frame of less than 126 bytes; the last four are the mask."""
 _BLANK: Final = 0x20

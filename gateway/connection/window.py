@@ -1,11 +1,11 @@
-"""Output for clients that can lose messages, such as those of game engines, which drop what does not fit into
-their receive buffer.
+"""Sequence numbers and flow control for clients that can lose messages, such as game engines that drop
+whatever does not fit into their receive buffer.
 
-* With `numbers` in its `hello`, a client finds each message's number in it, and notices a lost one.
-* With `unread_bytes`, it is never sent more than that before it has read it, and no message longer than a
-  quarter of it: a WebSocket shows such a client nothing else of how much it has read.
+* With `numbers` in its `hello`, a client gets a sequence number in each message and can detect a loss.
+* With `unread_bytes`, at most that much is unacknowledged, and longer messages are split into parts of a
+  quarter of it. WebSocket itself gives no indication of how much such a client has read.
 
-Both are above the encodings and below the frames, so a message for many clients is still encoded once.
+Both work on encoded messages, before framing, so a broadcast is still encoded once.
 """
 
 from __future__ import annotations
@@ -19,12 +19,13 @@ SMALLEST_WINDOW: Final = 16_384
 """Smallest `unread_bytes`: a part is a quarter of it."""
 
 READ: Final = b"?"
-"""Frame that the client sends back once it has read everything before it. No message begins like this, nor
-like the next two."""
+"""The frame that the client echoes once it has read everything before it. No message begins with READ, MORE
+or LAST.
+"""
 MORE: Final = b"+"
-"""Begins a part of a message of which more follows."""
+"""Prefix of each part of a split message except the last."""
 LAST: Final = b"="
-"""Begins the last part of a message."""
+"""Prefix of the last part of a split message."""
 
 _MAP_16: Final = b"\xde"
 
@@ -50,7 +51,9 @@ def numbered(payload: bytes, number: int, encoding: Encoding) -> bytes:
 
 
 class Window:
-    """What one client has not read yet. `held_bytes`: what waits here until it has read more."""
+    """The flow control window of one client. `held_bytes`: the size of the frames that wait for room in
+    it.
+    """
 
     __slots__ = ("_asked", "_held", "_is_text", "_part", "_since", "_size", "_unread", "held_bytes")
 
@@ -67,7 +70,7 @@ class Window:
         """For each READ that was not answered yet: the bytes between it and the one before."""
 
     def frames(self, payloads: list[bytes]) -> list[bytes]:
-        """The frames that can be sent now, of what waits and of these messages."""
+        """Queue these messages, and return the frames that fit into the window now."""
         for payload in payloads:
             self._hold(payload)
         out: list[bytes] = []
@@ -102,13 +105,13 @@ class Window:
         return size >= self._part
 
     def answered(self) -> None:
-        """The client has sent a READ back."""
+        """Handle a READ that the client has echoed."""
         if self._asked:
             self._unread -= self._asked.popleft()
 
     @property
     def is_full(self) -> bool:
-        """Whether something waits until the client has read more."""
+        """Whether frames are waiting for room in the window."""
         return bool(self._held)
 
     def check_invariants(self) -> None:
