@@ -17,7 +17,7 @@ from connserver.limits import Limits
 from connserver.util.addresses import is_limited
 from gateway.connection.forwarded import TrustedProxies, address_of, is_same
 
-REFUSED_CONNECTIONS: Final = 256
+MAX_REFUSED_CONNECTIONS: Final = 256
 """Connections above a limit that still get an error message before they are closed. Any more are closed at
 once."""
 
@@ -97,15 +97,15 @@ class ConnectionCounts:
         players behind one address may arrive here when their gateway crashes.
         """
         here = self._by_address.get(address, 0)
-        most_here = self._limits.connections_per_address
-        over = max(self.total - self._limits.connections, here - 2 * most_here) + 1
-        if over > REFUSED_CONNECTIONS:
+        per_address_limit = self._limits.connections_per_address
+        over = max(self.total - self._limits.connections, here - 2 * per_address_limit) + 1
+        if over > MAX_REFUSED_CONNECTIONS:
             return Admission.DROPPED
         self._by_address[address] = here + 1
         self.total += 1
         if over > 0:
             return Admission.REFUSED
-        return Admission.ADMITTED if here < most_here else Admission.RESUMES
+        return Admission.ADMITTED if here < per_address_limit else Admission.RESUMES
 
     def release(self, address: str) -> None:
         """Remove a counted connection that has ended."""

@@ -134,13 +134,13 @@ class RequestBatch:
         count = len(self._connections)
         if count <= BATCH_ITEMS and self.size <= BATCH_BYTES:
             return [(0, count)] if count else []
-        found, first, size = [], 0, 0
+        ranges, first, size = [], 0, 0
         for index, body in enumerate(self._bodies):
             if index > first and (index - first >= BATCH_ITEMS or size + len(body) > BATCH_BYTES):
-                found.append((first, index))
+                ranges.append((first, index))
                 first, size = index, 0
             size += len(body)
-        return [*found, (first, count)]
+        return [*ranges, (first, count)]
 
     def requests(self, first: int, after: int, grant: int, number: int, acked: int) -> Requests:
         """One part of the batch as a message of the stream."""

@@ -36,8 +36,8 @@ class Certificate:
 
     def refresh(self) -> None:
         """Read the files again if they have changed. If they cannot be used, the old certificate stays."""
-        found = versions(self._files)
-        if found == self._version:
+        version = versions(self._files)
+        if version == self._version:
             self._not_renewed = ""
             return
         try:
@@ -46,7 +46,7 @@ class Certificate:
             log.warning("tls.not_renewed", reason=str(error))
             self._not_renewed = f"The renewed TLS certificate is not used: {error}"
             return
-        self._version, self._not_renewed = found, ""
+        self._version, self._not_renewed = version, ""
         self._validity = self._read_validity()
         log.info("tls.renewed", file=str(self._config.tls_certificate_file))
 
@@ -107,8 +107,8 @@ def _as_pem(file: Path, kind: str) -> Iterator[str]:
     except UnicodeDecodeError:
         text = ""
     if f"{kind}-----" not in text:
-        wanted = "certificate" if kind == "CERTIFICATE" else "private key"
-        raise _fault(file, f"there is no {wanted} in PEM (-----BEGIN …) in this file")
+        description = "certificate" if kind == "CERTIFICATE" else "private key"
+        raise _fault(file, f"there is no {description} in PEM (-----BEGIN …) in this file")
     if content.startswith(text[:10].encode()):
         yield str(file)
         return
@@ -123,7 +123,7 @@ def _mismatch(certificate: Path, key: Path) -> str:
     from cryptography.x509 import load_pem_x509_certificates
 
     public = load_pem_private_key(_pem(key), None).public_key()
-    keys: list[object] = [found.public_key() for found in load_pem_x509_certificates(_pem(certificate))]
+    keys: list[object] = [entry.public_key() for entry in load_pem_x509_certificates(_pem(certificate))]
     if public in keys:
         return (
             f"the certificate of the key {key} is number {keys.index(public) + 1} in this file; it must be "

@@ -10,12 +10,12 @@ from base64 import b64decode
 from datetime import UTC, datetime, timedelta
 from typing import Final
 
-SOON: Final = timedelta(days=7)
+RENEWAL_MARGIN: Final = timedelta(days=7)
 """A certificate should be renewed this long before it expires, or in the last quarter of a short lifetime."""
 
-_FORM: Final = "%Y-%m-%d %H:%M UTC"
+_TIME_FORMAT: Final = "%Y-%m-%d %H:%M UTC"
 
-_FIRST: Final = re.compile(r"-----BEGIN [A-Z0-9 ]*CERTIFICATE-----([^-]*)-----END")
+_PEM_CERTIFICATE: Final = re.compile(r"-----BEGIN [A-Z0-9 ]*CERTIFICATE-----([^-]*)-----END")
 
 _TIME: Final = rb"(?:\x17\x0d|\x18\x0f(?=20))(\d{12,14})Z"
 _VALIDITY: Final = re.compile(rb"\x30[\x1e-\x22]" + _TIME + _TIME)
@@ -24,22 +24,22 @@ _VALIDITY: Final = re.compile(rb"\x30[\x1e-\x22]" + _TIME + _TIME)
 
 def validity(pem: str) -> tuple[datetime, datetime] | None:
     """The validity period of the first certificate in a PEM file; None if it cannot be found."""
-    first = _FIRST.search(pem)
-    found = _VALIDITY.search(b64decode(first[1])) if first else None
-    return (_time(found[1]), _time(found[2])) if found else None
+    first = _PEM_CERTIFICATE.search(pem)
+    times = _VALIDITY.search(b64decode(first[1])) if first else None
+    return (_parse_time(times[1]), _parse_time(times[2])) if times else None
 
 
 def expiry_problem(start: datetime, end: datetime, now: datetime) -> str:
     """What is wrong with a certificate that is valid from `start` to `end`, or will be soon; or ""."""
     if now < start:
-        return f"is not valid before {start:{_FORM}}, and clients refuse it until then"
-    if now < end - min(SOON, (end - start) / 4):
+        return f"is not valid before {start:{_TIME_FORMAT}}, and clients refuse it until then"
+    if now < end - min(RENEWAL_MARGIN, (end - start) / 4):
         return ""
     if now < end:
-        return f"expires at {end:{_FORM}}: renew it"
-    return f"expired at {end:{_FORM}}, and clients refuse it: renew it"
+        return f"expires at {end:{_TIME_FORMAT}}: renew it"
+    return f"expired at {end:{_TIME_FORMAT}}, and clients refuse it: renew it"
 
 
-def _time(digits: bytes) -> datetime:
+def _parse_time(digits: bytes) -> datetime:
     text = digits.decode()
     return datetime.strptime(text if len(text) == 14 else f"20{text}", "%Y%m%d%H%M%S").replace(tzinfo=UTC)

@@ -10,8 +10,8 @@ from typing import Final
 
 from connserver import telemetry
 
-ENTRIES: Final = 3
-KEPT_S: Final = 600.0
+MAX_ENTRIES: Final = 3
+RETENTION_S: Final = 600.0
 """How long an alert stays after the last client was refused."""
 
 limited_log = telemetry.RateLimited(telemetry.get_logger(__name__))
@@ -26,10 +26,10 @@ class ConnectionProblems:
     def add(self, origin: str, advice: str, now: float) -> None:
         """Record that a client was refused. `origin` is the origin of a browser's page, or empty."""
         limited_log.warning("client.refused", origin=origin, advice=advice)
-        if advice in self.advice(now) or len(self._last) < ENTRIES:
+        if advice in self.advice(now) or len(self._last) < MAX_ENTRIES:
             self._last[advice] = now
 
     def advice(self, now: float) -> list[str]:
         """What to change, for the clients that were refused lately."""
-        self._last = {advice: at for advice, at in self._last.items() if now - at < KEPT_S}
+        self._last = {advice: at for advice, at in self._last.items() if now - at < RETENTION_S}
         return list(self._last)

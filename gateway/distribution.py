@@ -103,9 +103,9 @@ class Distribution:
                 elif kind == _CLOSE:
                     self._close(link, targets[0], _read_closing(body))
                 elif kind == _CONFIRM:
-                    found = self._of(link, targets[0])
-                    if found is not None:
-                        link.confirm(found[1], answer)
+                    session = self._session_of(link, targets[0])
+                    if session is not None:
+                        link.confirm(session[1], answer)
                 elif kind == _OTHER_NAME:
                     self._log_in_elsewhere(link, targets[0], answer)
             except (WireError, TypeError, ValueError, LookupError) as error:
@@ -115,10 +115,10 @@ class Distribution:
         """Retry a login with the next spelling of the user name, followed by the later requests. All get new
         sequence numbers, so replies to the old ones are ignored.
         """
-        found = self._of(link, number)
-        if found is None or found[1].pending.get(sequence, (0,))[0] != RequestKind.LOGIN:
+        session = self._session_of(link, number)
+        if session is None or session[1].pending.get(sequence, (0,))[0] != RequestKind.LOGIN:
             return
-        client, binding = found
+        client, binding = session
         login = unpack(binding.pending[sequence][1])
         names: Any = login["other_names"]
         login |= {"user": names[0], "other_names": names[1:]}
@@ -129,7 +129,7 @@ class Distribution:
         link.drop_requests(binding)
         client.perform([AssignGroup(home_of_user(names[0], self._rules.groups)), Forward(items)])
 
-    def _of(self, link: WorkerLink, number: int) -> tuple[ClientProtocol, Binding] | None:
+    def _session_of(self, link: WorkerLink, number: int) -> tuple[ClientProtocol, Binding] | None:
         """The client and its binding, if its session belongs to the worker of this link."""
         client = self._clients.get(number)
         if client is None or client.binding is None or client.binding.group != link.group:
@@ -187,10 +187,10 @@ class Distribution:
                 link.answered(binding, sequence)
 
     def _bound(self, link: WorkerLink, number: int, bound: Bound) -> None:
-        found = self._of(link, number)
-        if found is None:
+        session = self._session_of(link, number)
+        if session is None:
             return
-        client, binding = found
+        client, binding = session
         binding.bind(bound.resume, bound.n)
         binding.encoding = int(client.machine.encoding or 0)
         self._drop_implicit(link, binding)
@@ -229,10 +229,10 @@ class Distribution:
     def _is_new(self, link: WorkerLink, number: int, message: Message) -> bool:
         """Whether a direct event has not been sent before; `n` counts the events of a session."""
         n = message.get("n")
-        found = self._of(link, number) if type(n) is int else None
-        if found is None or type(n) is not int:
+        session = self._session_of(link, number) if type(n) is int else None
+        if session is None or type(n) is not int:
             return True
-        _, binding = found
+        _, binding = session
         if n <= binding.last_event:
             return False
         binding.last_event = n
@@ -260,10 +260,10 @@ class Distribution:
         self._counts.payloads += len(targets)
 
     def _close(self, link: WorkerLink, number: int, closing: Closing) -> None:
-        found = self._of(link, number)
-        if found is not None:
+        session = self._session_of(link, number)
+        if session is not None:
             code = closing.code if CloseCode.NORMAL <= closing.code < 5000 else CloseCode.NORMAL
-            found[0].close(CloseConnection(code, closing.reason[:100], send_goodbye=True))
+            session[0].close(CloseConnection(code, closing.reason[:100], send_goodbye=True))
 
     def expired(self, binding: Binding, requests: list[Pending], error: ClientError) -> None:
         """Answer these requests with an error; requests behind them can continue."""

@@ -27,8 +27,8 @@ FIRST_REPORT_S: Final = 0.1
 REPORT_S: Final = 1.0
 IDLE_REPORT_S: Final = 2.0
 """Report interval while the gateway is idle."""
-SOON_S: Final = 0.05
-UNANSWERED: Final = 3
+COALESCE_S: Final = 0.05
+MAX_UNANSWERED_REPORTS: Final = 3
 """A joined gateway tries the next node after this many unanswered reports."""
 
 log = telemetry.get_logger(__name__)
@@ -78,9 +78,9 @@ class GossipLink:
 
     def report_soon(self) -> None:
         """Report a change early. Changes within SOON_S are coalesced into one report."""
-        if self._timer.when() > self._loop.time() + SOON_S:
+        if self._timer.when() > self._loop.time() + COALESCE_S:
             self._timer.cancel()
-            self._timer = self._loop.call_later(SOON_S, self._report)
+            self._timer = self._loop.call_later(COALESCE_S, self._report)
 
     def request_configuration(self) -> None:
         """Ask the node for its configuration and secret files. Only gateways that have joined get them."""
@@ -97,7 +97,7 @@ class GossipLink:
         self._port = Port(self._loop, socket, self._receive)
 
     def _report(self) -> None:
-        if self._may_change and self._unanswered >= UNANSWERED:
+        if self._may_change and self._unanswered >= MAX_UNANSWERED_REPORTS:
             self._port.close()
             self._unanswered = 0
             self._connect()

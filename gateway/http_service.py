@@ -32,8 +32,8 @@ from connserver.runtime.web_files import GATEWAYS
 from connserver.runtime.web_files.problems import site_problem
 from connserver.runtime.web_files.site import FileRequest, FileResponse, Site
 from gateway.connection import forwarded, http, origins
-from gateway.connection.before_login import described
-from gateway.connection.connection_machine import UNDECIDED_S
+from gateway.connection.before_login import identity_fields
+from gateway.connection.connection_machine import LOGIN_RETRY_S
 from gateway.connection.exchange import Exchange
 from gateway.connection.http_client import HttpClient
 from gateway.file_threads import FileThreads, Responder
@@ -44,13 +44,13 @@ if TYPE_CHECKING:
     from connserver.config import ClusterConfig
     from gateway.server import Gateway
 
-HOPS: Final = 8
+MAX_HOPS: Final = 8
 """Maximum number of groups that a request visits. More hops mean that its plugin is being replaced and the
 versions disagree.
 """
-KEYS_S: Final = 4.0
+KEYS_TIMEOUT_S: Final = 4.0
 """How long a request waits for the keys of an identity provider."""
-PREFLIGHT_S: Final = 600
+PREFLIGHT_MAX_AGE_S: Final = 600
 
 NOT_YET: Final = ClientError(
     "unavailable",
@@ -101,10 +101,10 @@ class HttpService:
             self._send_file(client, exchange, self._site.answer, otherwise=ask_worker)
 
     @staticmethod
-    def _continue(client: HttpClient, step: Callable[..., None], *given: object) -> None:
+    def _continue(client: HttpClient, step: Callable[..., None], *arguments: object) -> None:
         """Continue a request from a callback. An error closes only its connection."""
         try:
-            step(client, *given)
+            step(client, *arguments)
         except Exception:
             client.connection.failed("an HTTP request")
 
@@ -171,7 +171,7 @@ class HttpService:
             allowed = {
                 "access-control-allow-methods": http.METHODS,
                 "access-control-allow-headers": requested,
-                "access-control-max-age": str(PREFLIGHT_S),
+                "access-control-max-age": str(PREFLIGHT_MAX_AGE_S),
             }
             client.respond(HttpAnswer(HTTPStatus.NO_CONTENT, allowed))
         elif self.level < Level.HTTP:
@@ -186,7 +186,7 @@ class HttpService:
             except ClientError as error:
                 client.refuse(error)
                 return
-            self._log_in(client, exchange, call, self._gateway.loop.time() + KEYS_S)
+            self._log_in(client, exchange, call, self._gateway.loop.time() + KEYS_TIMEOUT_S)
 
     def _call(self, exchange: Exchange) -> HttpCall:
         """The request for a worker, without the user. ClientError if it cannot be read."""
@@ -206,17 +206,19 @@ class HttpService:
 
     def _log_in(self, client: HttpClient, exchange: Exchange, call: HttpCall, until: float) -> None:
         """Authenticate the credentials of a request, if it has any, and forward it."""
-        gateway, given = self._gateway, call.headers.get("authorization", "")
+        gateway, authorization = self._gateway, call.headers.get("authorization", "")
         if client.exchange is not exchange:
             return
-        if given:
+        if authorization:
             try:
-                identity = gateway.rules.authenticator.identify(_credentials(given), gateway.rules.wall())
-                call = replace(call, login=described(identity, call.address))
+                identity = gateway.rules.authenticator.identify(
+                    _credentials(authorization), gateway.rules.wall()
+                )
+                call = replace(call, login=identity_fields(identity, call.address))
             except Undecided:
                 if gateway.loop.time() < until:
                     again = (client, self._log_in, exchange, call, until)
-                    gateway.loop.call_later(UNDECIDED_S, self._continue, *again)
+                    gateway.loop.call_later(LOGIN_RETRY_S, self._continue, *again)
                     return
                 client.refuse(ClientError("unavailable", "the keys for this token cannot be fetched now"))
                 return
@@ -247,7 +249,7 @@ class HttpService:
         self._gateway.answered(client.connection)
         if "authorization" in call.headers:
             client.count_login(reply)
-        if isinstance(elsewhere, int) and exchange.hops < HOPS:
+        if isinstance(elsewhere, int) and exchange.hops < MAX_HOPS:
             groups = self._gateway.rules.groups
             if reply.get("other_name"):
                 names = call.login["other_names"]
@@ -282,9 +284,9 @@ class HttpService:
             client.respond(answer)
 
 
-def _credentials(given: str) -> Message:
+def _credentials(authorization: str) -> Message:
     """The fields of a `login` for the header `Authorization`."""
-    scheme, _, value = given.strip().partition(" ")
+    scheme, _, value = authorization.strip().partition(" ")
     if scheme.lower() != "basic":
         return {"token": value.strip()}
     try:

@@ -38,7 +38,7 @@ def listen(endpoint: Endpoint, keepalive_ms: int) -> socket.socket:
 
 def raise_descriptor_limit(connections: int) -> None:
     """Raise the limit of open files to what the configured connections need, if the system allows it."""
-    wanted = connections + SPARE_DESCRIPTORS
-    allowed = system.raise_open_files_limit(wanted)
-    if allowed < wanted:
-        log.warning("gateway.few_descriptors", wanted=wanted, allowed=allowed)
+    required = connections + SPARE_DESCRIPTORS
+    allowed = system.raise_open_files_limit(required)
+    if allowed < required:
+        log.warning("gateway.few_descriptors", wanted=required, allowed=allowed)

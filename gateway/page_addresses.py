@@ -41,8 +41,12 @@ class PageAddresses:
             host, port = page.hostname or "", page.port
         except ValueError:
             host, port = "", None
-        is_direct = not forwarded.is_proxied(headers) and any(port == one.port for _, one in self._gateways)
-        others = [self._address(node, one, host) for node, one in self._gateways] if is_direct else []
+        is_direct = not forwarded.is_proxied(headers) and any(
+            port == endpoint.port for _, endpoint in self._gateways
+        )
+        others = (
+            [self._address(node, endpoint, host) for node, endpoint in self._gateways] if is_direct else []
+        )
         return (SCRIPT % json.dumps([other for other in others if other])).encode()
 
     def _address(self, node: str, gateway: Endpoint, page: str) -> tuple[str, int] | None:
@@ -67,9 +71,9 @@ def page_hosts(config: ClusterConfig) -> frozenset[str]:
     if config.gateway.files is None:
         return frozenset()
     return frozenset(
-        str(replace(one, host=node.host) if is_wildcard(one.host) else one)
+        str(replace(endpoint, host=node.host) if is_wildcard(endpoint.host) else endpoint)
         for node in config.nodes
-        for one in node.gateways
+        for endpoint in node.gateways
     )
 
 

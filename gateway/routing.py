@@ -41,14 +41,14 @@ def home_of(binding: Binding, groups: Groups) -> int | None:
 
 def distribute(links: Sequence[WorkerLink], groups: Groups) -> set[int]:
     """Move each connection to the link of its session's group. Returns the groups that gained connections."""
-    found = set()
+    gaining_groups = set()
     for link in links:
         for binding in list(link.bindings.values()):
             home = home_of(binding, groups)
             if home is not None and home != link.group:
                 link.give(binding, links[home])
-                found.add(home)
-    return found
+                gaining_groups.add(home)
+    return gaining_groups
 
 
 def home_of_connection(number: int, groups: Groups) -> int:

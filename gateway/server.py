@@ -55,7 +55,7 @@ from gateway.input_router import InputRouter
 from gateway.lag import LaggedConnection
 from gateway.listening import listen, raise_descriptor_limit
 from gateway.page_addresses import page_hosts
-from gateway.service import PATIENCE_S, Service, ServiceState
+from gateway.service import LEAVE_DELAY_S, Service, ServiceState
 from gateway.worker_link import LinkState, WorkerLink
 from gateway.worker_links import WorkerLinks
 
@@ -78,10 +78,10 @@ STOPPING: Final = CloseConnection(
     CloseCode.RECONNECT, "the gateway is stopping: connect again", send_goodbye=True
 )
 
-FILES_S: Final = 30.0
+RELOAD_INTERVAL_S: Final = 30.0
 """Interval at which certificates, secrets and keys are checked for changes."""
 
-SHORTEST_S: Final = 0.5
+MIN_RATE_INTERVAL_S: Final = 0.5
 """Minimum interval over which the request rate is computed; shorter samples are too noisy."""
 
 # looked up once for the message path: reading an enum member is slow in Python 3.11
@@ -159,7 +159,7 @@ class Gateway:
         )
         self._worker_links = WorkerLinks(loop, options, boot, self._links, self._distribution, self)
         self.http = HttpService(self, config, options.node)
-        self._files_timer = loop.call_soon(self.read_again)
+        self._files_timer = loop.call_soon(self.reload_files)
 
     def close(self) -> None:
         """Close everything at once."""
@@ -300,7 +300,7 @@ class Gateway:
         if self._service.update(missing, self.loop.time()) and not self._draining:
             log.info("gateway.service", state=self._service.state.value, reason=self._service.reason)
             if self.refuses_clients:
-                self.loop.call_soon(self._send_away, list(self.clients.values()), ELSEWHERE)
+                self.loop.call_soon(self._drain_clients, list(self.clients.values()), ELSEWHERE)
         waiting = f"waiting for the workers of partition groups {missing}" if missing else ""
         self.on_status(self._service.reason or waiting)
 
@@ -317,14 +317,14 @@ class Gateway:
         self._service.advised(advice.leave, self.loop.time(), at_once=advice.at_once)
         self.links_changed()
         if advice.leave:
-            self.loop.call_later(PATIENCE_S, self.links_changed)
+            self.loop.call_later(LEAVE_DELAY_S, self.links_changed)
 
     def report(self) -> GatewayReport:
         """The report for the gossip process."""
         self.links_changed()
         total = self.counts.requests + self.inputs.forwarded
         requests, now = total - self._reported_requests, self.loop.time()
-        rate = round(requests / max(SHORTEST_S, now - self._reported_at), 1)
+        rate = round(requests / max(MIN_RATE_INTERVAL_S, now - self._reported_at), 1)
         self._reported_requests, self._reported_at = total, now
         self.is_idle = self._service.is_settled and not (requests or self._options.joined)
         return GatewayReport(
@@ -342,15 +342,15 @@ class Gateway:
 
     def _advice(self, now: float) -> list[str]:
         """The problems that an operator must fix so that all clients can connect and log in."""
-        wall, who = datetime.now(UTC), self.rules.authenticator
-        keys = who.problem
-        if keys:
-            who.refresh(wall.timestamp())  # the problem may have been resolved
-        found = filter(None, (self._certificate.problem(wall), keys, self.http.problem))
-        texts = [*self.connection_problems.advice(now), *found]
+        wall, provider = datetime.now(UTC), self.rules.authenticator
+        keys_problem = provider.problem
+        if keys_problem:
+            provider.refresh(wall.timestamp())  # the problem may have been resolved
+        problems = filter(None, (self._certificate.problem(wall), keys_problem, self.http.problem))
+        texts = [*self.connection_problems.advice(now), *problems]
         return [text[:RECORD_TEXT_CHARS] for text in texts]
 
-    def _send_away(self, clients: list[ClientProtocol], closing: CloseConnection) -> None:
+    def _drain_clients(self, clients: list[ClientProtocol], closing: CloseConnection) -> None:
         """Tell clients to reconnect, in batches. They first get the replies that their worker can still give
         within `drain_ms`.
         """
@@ -358,15 +358,15 @@ class Gateway:
         for client in clients[:DRAIN_PER_TURN]:
             client.leave(closing, at_once=client.binding is not None and client.binding.group in missing)
         if len(clients) > DRAIN_PER_TURN:
-            self.loop.call_soon(self._send_away, clients[DRAIN_PER_TURN:], closing)
-        self.loop.call_later(self._drain_s, self._send_rest_away, clients[:DRAIN_PER_TURN], closing)
+            self.loop.call_soon(self._drain_clients, clients[DRAIN_PER_TURN:], closing)
+        self.loop.call_later(self._drain_s, self._close_remaining, clients[:DRAIN_PER_TURN], closing)
 
     @staticmethod
-    def _send_rest_away(clients: list[ClientProtocol], closing: CloseConnection) -> None:
+    def _close_remaining(clients: list[ClientProtocol], closing: CloseConnection) -> None:
         for client in clients:
             client.leave(closing, at_once=True)
 
-    def groups_known(self, groups: Groups) -> None:
+    def update_groups(self, groups: Groups) -> None:
         """Adopt the groups that a worker reports. After a split, some sessions belong to another group."""
         if len(groups) > len(self.rules.groups):
             log.info("groups.divided", groups=len(groups))
@@ -374,10 +374,10 @@ class Gateway:
             self.inputs.forget_routes()
             self._worker_links.follow(groups)
 
-    def read_again(self) -> None:
+    def reload_files(self) -> None:
         """Reload certificates, secrets and keys that have changed. Called periodically and on SIGHUP."""
         self._files_timer.cancel()
-        self._files_timer = self.loop.call_later(FILES_S, self.read_again)
+        self._files_timer = self.loop.call_later(RELOAD_INTERVAL_S, self.reload_files)
         self.rules.clock()  # if rarely read, it would absorb a step of the system clock at once
         if self._options.joined:
             self._worker_links.request_configuration()
@@ -412,7 +412,7 @@ class Gateway:
         """
         self._draining = True
         deadline = self.loop.time() + self._drain_s
-        self._send_away(list(self.clients.values()), STOPPING)
+        self._drain_clients(list(self.clients.values()), STOPPING)
         while self.clients and self.loop.time() < deadline:
             await asyncio.sleep(0.01)
         for client in list(self.clients.values()):
@@ -437,7 +437,7 @@ async def _serve(loop: asyncio.AbstractEventLoop, options: ProcessOptions) -> in
 
     lifeline = Lifeline(loop, options, stop)
     on_closed = partial(stop, "the terminal was closed") if options.joined else None
-    hangup = Hangup(loop, gateway.read_again, on_closed)
+    hangup = Hangup(loop, gateway.reload_files, on_closed)
 
     def accept() -> asyncio.Protocol:
         if lag_ms := options.config.local.lag_ms:

@@ -18,7 +18,7 @@ from typing import Final
 
 from connserver.util.backoff import Backoff
 
-PATIENCE_S: Final = 1.2
+LEAVE_DELAY_S: Final = 1.2
 """How long a reason to leave must persist, unless the gossip process knows that it already has. This is
 longer than a failover. A silent worker is noticed within three seconds, so clients leave within five.
 """
@@ -82,8 +82,8 @@ class Service:
             self._differs_since = inf
             return not is_away and self._has_started(now)
         self._differs_since = min(self._differs_since, now)
-        patience_s = 0.0 if self._is_advised(now) and self._at_once else PATIENCE_S
-        wait = RETURN_S.delay(self._departures) if is_away else patience_s
+        leave_delay_s = 0.0 if self._is_advised(now) and self._at_once else LEAVE_DELAY_S
+        wait = RETURN_S.delay(self._departures) if is_away else leave_delay_s
         if now - self._differs_since < wait:
             return False
         self._differs_since = inf

@@ -59,7 +59,7 @@ HEARTBEAT_S: Final = 1.0
 IDLE_HEARTBEAT_S: Final = 2.0
 """Heartbeat interval while the gateway has no clients."""
 
-HEARTBEATS_MISSED: Final = 3
+MAX_MISSED_HEARTBEATS: Final = 3
 """The link reconnects after this many unanswered heartbeats."""
 
 HANG_S: Final = 2.5
@@ -67,7 +67,7 @@ HANG_S: Final = 2.5
 not count as missing: it may still be executing a request from another gateway.
 """
 
-UNANSWERED_BYTES: Final = 64 << 20
+MAX_UNANSWERED_BYTES: Final = 64 << 20
 """Size of all unanswered requests for one group; above it new requests are refused as `overloaded`."""
 
 INPUT_BACKLOG_BYTES: Final = 2 << 20
@@ -80,7 +80,7 @@ INPUT_BACKLOG_MESSAGES: Final = STREAM_RETAINED_MESSAGES // 4
 GONE_NOTICE_S: Final = 30.0
 """GONE is sent again to each new grant for this long. By then the log has it, or the session has expired."""
 
-GONE_NOTICES: Final = 65_536
+MAX_GONE_NOTICES: Final = 65_536
 """Maximum number of GONE notices kept. If one is lost, the session stays until its client resumes it."""
 
 
@@ -187,7 +187,7 @@ class WorkerLink:
         """
         if self.state is LinkState.OPEN:
             interval_s = HEARTBEAT_S if has_clients else IDLE_HEARTBEAT_S
-            if self._overflowed or now - self._duplex.last_received >= HEARTBEATS_MISSED * interval_s:
+            if self._overflowed or now - self._duplex.last_received >= MAX_MISSED_HEARTBEATS * interval_s:
                 self._close(now)
                 self._open(now)
             else:
@@ -292,7 +292,7 @@ class WorkerLink:
     @property
     def is_full(self) -> bool:
         """Whether UNANSWERED_BYTES is reached, so that new requests are refused."""
-        return self.unanswered_bytes >= UNANSWERED_BYTES
+        return self.unanswered_bytes >= MAX_UNANSWERED_BYTES
 
     def add_binding(self, binding: Binding) -> None:
         """Make this the link of a connection."""
@@ -369,13 +369,13 @@ class WorkerLink:
             return
         binding.sequence += 1
         self._gone_notices.append((binding.number, binding.sequence, now))
-        if len(self._gone_notices) > GONE_NOTICES or now - self._gone_notices[0][2] >= 2 * GONE_NOTICE_S:
+        if len(self._gone_notices) > MAX_GONE_NOTICES or now - self._gone_notices[0][2] >= 2 * GONE_NOTICE_S:
             self._gone_notices.popleft()
         if self.state is _OPEN:
             # even if `_rebind` has not reached this connection yet: the worker may know it from the log
             self._batch.add(binding.number, RequestKind.GONE, binding.sequence, b"")
 
-    def of_new_group(self, group: int, now: float) -> WorkerLink:
+    def for_new_group(self, group: int, now: float) -> WorkerLink:
         """Create the link for a group that was split off this one. It inherits the GONE notices."""
         link = WorkerLink(group, self._name, self.boot, self._digest, now)
         link._gone_notices.extend(self._gone_notices)
@@ -464,9 +464,9 @@ class WorkerLink:
         """Bindings belong to this group, their requests are in order, and the sizes add up."""
         self._duplex.sender.check_invariants()
         assert not self._out
-        kept = 0
+        total_bytes = 0
         for number, binding in self.bindings.items():
             assert binding.number == number and binding.group == self.group
             assert list(binding.pending) == sorted(binding.pending)
-            kept += sum(len(body) for _, body, _ in binding.pending.values())
-        assert kept == self.unanswered_bytes, (kept, self.unanswered_bytes)
+            total_bytes += sum(len(body) for _, body, _ in binding.pending.values())
+        assert total_bytes == self.unanswered_bytes, (total_bytes, self.unanswered_bytes)

@@ -54,7 +54,7 @@ class LinksOwner(GossipOwner, Protocol):
     def link_lost(self, group: int) -> None:
         """The group's link was closed, and nothing more will arrive on it."""
 
-    def groups_known(self, groups: Groups) -> None:
+    def update_groups(self, groups: Groups) -> None:
         """A worker has reported the cluster's groups."""
 
 
@@ -165,7 +165,7 @@ class WorkerLinks:
         now = self._loop.time()
         for new in range(len(self._links), len(groups)):
             former = Groups(groups.firsts[:new]).of(object_id(groups.firsts[new], 0))
-            self._links.append(self._links[former].of_new_group(new, now))
+            self._links.append(self._links[former].for_new_group(new, now))
             entry = self._feed.entry(new)
             if entry is not None:
                 self._perform(self._links[new].set_route(entry, now))
@@ -196,7 +196,7 @@ class WorkerLinks:
                     log.info("link.opened", group=effect.group)
                     self._unsent_openings.pop(effect.group, None)
                     if effect.groups:
-                        self._owner.groups_known(Groups(effect.groups))
+                        self._owner.update_groups(Groups(effect.groups))
                     self.flush_soon(effect.group)
                     self._links_changed()
 
@@ -204,7 +204,7 @@ class WorkerLinks:
         self._disconnect(effect.group)
         # the same identity for all attempts, so that the worker uses only the newest connection
         identity, receive = self._identity.encode(), partial(self._from_worker, effect.group, effect.attempt)
-        hears = partial(self._hears, effect.group, effect.attempt)
+        hears = partial(self._on_chunk, effect.group, effect.attempt)
         try:
             channel = connect(
                 self._loop, self._context, identity, effect.endpoint, receive, self._send_openings, hears
@@ -244,7 +244,7 @@ class WorkerLinks:
         if link.attempt == attempt:
             self._perform(link.receive(message, self._loop.time()))
 
-    def _hears(self, group: int, attempt: int) -> None:
+    def _on_chunk(self, group: int, attempt: int) -> None:
         if self._links[group].attempt == attempt:
             self._links[group].hears(self._loop.time())
 

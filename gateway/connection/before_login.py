@@ -137,23 +137,27 @@ def _login(
     encoding: Encoding,
     rules: Rules,
 ) -> FirstRequests:
-    body = {**described(identity, address), "next": rules.secrets.digest(number), "encoding": int(encoding)}
+    body = {
+        **identity_fields(identity, address),
+        "next": rules.secrets.digest(number),
+        "encoding": int(encoding),
+    }
     if message is not None:
         body["message"] = message if identity.proof is None else _head(message)
     group = home_of_user(str(body["user"]), rules.groups)
     return FirstRequests(group, [(RequestKind.LOGIN, pack(body))], begins_session=True)
 
 
-def login_again(message: Message, address: str, rules: Rules) -> Message:
+def prepare_relogin(message: Message, address: str, rules: Rules) -> Message:
     """Prepare a login on a connection that already has a session: the worker gets the identity, not the
     token.
 
     Raises ClientError if it is rejected, and Undecided if it must be retried later.
     """
-    return {**_head(message), **described(_identify(message, address, rules), address)}
+    return {**_head(message), **identity_fields(_identify(message, address, rules), address)}
 
 
-def described(identity: UserIdentity, address: str) -> Message:
+def identity_fields(identity: UserIdentity, address: str) -> Message:
     """The fields that describe an identity and its client's address to a worker."""
     name, *others = forms_of(identity.user)
     fields: Message = {"user": name, "roles": [*identity.roles], "address": address}
@@ -173,8 +177,8 @@ def _head(message: Message) -> Message:
 
 
 def _resume(message: Message, number: int, address: str, encoding: Encoding, rules: Rules) -> FirstRequests:
-    given = message.get("resume")
-    token = given if isinstance(given, str) else ""
+    argument = message.get("resume")
+    token = argument if isinstance(argument, str) else ""
     try:
         group = home_of_token(token, rules.groups)
     except ValueError as error:

@@ -13,8 +13,6 @@ from gateway.connection.connection_machine import HALF_CLOSED, ConnectionMachine
 from gateway.connection.effects import ConnectionEffect
 from gateway.connection.framer import Framer
 from gateway.connection.frames import (
-    Asked,
-    Asking,
     Close,
     Detected,
     ForwardedFor,
@@ -24,6 +22,8 @@ from gateway.connection.frames import (
     Pong,
     ProxiedPeer,
     Refuse,
+    RequestReceived,
+    RequestStarted,
     Send,
     StartTls,
 )
@@ -163,10 +163,10 @@ class ClientReader:
             case Send() if not self._machine.backlog:
                 self._writer.flush()
                 self._writer.write(event.data)
-            case Asking():
-                self._machine.asks()
+            case RequestStarted():
+                self._machine.request_started()
                 self._gateway.http.connections.add(self._machine.number)
-            case Asked():
+            case RequestReceived():
                 self.buffered = event.exchange.following + self.buffered
                 self._machine.backlog.append(event)
             case Send() | Refuse() | Close():

@@ -254,15 +254,15 @@ class ClientWriter:
             if self.unsent_bytes + held > self._gateway.rules.limits.unsent_bytes + self._burst_bytes:
                 self._too_slow()
 
-    def begin_delivery(self, asked: Deliver) -> None:
+    def begin_delivery(self, options: Deliver) -> None:
         """Apply the delivery options in the client's `hello`."""
         is_packed = self._machine.encoding is Encoding.MSGPACK
-        self._last_number = 0 if asked.numbers else -1
+        self._last_number = 0 if options.numbers else -1
         has_json_frames = self._machine.encoding is _JSON and self._framer.has_frames
-        is_compact = asked.short if is_packed else asked.compact and has_json_frames
+        is_compact = options.short if is_packed else options.compact and has_json_frames
         self.compact = CompactTables() if is_compact else None
-        if asked.unread_bytes > 0 and self._framer.has_frames and self.window is None:
-            self.window = Window(asked.unread_bytes, is_text=not is_packed)
+        if options.unread_bytes > 0 and self._framer.has_frames and self.window is None:
+            self.window = Window(options.unread_bytes, is_text=not is_packed)
             self.is_direct = False
 
     def start_tls(self, tls: TlsChannel) -> None:
@@ -284,9 +284,9 @@ class ClientWriter:
 
     def choose_frames(self) -> None:
         """Decide whether the client can share frames with others. Call this after login and when closing."""
-        has_own = self._last_number >= 0 or self.window is not None
-        has_own = has_own or self._machine.reads_names_only or not self._framer.takes_frames
-        self._shared_frames = None if has_own else self._machine.encoding
+        needs_own_frames = self._last_number >= 0 or self.window is not None
+        needs_own_frames = needs_own_frames or self._machine.reads_names_only or not self._framer.takes_frames
+        self._shared_frames = None if needs_own_frames else self._machine.encoding
 
     def take_acks(self, payloads: list[bytes]) -> list[bytes]:
         """Process the flow control acknowledgements among these frames, and return the other frames."""

@@ -27,7 +27,7 @@ from gateway.connection.before_login import (
     Rules,
     accepts_padding,
     handle_before_login,
-    login_again,
+    prepare_relogin,
 )
 from gateway.connection.earlier_clients import NAMES_ONLY
 from gateway.connection.effects import (
@@ -46,7 +46,7 @@ from gateway.connection.effects import (
     TimeOutRequests,
     Write,
 )
-from gateway.connection.frames import Asked, Close, Refuse, Send
+from gateway.connection.frames import Close, Refuse, RequestReceived, Send
 from gateway.connection.input_frames import FORMATS
 from gateway.connection.reading import read_message
 from gateway.connection.states import TRANSITIONS, Availability, ConnectionState
@@ -60,16 +60,16 @@ BYTES_PER_TURN: Final = 65_536
 REFILL_S: Final = 0.05
 """Minimum interval between refills of token buckets that are not empty."""
 
-SHORTEST_PAUSE_S: Final = 0.005
+MIN_PAUSE_S: Final = 0.005
 """Minimum pause of a rate-limited client: event loops may round shorter delays down to 0."""
 
-UNDECIDED_S: Final = 0.05
+LOGIN_RETRY_S: Final = 0.05
 """A login whose keys are being fetched is tried again after this time."""
 
-LOGIN_ATTEMPTS: Final = 8
+MAX_LOGIN_ATTEMPTS: Final = 8
 """A connection is closed after this many refused logins."""
 
-SHORTEST_WAITING_S: Final = 1.0
+MIN_WAITING_S: Final = 1.0
 """Lower bound for a client's `waiting_ms`."""
 
 RETRY_AFTER_MS: Final = 1_000
@@ -83,7 +83,7 @@ PING_EARLY: Final = 1 / 8
 phone then wakes up only once.
 """
 
-LOGIN_PATIENCE_S: Final = 5.0
+LOGIN_KEEPALIVE_TIMEOUT_S: Final = 5.0
 """A client that has waited this long for its login stops getting the keepalives of `waiting_ms`."""
 
 HTTP_IDLE_S: Final = 75.0
@@ -91,7 +91,7 @@ HTTP_IDLE_S: Final = 75.0
 Load balancers keep idle connections for a minute, and must be the first to close them.
 """
 
-LEAVING_S: Final = 1.0
+CLOSE_GRACE_S: Final = 1.0
 """A client that has sent a close frame still gets the replies to requests younger than this."""
 
 _CLOSE_CODES: Final = {"too_large": CloseCode.TOO_LARGE, "overloaded": CloseCode.OVERLOADED}
@@ -112,7 +112,7 @@ class HalfClosed:
 
 HALF_CLOSED: Final = HalfClosed()
 
-Received: TypeAlias = bytes | Send | Refuse | Close | HalfClosed | Asked
+Received: TypeAlias = bytes | Send | Refuse | Close | HalfClosed | RequestReceived
 
 
 class ConnectionMachine:
@@ -121,13 +121,13 @@ class ConnectionMachine:
     `address`: the client's `admission.address_key`. `reads_names_only`: see `earlier_clients.py`.
     `uses_padding`: see `client_protocol.py`. `ignores_input`: further bytes are discarded. `is_answering`: an
     HTTP request is being answered. `waiting_s`: the keepalive interval while the client waits for a reply.
-    `_final_close`: how to close once every received message is answered. `_is_left`: the client has sent a
+    `_final_close`: how to close once every received message is answered. `_has_sent_close`: the client has sent a
     close frame.
     """
 
     __slots__ = (
         "_final_close",
-        "_is_left",
+        "_has_sent_close",
         "_may_resume",
         "_open_since",
         "_out",
@@ -152,7 +152,7 @@ class ConnectionMachine:
         self.encoding: Encoding | None = None
         self.ignores_input = False
         self.waiting_s = REPLY_TIMEOUT_S
-        self._is_left = False
+        self._has_sent_close = False
         self.is_answering = False
         self._open_since = now
         self._pinged_at = -inf
@@ -192,7 +192,7 @@ class ConnectionMachine:
         self._refusal = reason
         self._may_resume = but_resumes
 
-    def asks(self) -> None:
+    def request_started(self) -> None:
         """Record that an HTTP request has begun, which exempts the connection from the login timeout."""
         self._step("asked")
 
@@ -233,7 +233,7 @@ class ConnectionMachine:
 
     def _count_refused_login(self) -> None:
         self._refused_logins += 1
-        if self._refused_logins >= LOGIN_ATTEMPTS:
+        if self._refused_logins >= MAX_LOGIN_ATTEMPTS:
             self._close(CloseConnection(CloseCode.POLICY, "too many refused logins", send_goodbye=True))
 
     def drain(self, closing: CloseConnection) -> None:
@@ -262,12 +262,12 @@ class ConnectionMachine:
         if now - allowance.refilled_at >= REFILL_S or allowance.messages < 1 or allowance.bytes < 0:
             allowance.refill(rules.rates, now)
         index, waiting, undecided = 0, False, False
-        most = min(len(backlog), FRAMES_PER_TURN)
-        while index < most and self.state is not _CLOSED:
+        end = min(len(backlog), FRAMES_PER_TURN)
+        while index < end and self.state is not _CLOSED:
             received = backlog[index]
             if type(received) is not bytes:
                 assert not isinstance(received, bytes)
-                if isinstance(received, Asked) and allowance.messages < 1:
+                if isinstance(received, RequestReceived) and allowance.messages < 1:
                     break
                 if self.is_answering or (
                     self.state is _OPEN and in_flight and not isinstance(received, (Send, Close))
@@ -297,15 +297,15 @@ class ConnectionMachine:
                 if in_flight >= rules.in_flight and worker is _AVAILABLE:
                     waiting = True
                     break
-                index, in_flight, undecided = self._forward_messages(rules, index, most, in_flight, worker)
-                if index < most and type(backlog[index]) is bytes:
+                index, in_flight, undecided = self._forward_messages(rules, index, end, in_flight, worker)
+                if index < end and type(backlog[index]) is bytes:
                     break
         del backlog[:index]
-        self._schedule(rules, in_flight, waiting, UNDECIDED_S if undecided else 0.0)
+        self._schedule(rules, in_flight, waiting, LOGIN_RETRY_S if undecided else 0.0)
         return self._out.take()
 
     def _forward_messages(
-        self, rules: Rules, index: int, most: int, in_flight: int, worker: Availability
+        self, rules: Rules, index: int, end: int, in_flight: int, worker: Availability
     ) -> tuple[int, int, bool]:
         """Forward messages to the worker. Nearly every message takes this path, so it is a single loop.
 
@@ -317,7 +317,7 @@ class ConnectionMachine:
         form = FORMATS.get(encoding)
         bound = 0 if worker is Availability.OVERLOADED else rules.in_flight
         left, size, items = self.allowance.messages, 0, self._out.requests()
-        while index < most and left >= 1 and size < BYTES_PER_TURN:
+        while index < end and left >= 1 and size < BYTES_PER_TURN:
             payload = backlog[index]
             if type(payload) is not bytes or (in_flight >= bound and worker is _AVAILABLE):
                 break
@@ -334,7 +334,7 @@ class ConnectionMachine:
                     continue
                 message = read_message(encoding, payload, limits)
                 if message["msg"] == "login":
-                    message = login_again(message, self.address, rules)
+                    message = prepare_relogin(message, self.address, rules)
             except ClientError as error:
                 in_flight += self._refuse(read_head(encoding, payload), error, in_flight < bound)
                 continue
@@ -363,7 +363,7 @@ class ConnectionMachine:
         if self.backlog or self.allowance.bytes < 0:
             pause = max(pause, self.allowance.wait_s(rules.rates))
         if pause > 0:
-            self._out.add(Pause(max(pause, SHORTEST_PAUSE_S)))
+            self._out.add(Pause(max(pause, MIN_PAUSE_S)))
         elif self.backlog and not waiting:
             self._out.add(ContinueSoon())
         if self._final_close is not None and not (self.backlog or in_flight or self.is_answering):
@@ -378,9 +378,9 @@ class ConnectionMachine:
             return self._refuse(read_head(self.encoding, payload), error, True)
         return self._before_login(message, rules)
 
-    def _handle_event(self, received: Send | Refuse | Close | HalfClosed | Asked) -> int:
+    def _handle_event(self, received: Send | Refuse | Close | HalfClosed | RequestReceived) -> int:
         match received:
-            case Asked():
+            case RequestReceived():
                 self.allowance.messages -= 1
                 self.is_answering = True
                 self._out.add(Answer(received.exchange, self._refusal))
@@ -394,8 +394,8 @@ class ConnectionMachine:
                 return self._refuse(head, ClientError(received.error, received.reason), True)
             case Close() if received.by_client:
                 self._final_close = CloseConnection(received.code, received.reason, send_goodbye=False)
-                self.waiting_s = LEAVING_S
-                self._is_left = True
+                self.waiting_s = CLOSE_GRACE_S
+                self._has_sent_close = True
             case Close():
                 self._close(CloseConnection(received.code, received.reason, send_goodbye=False))
             case HalfClosed():
@@ -444,7 +444,7 @@ class ConnectionMachine:
         self.uses_padding = accepts_padding(message, self.encoding)
         if "waiting_ms" in message:
             waiting_s = replies.integer_argument(message, "waiting_ms", 0) / 1000
-            self.waiting_s = min(max(waiting_s, SHORTEST_WAITING_S), REPLY_TIMEOUT_S)
+            self.waiting_s = min(max(waiting_s, MIN_WAITING_S), REPLY_TIMEOUT_S)
         unread_bytes = replies.integer_argument(message, "unread_bytes", 0)
         short, compact = message.get("short") is True, message.get("compact") is True
         asked = Deliver(message.get("numbers") is True, unread_bytes, short, compact)
@@ -475,7 +475,7 @@ class ConnectionMachine:
         if unfinished is not None or self._awaits_reply(now, oldest):
             keepalive_s = min(keepalive_s, self.waiting_s)
         next_check = sent + keepalive_s
-        if self._is_left and self._final_close is not None and now - oldest >= LEAVING_S:
+        if self._has_sent_close and self._final_close is not None and now - oldest >= CLOSE_GRACE_S:
             self._close(self._final_close)
             return self._out.take(), inf
         if self.state is _CLOSED:
@@ -528,7 +528,9 @@ class ConnectionMachine:
         """Whether the client should keep waiting for a reply. After a slow login it should try another
         gateway.
         """
-        return oldest != inf and (self.state is ConnectionState.BOUND or now - oldest < LOGIN_PATIENCE_S)
+        return oldest != inf and (
+            self.state is ConnectionState.BOUND or now - oldest < LOGIN_KEEPALIVE_TIMEOUT_S
+        )
 
     def _time_out(self, reason: str, refusal: Refuse | None) -> None:
         head: Message = {}

@@ -68,9 +68,9 @@ class Broadcast:
             listed, gone, values = head.pop("changes", None), head.pop("gone", []), head.pop("set", {})
             if isinstance(listed, list):
                 values = {
-                    f"{one.get('from')!s}\0{one.get('key')!s}": [one]
-                    for one in listed
-                    if isinstance(one, dict)
+                    f"{entry.get('from')!s}\0{entry.get('key')!s}": [entry]
+                    for entry in listed
+                    if isinstance(entry, dict)
                 }
             difference: Message = {"gone": gone, "set": values}
             self._change = head, difference, _size(difference)
@@ -130,7 +130,7 @@ def _size(difference: Message) -> int:
     return len(pack(difference)) + VALUE_BYTES * (1 + len(values))
 
 
-class _Missed(Combined):
+class _MissedChanges(Combined):
     """The latest changes of a room's volatile values or fast fields. `head`: other fields of the message."""
 
     def __init__(self) -> None:
@@ -161,7 +161,7 @@ class LatestChanges:
     __slots__ = ("_kept_bytes", "_missed")
 
     def __init__(self) -> None:
-        self._missed: dict[tuple[str, str], _Missed] = {}
+        self._missed: dict[tuple[str, str], _MissedChanges] = {}
         """By the name of the message and the room."""
         self._kept_bytes = 0
 
@@ -172,7 +172,7 @@ class LatestChanges:
         """
         self.drop_outdated(broadcast)
         head, change, size = broadcast.change
-        missed = self._missed.setdefault(_place(head), _Missed())
+        missed = self._missed.setdefault(_key_of(head), _MissedChanges())
         missed.head |= head
         if ack:
             missed.head["ack"] = ack
@@ -186,22 +186,22 @@ class LatestChanges:
         return True
 
     def _size_of_kept(self) -> int:
-        return sum(_size(one.difference) for one in self._missed.values())
+        return sum(_size(changes.difference) for changes in self._missed.values())
 
     def drop_outdated(self, broadcast: Broadcast) -> None:
         """Discard the kept changes that this message supersedes, if it is a full snapshot."""
         if self._missed and broadcast.message.get("all"):
-            self._missed.pop(_place(broadcast.message), None)
+            self._missed.pop(_key_of(broadcast.message), None)
 
     def take(self) -> list[Message]:
         """Remove and return the kept changes, as messages."""
         missed, self._missed, self._kept_bytes = self._missed, {}, 0
-        return [message for one in missed.values() for message in one.messages()]
+        return [message for changes in missed.values() for message in changes.messages()]
 
     def check_invariants(self) -> None:
         """The kept changes are within the limit."""
         assert self._size_of_kept() <= self._kept_bytes <= BURST_BYTES + RECOUNT_BYTES
 
 
-def _place(message: Message) -> tuple[str, str]:
+def _key_of(message: Message) -> tuple[str, str]:
     return str(message.get("msg")), str(message.get("room"))

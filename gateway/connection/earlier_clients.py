@@ -14,21 +14,22 @@ from connserver.protocol.model import Message, Value, is_name
 NAMES_ONLY: Final = "connserver-python/0.1.0"
 """The `client` field in the `hello` of these clients. Current clients send a longer string."""
 
-_MADE_CHARS: Final = 34
+_DERIVED_NAME_CHARS: Final = 34
 
 
 def with_names(message: Message) -> Message:
     """The message with invalid keys replaced; the same object if it has none."""
-    found = _named(message)
+    renamed = _named(message)
     if message.get("msg") in ("room.shared", "session.shared"):  # their paths consist of keys, too
         gone, splices = message.get("gone"), message.get("splice")
         if isinstance(gone, list):
-            found["gone"] = [_path(path) for path in gone]
+            renamed["gone"] = [_path(path) for path in gone]
         if isinstance(splices, list):
-            found["splice"] = [
-                [_path(one[0]), *_named(one[1:])] if isinstance(one, list) and one else one for one in splices
+            renamed["splice"] = [
+                [_path(splice[0]), *_named(splice[1:])] if isinstance(splice, list) and splice else splice
+                for splice in splices
             ]
-    return found if found != message else message
+    return renamed if renamed != message else message
 
 
 def _path(path: Value) -> Value:
@@ -48,6 +49,6 @@ def _name_for(key: str) -> str:
     """The key if it is a valid name, otherwise a derived one. A key that looks like a derived name is
     replaced too, to prevent collisions.
     """
-    if is_name(key) and not (len(key) == _MADE_CHARS and key.startswith("_.")):
+    if is_name(key) and not (len(key) == _DERIVED_NAME_CHARS and key.startswith("_.")):
         return key
-    return f"_.{blake2b(key.encode(), digest_size=(_MADE_CHARS - 2) // 2).hexdigest()}"
+    return f"_.{blake2b(key.encode(), digest_size=(_DERIVED_NAME_CHARS - 2) // 2).hexdigest()}"

@@ -138,19 +138,19 @@ class Exchange:
 
     def plain_headers(self) -> dict[str, str]:
         """The headers by lowercase name. Repeated headers are joined with commas."""
-        found: dict[str, str] = {}
+        joined: dict[str, str] = {}
         for name, value in self.headers.raw_items():
             key = name.lower()
-            found[key] = f"{found[key]}, {value}" if key in found else value
-        return found
+            joined[key] = f"{joined[key]}, {value}" if key in joined else value
+        return joined
 
     # --- the answer ---
 
-    def begin_answer(self, status: int, given: Mapping[str, str], size: int) -> bytes:
+    def begin_answer(self, status: int, extra_headers: Mapping[str, str], size: int) -> bytes:
         """The head of an answer with these headers, whose names are lowercase, and a body of this size."""
         self.is_answered = True
         headers = {"date": formatdate(usegmt=True), "cache-control": "no-store"}
-        headers |= {name: value for name, value in given.items() if name not in FRAMING_HEADERS}
+        headers |= {name: value for name, value in extra_headers.items() if name not in FRAMING_HEADERS}
         if self.page:
             headers["access-control-allow-origin"] = self.page
             headers["vary"] = ", ".join(filter(None, (headers.get("vary"), "origin")))

@@ -74,9 +74,9 @@ class TrustedProxies:
         A proxy sets one header and may pass on others as the client has written them. So if the headers name
         different clients, none of them counts.
         """
-        found = {self._nearest(peer, nodes) for nodes in headers}
-        strangers = {address for address in found if address not in self} or found
-        return strangers.pop() if len(strangers) == 1 else peer
+        candidates = {self._nearest(peer, nodes) for nodes in headers}
+        untrusted = {address for address in candidates if address not in self} or candidates
+        return untrusted.pop() if len(untrusted) == 1 else peer
 
     def _nearest(self, peer: str, nodes: Sequence[str]) -> str:
         for node in reversed(nodes):
@@ -96,11 +96,11 @@ def _parameters(headers: Headers, name: str) -> list[str]:
 
     Quotes are removed first: none of these values needs them, and a client could leave one open.
     """
-    found = []
+    values = []
     for element in _values(headers, "Forwarded"):
         pairs = (pair.partition("=") for pair in element.replace('"', "").split(";"))
-        found.append(next((value.strip() for key, _, value in pairs if key.strip().lower() == name), ""))
-    return found
+        values.append(next((value.strip() for key, _, value in pairs if key.strip().lower() == name), ""))
+    return values
 
 
 def address_of(node: str) -> str:

@@ -22,14 +22,14 @@ from gateway.connection.detection import DetectedProtocol, detect, policy_file
 from gateway.connection.exchange import Exchange, Refusal
 from gateway.connection.forwarded import TrustedProxies, is_same
 from gateway.connection.frames import (
-    Asked,
-    Asking,
     Close,
     FrameEvent,
     Frames,
     Misconfigured,
     ProxiedPeer,
     Refuse,
+    RequestReceived,
+    RequestStarted,
     Send,
     StartTls,
     too_large,
@@ -367,7 +367,7 @@ class Framer:
                 Exchange(method, settings.limits.message_bytes, pages),
                 _Stage.REQUEST,
             )
-            events.append(Asking())
+            events.append(RequestStarted())
             return head + rest
         return b""
 
@@ -384,7 +384,7 @@ class Framer:
         if exchange.is_complete:
             self._exchange, self._stage = None, _Stage.HTTP
             self._is_answered = True  # no farewell may follow the response
-            events.append(Asked(exchange))
+            events.append(RequestReceived(exchange))
 
     def _feed_proxy(self, data: bytes, now: float) -> list[FrameEvent]:
         """Collect the PROXY header. Bytes after it are from the client."""

@@ -94,11 +94,11 @@ class Pong(Struct, frozen=True):
     """The client has answered a WebSocket ping."""
 
 
-class Asking(Struct, frozen=True):
+class RequestStarted(Struct, frozen=True):
     """An HTTP request has begun that cannot be answered from its head alone."""
 
 
-class Asked(Struct, frozen=True):
+class RequestReceived(Struct, frozen=True):
     """An HTTP request is complete. `exchange.following` was not consumed; feed it again after the
     response.
     """
@@ -108,7 +108,7 @@ class Asked(Struct, frozen=True):
 
 FrameEvent: TypeAlias = (
     Detected | Frames | Send | Refuse | Close | StartTls | ProxiedPeer | ForwardedFor | Misconfigured | Pong
-    | Asking | Asked
+    | RequestStarted | RequestReceived
 )  # fmt: skip
 
 _BLANK: Final = b" \t\r\n"

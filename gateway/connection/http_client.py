@@ -78,12 +78,12 @@ class HttpClient:
         elif reply.get("code") == NEW_USER_LIMIT:
             self._address.report_limit(NEW_USER_LIMIT)
 
-    def answer(self, asked: Answer) -> None:
+    def answer(self, effect: Answer) -> None:
         """Start answering a request."""
-        self.exchange = asked.exchange
-        match asked.refusal:
+        self.exchange = effect.exchange
+        match effect.refusal:
             case None:
-                self._gateway.http.answer(self, asked.exchange)
+                self._gateway.http.answer(self, effect.exchange)
             case ClientError() as error:
                 self.refuse(error)
             case CloseConnection() as closing:

@@ -13,9 +13,9 @@ from typing import Final
 
 from msgspec import Struct
 
-LONGEST_V1: Final = 107
+MAX_V1_BYTES: Final = 107
 """Longest version 1 header according to the specification, with its CRLF."""
-LONGEST_V2: Final = 2_048
+MAX_V2_BYTES: Final = 2_048
 """Longest version 2 header accepted: addresses and a few extensions, such as the name in a TLS
 certificate."""
 
@@ -44,10 +44,10 @@ def parse_header(data: bytes) -> ProxyHeader | None:
         return None
     if not data.startswith(b"PROXY "):
         raise ValueError("the connection does not begin with one")
-    end = data.find(b"\r\n", 0, LONGEST_V1)
+    end = data.find(b"\r\n", 0, MAX_V1_BYTES)
     if end < 0:
-        if len(data) >= LONGEST_V1:
-            raise ValueError(f"the PROXY header is longer than {LONGEST_V1} bytes")
+        if len(data) >= MAX_V1_BYTES:
+            raise ValueError(f"the PROXY header is longer than {MAX_V1_BYTES} bytes")
         return None
     return _parse_v1(data[:end].decode("latin-1").split(" "), end + 2)
 
@@ -71,8 +71,8 @@ def _parse_v2(data: bytes) -> ProxyHeader | None:
     size = _START_V2 + int.from_bytes(data[14:16], "big")
     if version != 2 or command > 1:
         raise ValueError("the PROXY header has an unknown version or command")
-    if size > LONGEST_V2:
-        raise ValueError(f"the PROXY header of {size} bytes is longer than {LONGEST_V2}")
+    if size > MAX_V2_BYTES:
+        raise ValueError(f"the PROXY header of {size} bytes is longer than {MAX_V2_BYTES}")
     if len(data) < size:
         return None
     family = data[13] >> 4

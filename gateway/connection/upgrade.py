@@ -37,7 +37,7 @@ _ANSWER: Final = (
 )
 
 
-def usual_headers(head: bytes) -> dict[bytes, bytes] | None:
+def parse_typical_request(head: bytes) -> dict[bytes, bytes] | None:
     """The headers of a valid WebSocket request by lower-case name; None if the library must look at it."""
     if _REQUEST.fullmatch(head) is None:
         return None

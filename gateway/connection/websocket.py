@@ -41,7 +41,7 @@ from gateway.connection.detection import detect_message, skip
 from gateway.connection.frames import Close, Detected, ForwardedFor, FrameEvent, Frames, Pong, Refuse, Send
 from gateway.connection.origins import Pages
 from gateway.connection.undetected import why_refused
-from gateway.connection.upgrade import accepted, chosen_subprotocol, usual_headers
+from gateway.connection.upgrade import accepted, chosen_subprotocol, parse_typical_request
 
 PREFIX: Final = "connserver.v1."
 _ENCODINGS: Final = {
@@ -67,7 +67,7 @@ def handshake(
     with the response, or None for an ordinary HTTP request. `problem`: why the health check must fail, or
     empty.
     """
-    usual = usual_headers(head)
+    usual = parse_typical_request(head)
     is_proxied = usual is not None and not forwarded.HEADERS.isdisjoint(usual)
     if (
         usual is not None
@@ -133,13 +133,13 @@ class WebSocket:
     `_is_open`: no close frame was sent or received. `_has_begun`: a frame has begun and is not complete. Both
     are the library's, kept here because nearly every message only needs to know them.
     `_is_binary`: the subprotocol allows only binary frames. `_stream`: set if the frames are a stream of
-    bytes. `_farewell`: the answer to the client's close frame, which is sent after the last replies.
+    bytes. `_close_reply`: the answer to the client's close frame, which is sent after the last replies.
     """
 
     __slots__ = (
+        "_close_reply",
         "_encoding",
         "_failed",
-        "_farewell",
         "_has_begun",
         "_is_binary",
         "_is_open",
@@ -161,7 +161,7 @@ class WebSocket:
         self._opcode = Opcode.CONT  # of the fragmented message that is being received
         self._parts = bytearray()
         self._failed = False
-        self._farewell = b""
+        self._close_reply = b""
 
     @property
     def encoding(self) -> Encoding | None:
@@ -265,7 +265,7 @@ class WebSocket:
         self._has_begun = bool(protocol.reader.buffer) or protocol.current_size is not None
         received = protocol.close_rcvd
         if received is not None and not self._failed:
-            self._farewell = out
+            self._close_reply = out
             return [*events, Close(int(received.code), received.reason, by_client=True)]
         if out:
             events.append(Send(out))
@@ -280,7 +280,7 @@ class WebSocket:
         """Encoded messages as frames for one write; empty while the encoding is unknown, and after
         closing."""
         encoding = self.encoding
-        if encoding is None or not (self._is_open or self._farewell):
+        if encoding is None or not (self._is_open or self._close_reply):
             return b""
         if self._stream is not None:
             end = self._stream.terminator
@@ -293,9 +293,9 @@ class WebSocket:
 
     def close(self, code: int, reason: str) -> bytes:
         """A close frame; empty if one was sent already."""
-        if self._farewell:
-            farewell, self._farewell = self._farewell, b""
-            return farewell
+        if self._close_reply:
+            close_reply, self._close_reply = self._close_reply, b""
+            return close_reply
         if not self._is_open:
             return b""
         self._fail(code, reason)
@@ -351,13 +351,13 @@ class WebSocket:
         self._append(encoding, payload, events)
 
     def _take_bytes(self, stream: ByteStream, data: bytes, events: list[FrameEvent]) -> None:
-        found = stream.feed(data)
+        stream_events = stream.feed(data)
         if stream.protocol is not None and stream.encoding is None:
             self._fail(CloseCode.UNSUPPORTED, why_refused(stream.first))
             return
         if not self._is_binary:
-            found += stream.end_whole_message(data)
-        for event in found:
+            stream_events += stream.end_whole_message(data)
+        for event in stream_events:
             if isinstance(event, Refuse):
                 self._fail(CloseCode.TOO_LARGE, event.reason)
             else:

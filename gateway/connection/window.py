@@ -15,7 +15,7 @@ from typing import Final
 
 from connserver.protocol.encodings import Encoding
 
-SMALLEST_WINDOW: Final = 16_384
+MIN_WINDOW_BYTES: Final = 16_384
 """Smallest `unread_bytes`: a part is a quarter of it."""
 
 READ: Final = b"?"
@@ -55,10 +55,10 @@ class Window:
     it.
     """
 
-    __slots__ = ("_asked", "_held", "_is_text", "_part", "_since", "_size", "_unread", "held_bytes")
+    __slots__ = ("_held", "_is_text", "_part", "_since", "_size", "_unacknowledged", "_unread", "held_bytes")
 
     def __init__(self, size: int, *, is_text: bool) -> None:
-        self._size = max(size, SMALLEST_WINDOW)
+        self._size = max(size, MIN_WINDOW_BYTES)
         self._part = self._size // 4
         self._is_text = is_text
         self._held: deque[bytes] = deque()
@@ -66,7 +66,7 @@ class Window:
         self._unread = 0
         self._since = 0
         """Bytes sent since the last READ."""
-        self._asked: deque[int] = deque()
+        self._unacknowledged: deque[int] = deque()
         """For each READ that was not answered yet: the bytes between it and the one before."""
 
     def frames(self, payloads: list[bytes]) -> list[bytes]:
@@ -82,7 +82,7 @@ class Window:
             out.append(frame)
             if self._since >= self._part:
                 out.append(READ)
-                self._asked.append(self._since)
+                self._unacknowledged.append(self._since)
                 self._since = 0
         return out
 
@@ -106,8 +106,8 @@ class Window:
 
     def answered(self) -> None:
         """Handle a READ that the client has echoed."""
-        if self._asked:
-            self._unread -= self._asked.popleft()
+        if self._unacknowledged:
+            self._unread -= self._unacknowledged.popleft()
 
     @property
     def is_full(self) -> bool:
@@ -116,6 +116,6 @@ class Window:
 
     def check_invariants(self) -> None:
         """The client has room for everything that was sent, and will be asked when it has read it."""
-        assert self._unread == sum(self._asked) + self._since <= self._size
+        assert self._unread == sum(self._unacknowledged) + self._since <= self._size
         assert self.held_bytes == sum(map(len, self._held))
-        assert self._asked or not self._held, "nothing would end the pause"
+        assert self._unacknowledged or not self._held, "nothing would end the pause"

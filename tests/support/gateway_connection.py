@@ -91,7 +91,7 @@ def connected(gateway: Any, wire: Wire) -> ClientProtocol:
     return client
 
 
-def played(loop: Any) -> Any:
+def fake_gateway(loop: Any) -> Any:
     """Return a fake gateway with what a connection uses. It flushes at the end of the loop iteration."""
     numbers = itertools.count(1)
     return SimpleNamespace(
@@ -118,18 +118,18 @@ PING = b'{"msg":"ping"}\n'
 
 
 class Waiting:
-    """A gateway whose worker never replies. `told` lists the requests that timed out, with the time."""
+    """A gateway whose worker never replies. `timed_out` lists the requests that timed out, with the time."""
 
     def __init__(self, keepalive_ms: int, hello: bytes = b"", first: bytes = b'{"msg":"a"}\n') -> None:
         self.clock = Clock()
         self.wire = Wire()
-        self.gateway = played(self.clock)
+        self.gateway = fake_gateway(self.clock)
         self.gateway.rules = replace(self.gateway.rules, keepalive_ms=keepalive_ms)
         vars(self.gateway).update(
             assign_group=self.assign_group, forward=self.forward, time_out_requests=self.time_out_requests
         )
-        self.told: list[tuple[int, float]] = []
-        self.looks = 0
+        self.timed_out: list[tuple[int, float]] = []
+        self.deadline_checks = 0
         self.client = connected(self.gateway, self.wire)
         self.client.data_received(hello + first)
         self.client.bound()
@@ -153,13 +153,13 @@ class Waiting:
         for sequence, (_, _, since) in list(self.binding.pending.items()):
             if self.clock.now - since >= REPLY_TIMEOUT_S:
                 del self.binding.pending[sequence]
-                self.told.append((sequence, self.clock.now))
+                self.timed_out.append((sequence, self.clock.now))
 
     def until(self, then: float) -> None:
         while self.clock.now < then:
             self.clock.now += STEP_S
             for _ in self.gateway.deadlines.due(self.clock.now):
-                self.looks += 1
+                self.deadline_checks += 1
                 self.client.check_deadlines(self.clock.now)
 
 

@@ -18,7 +18,7 @@ from gateway.connection.framer import ListenerSettings
 from gateway.connection_problems import ConnectionProblems
 from gateway.http_service import HttpService
 from gateway.page_addresses import page_hosts
-from tests.support.gateway_connection import Clock, Wire, played
+from tests.support.gateway_connection import Clock, Wire, fake_gateway
 
 read = record_reader(HttpCall)
 
@@ -30,7 +30,7 @@ class Server:
         config = config or ClusterConfig()
         self.clock = Clock()
         self.asked: list[tuple[int, HttpCall]] = []
-        gateway = self.gateway = played(self.clock)
+        gateway = self.gateway = fake_gateway(self.clock)
         gateway.settings = ListenerSettings(
             limits=config.limits,
             allowed_origins=config.gateway.allowed_origins,

@@ -7,7 +7,7 @@ import pytest
 from connserver.limits import Limits
 from connserver.util.addresses import is_limited
 from gateway.admission import (
-    REFUSED_CONNECTIONS,
+    MAX_REFUSED_CONNECTIONS,
     Admission,
     Allowance,
     ClientRates,
@@ -61,11 +61,11 @@ def test_connections_of_one_address_are_refused_then_dropped() -> None:
     assert [doors.admit("1.2.3.4") for _ in range(3)] == [Admission.RESUMES] * 3
     assert doors.admit("1.2.3.4") is Admission.REFUSED
     assert doors.admit("1.2.3.5") is Admission.ADMITTED
-    for _ in range(REFUSED_CONNECTIONS - 1):
+    for _ in range(MAX_REFUSED_CONNECTIONS - 1):
         assert doors.admit("1.2.3.4") is Admission.REFUSED
     assert doors.admit("1.2.3.4") is Admission.DROPPED
     doors.check_invariants()
-    for _ in range(REFUSED_CONNECTIONS + 4):
+    for _ in range(MAX_REFUSED_CONNECTIONS + 4):
         doors.release("1.2.3.4")
     assert doors.admit("1.2.3.4") is Admission.ADMITTED
     doors.check_invariants()

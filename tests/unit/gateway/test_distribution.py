@@ -140,7 +140,7 @@ def test_a_reply_is_sent_once_even_if_two_workers_send_it() -> None:
     assert client.sent == [answer] and binding.pending == {}
 
 
-def test_a_login_goes_on_with_the_other_forms_of_its_name() -> None:
+def test_a_login_is_retried_with_the_other_spellings_of_its_name() -> None:
     world = World()
     client, binding = world.client(1)
     world.asks(1, RequestKind.LOGIN, user="\u00e9va", other_names=["e\u0301va", "\u00e9va"])

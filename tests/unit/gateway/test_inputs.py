@@ -139,7 +139,7 @@ def test_an_input_goes_to_the_group_of_its_room_also_after_a_split(world: Harnes
     room = next(name for n in range(99) if after.of(named_id("room", name := f"m:{n}")) == 2)
     client.data_received(line([room, 1, "go", {}]))
     assert [len(world.workers[group].take()) for group in range(2)] == [0, 1]
-    world.gateway.groups_known(after)
+    world.gateway.update_groups(after)
     world.start_worker(2)
     client.data_received(line([room, 2, "go", {}]))
     assert [len(world.workers[group].take()) for group in range(3)] == [0, 0, 1]
@@ -228,7 +228,7 @@ def test_an_input_without_a_tick_does_not_wait(world: Harness) -> None:
     assert len(world.workers[0].take()) == 1
 
 
-def test_a_call_takes_the_inputs_before_it_along(world: Harness) -> None:
+def test_a_call_flushes_the_inputs_before_it(world: Harness) -> None:
     client, _ = world.player()
     world.keep_busy()
     client.data_received(line(world.input(1)))

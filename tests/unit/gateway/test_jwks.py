@@ -204,7 +204,7 @@ def test_a_provider_that_hangs_holds_nothing_up(
         jwks.fetch(provider.address)
 
 
-def test_a_silent_dns_server_does_not_hold_up_the_question(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_silent_dns_server_does_not_block_verification(monkeypatch: pytest.MonkeyPatch) -> None:
     names = FakeDns(monkeypatch)
     names.held["provider.test"] = Event()
     monkeypatch.setattr(jwks, "CONNECT_TIMEOUT_S", 0.01)

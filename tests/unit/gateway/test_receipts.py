@@ -74,7 +74,7 @@ def test_a_worker_that_announces_no_input_methods_gets_calls(world: Harness) -> 
     assert kinds(world) == [CALL]
 
 
-def test_a_call_does_not_overtake_a_join_but_does_not_queue_behind_its_like(world: Harness) -> None:
+def test_a_call_does_not_overtake_a_join_but_may_overtake_other_fast_calls(world: Harness) -> None:
     (client, _), worker = world.player(), world.workers[0]
     client.data_received(line({"msg": "room.join", "room": world.rooms[0]}))
     client.data_received(steer(world))
@@ -85,7 +85,7 @@ def test_a_call_does_not_overtake_a_join_but_does_not_queue_behind_its_like(worl
     assert kinds(world) == [INPUT]
 
 
-def test_a_call_does_not_reach_another_group_before_the_news_of_a_resume(world: Harness) -> None:
+def test_a_call_does_not_reach_another_group_before_it_learns_of_a_resume(world: Harness) -> None:
     client, _ = world.player()
     client.data_received(steer(world, 1))
     assert (kinds(world, 0), kinds(world, 1)) == ([CALL], [])

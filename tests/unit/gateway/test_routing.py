@@ -35,7 +35,7 @@ def test_connections_without_a_session_are_spread_over_all_groups() -> None:
     assert {home_of_connection(number, even_groups(4)) for number in range(1, 9)} == {0, 1, 2, 3}
 
 
-def test_connections_follow_their_sessions_when_a_group_is_divided() -> None:
+def test_connections_follow_their_sessions_when_a_group_is_split() -> None:
     groups = Groups((0, 32_768))
     names = {
         home: next(f"u{n}" for n in range(99) if home_of_user(f"u{n}", groups) == home) for home in (0, 1)
@@ -48,7 +48,7 @@ def test_connections_follow_their_sessions_when_a_group_is_divided() -> None:
         binding.bind(f"{format_oid(named_id('user', names[home]))}.digest", 0)
     old.add_requests(bindings[1], [(RequestKind.CALL, pack({"msg": "x", "id": 5}))], 0.0)
     old.add_requests(bindings[2], [(RequestKind.LOGIN, pack({"user": names[1]}))], 0.0)
-    links = [old, old.of_new_group(1, 0.0)]
+    links = [old, old.for_new_group(1, 0.0)]
     assert distribute(links, groups) == {1} and distribute(links, groups) == set()
     assert [binding.group for binding in bindings] == [0, 1, 1, 0], "the last one has not asked for anything"
     for link in links:

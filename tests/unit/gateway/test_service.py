@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from gateway.service import PATIENCE_S, RETURN_S, SILENT_S, START_S, Service, ServiceState
+from gateway.service import LEAVE_DELAY_S, RETURN_S, SILENT_S, START_S, Service, ServiceState
 
 AWAY, SERVING, STARTING = ServiceState.AWAY, ServiceState.SERVING, ServiceState.STARTING
 CUT = "node n3 is cut off"
@@ -50,8 +50,8 @@ def test_it_leaves_at_once_if_the_reason_has_lasted_long_enough() -> None:
 def test_it_leaves_when_a_reason_lasts_longer_than_a_failover() -> None:
     story = Story()
     story.lasts(1)
-    assert story.lasts(PATIENCE_S - 1, 0, advice=CUT) is SERVING
-    assert story.lasts(1) is SERVING and story.lasts(PATIENCE_S - 1, 0, advice=CUT) is SERVING
+    assert story.lasts(LEAVE_DELAY_S - 1, 0, advice=CUT) is SERVING
+    assert story.lasts(1) is SERVING and story.lasts(LEAVE_DELAY_S - 1, 0, advice=CUT) is SERVING
     assert story.lasts(2, 0, advice=CUT) is AWAY and story.service.problem == CUT
     assert story.lasts(600, 0, advice="another reason") is AWAY and story.service.problem == "another reason"
     assert story.lasts(RETURN_S.first + 1) is SERVING and not story.service.problem
@@ -59,10 +59,10 @@ def test_it_leaves_when_a_reason_lasts_longer_than_a_failover() -> None:
 
 def test_a_node_that_is_refused_never_serves() -> None:
     story = Story()
-    assert story.lasts(PATIENCE_S + 2, advice="refused") is AWAY, "although it reaches all workers"
+    assert story.lasts(LEAVE_DELAY_S + 2, advice="refused") is AWAY, "although it reaches all workers"
 
 
-def test_a_group_that_no_gateway_reaches_is_no_reason() -> None:
+def test_a_group_that_no_gateway_reaches_is_no_reason_to_leave() -> None:
     story = Story()
     story.lasts(1)
     assert story.lasts(600, 0, 1) is SERVING
@@ -73,14 +73,14 @@ def test_each_departure_makes_the_next_return_later() -> None:
     story = Story()
     waits = []
     for _ in range(8):
-        story.lasts(PATIENCE_S + 2, 0, advice=CUT)
+        story.lasts(LEAVE_DELAY_S + 2, 0, advice=CUT)
         left = story.now
         while story.lasts(1) is AWAY:
             pass
         waits.append(round(story.now - left))
     assert waits == sorted(waits) and waits[3] > 2 * waits[1] and waits[-1] <= RETURN_S.longest + 2
     story.lasts(1000)
-    story.lasts(PATIENCE_S + 2, 0, advice=CUT)
+    story.lasts(LEAVE_DELAY_S + 2, 0, advice=CUT)
     assert story.lasts(RETURN_S.first + 1) is SERVING, "it has served for long since"
 
 
@@ -88,10 +88,10 @@ def test_a_gossip_process_that_restarts_is_no_reason_while_all_groups_are_reache
     story = Story()
     story.lasts(1)
     assert story.lasts(600, advice=None) is SERVING
-    assert story.lasts(PATIENCE_S + SILENT_S + 2, 0, advice=None) is AWAY, "others may reach them"
+    assert story.lasts(LEAVE_DELAY_S + SILENT_S + 2, 0, advice=None) is AWAY, "others may reach them"
 
 
-def test_the_gateways_of_a_single_node_have_nobody_to_leave_to() -> None:
+def test_the_gateways_of_a_single_node_keep_their_clients() -> None:
     story = Story(has_peers=False)
     story.lasts(1)
     assert story.lasts(600, 0, 1, advice=None) is SERVING

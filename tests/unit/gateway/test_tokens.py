@@ -195,7 +195,7 @@ def test_a_changed_file_replaces_the_key_and_a_damaged_one_does_not(tmp_path: Pa
     assert "not among the keys" in refusal(who, old)
 
 
-def test_a_secret_that_others_can_read_is_a_problem_until_it_is_mended(tmp_path: Path, file: Path) -> None:
+def test_a_secret_that_others_can_read_is_reported_until_it_is_fixed(tmp_path: Path, file: Path) -> None:
     file.chmod(0o644)
     who = site(file)
     assert who.problem.endswith(f"run `chmod 600 {file}`")

@@ -27,11 +27,11 @@ from gateway.worker_link import (
     GONE_NOTICE_S,
     HANG_S,
     HEARTBEAT_S,
-    HEARTBEATS_MISSED,
     IDLE_HEARTBEAT_S,
+    MAX_MISSED_HEARTBEATS,
+    MAX_UNANSWERED_BYTES,
     OPENING_S,
     RETRY_S,
-    UNANSWERED_BYTES,
     UNAVAILABLE_S,
     LinkState,
     WorkerLink,
@@ -244,7 +244,7 @@ def test_a_worker_gets_regular_heartbeats(has_clients: bool, at: list[int]) -> N
 
 @pytest.mark.parametrize(("has_clients", "interval_s"), [(True, HEARTBEAT_S), (False, IDLE_HEARTBEAT_S)])
 def test_a_link_reconnects_to_a_silent_worker(has_clients: bool, interval_s: float) -> None:
-    link, limit_s = opened(), HEARTBEATS_MISSED * interval_s
+    link, limit_s = opened(), MAX_MISSED_HEARTBEATS * interval_s
     assert [type(effect) for effect in link.tick(limit_s - 0.01, has_clients=has_clients)] == [Transmit]
     effects = link.tick(limit_s, has_clients=has_clients)
     assert [type(effect) for effect in effects] == [Disconnect, Connect]
@@ -306,7 +306,7 @@ def test_a_new_grant_gets_every_session_and_its_unanswered_requests_in_order() -
 
 
 def test_a_worker_that_sends_a_long_message_is_not_silent() -> None:
-    link, limit_s = opened(), HEARTBEATS_MISSED * HEARTBEAT_S
+    link, limit_s = opened(), MAX_MISSED_HEARTBEATS * HEARTBEAT_S
     for second in range(1, 20):
         link.hears(float(second))
         assert Disconnect(3) not in link.tick(float(second) + limit_s - 0.1)
@@ -322,7 +322,7 @@ def test_a_new_stream_is_opened_with_the_op_of_the_outputs_that_were_delivered_l
     assert opening(link.set_route(route(2), 1.0)).received == 5
     link.receive(outputs(1, op=8, grant=2), 1.0)  # before the stream is opened
     link.receive(StreamOpened(2), 1.0)
-    assert opening(link.tick(1.0 + HEARTBEATS_MISSED * HEARTBEAT_S)).received == 5
+    assert opening(link.tick(1.0 + MAX_MISSED_HEARTBEATS * HEARTBEAT_S)).received == 5
     link.receive(StreamOpened(2), 5.0)
     link.receive(outputs(1, op=6, grant=2), 5.0)
     link.receive(WrongGrant(2, 0), 5.0)
@@ -456,7 +456,7 @@ def test_unanswered_requests_are_limited_in_bytes() -> None:
     link = fresh()
     binding = joined(link, 1)
     body = b"x" * (1 << 20)
-    for _ in range(UNANSWERED_BYTES // len(body)):
+    for _ in range(MAX_UNANSWERED_BYTES // len(body)):
         assert not link.is_full
         link.add_requests(binding, [(CALL, body)], 0.0)
     assert link.is_full
@@ -506,7 +506,7 @@ def test_a_resume_is_repeated_if_its_client_still_waits_for_it() -> None:
     assert items(link.flush(0.0)) == [(1, GONE, 3)]
 
 
-def test_a_group_is_missing_once_its_new_worker_had_time_to_finish_what_hangs() -> None:
+def test_a_group_is_missing_only_after_its_new_worker_exceeds_the_hang_timeout() -> None:
     link = fresh()
     link.set_route(route(), 0)
     assert link.is_missing(0), "it was never reached"
@@ -514,7 +514,7 @@ def test_a_group_is_missing_once_its_new_worker_had_time_to_finish_what_hangs() 
     link.set_route(route(2), 10)
     assert not link.is_missing(10) and link.is_missing(10 + HANG_S)
     link.receive(StreamOpened(2), 13)
-    link.tick(13 + HEARTBEATS_MISSED * HEARTBEAT_S)
-    assert link.is_missing(13 + HEARTBEATS_MISSED * HEARTBEAT_S), "its worker has long been silent"
+    link.tick(13 + MAX_MISSED_HEARTBEATS * HEARTBEAT_S)
+    assert link.is_missing(13 + MAX_MISSED_HEARTBEATS * HEARTBEAT_S), "its worker has long been silent"
     link.set_route(route(2, state="down"), 17)
     assert link.is_missing(17)

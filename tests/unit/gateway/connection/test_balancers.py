@@ -23,7 +23,7 @@ from tests.support.gateway_connection import (
     Clock,
     Wire,
     connected,
-    played,
+    fake_gateway,
 )
 
 PAGE = (Path(__file__).parents[4] / "docs" / "proxies.md").read_text()
@@ -42,7 +42,7 @@ def documented(balancer: str) -> dict[str, Any]:
 
 
 def gateway_behind(balancer: str) -> Any:
-    gateway = played(Clock())
+    gateway = fake_gateway(Clock())
     settings = documented(balancer)
     gateway.settings = ListenerSettings(
         limits=LIMITS,

@@ -20,7 +20,7 @@ from connserver.protocol.close_codes import CloseCode
 from connserver.protocol.encodings import Encoding, encode
 from connserver.protocol.model import Value, pack
 from connserver.transport.driver import new_loop
-from gateway.admission import REFUSED_CONNECTIONS, ConnectionCounts
+from gateway.admission import MAX_REFUSED_CONNECTIONS, ConnectionCounts
 from gateway.connection.client_protocol import ClientProtocol
 from gateway.connection.connection_machine import REPLY_TIMEOUT_S
 from gateway.connection.deadlines import STEP_S
@@ -38,13 +38,13 @@ from tests.support.gateway_connection import (
     Waiting,
     Wire,
     connected,
-    played,
+    fake_gateway,
 )
 
 
 def test_a_client_over_its_rate_has_a_single_pause_timer() -> None:
     clock = Clock()
-    gateway = played(clock)
+    gateway = fake_gateway(clock)
     gateway.rules = replace(gateway.rules, limits=Limits(messages_per_s=10, burst=1))
     client = connected(gateway, Wire())
     client.data_received(b'{"msg":"ping"}\n' * 15)
@@ -55,7 +55,7 @@ def test_a_client_over_its_rate_has_a_single_pause_timer() -> None:
 
 
 def test_a_lost_connection_is_freed_without_the_garbage_collector() -> None:
-    client = connected(played(Clock()), Wire())
+    client = connected(fake_gateway(Clock()), Wire())
     client.data_received(PING)
     client.connection_lost(None)
     reference = weakref.ref(client)
@@ -68,24 +68,24 @@ def header(address: str) -> bytes:
 
 
 def proxied(**limits: int) -> Any:
-    gateway = played(Clock())
+    gateway = fake_gateway(Clock())
     gateway.settings = ListenerSettings(limits=LIMITS, proxy_protocol=True)
     gateway.connection_counts = ConnectionCounts(Limits(**limits))
     return gateway
 
 
-def answer(gateway: Any, said: bytes) -> bytes:
+def answer(gateway: Any, data: bytes) -> bytes:
     """The reply to a new connection through the proxy that sends these bytes."""
     wire = Wire()
     client = connected(gateway, wire)
-    client.data_received(said)
+    client.data_received(data)
     client.writer.flush()
     return wire.written
 
 
 def test_silent_connections_through_a_proxy_do_not_count_for_its_address() -> None:
     gateway = proxied(connections_per_address=2)
-    silent = [connected(gateway, Wire()) for _ in range(2 * REFUSED_CONNECTIONS)]
+    silent = [connected(gateway, Wire()) for _ in range(2 * MAX_REFUSED_CONNECTIONS)]
     for address in ("10.1.1.1", "10.1.1.2"):
         first, second, third = (answer(gateway, header(address) + PING) for _ in range(3))
         assert b'"status":0' in first and b'"status":0' in second and b"overloaded" in third
@@ -103,8 +103,8 @@ def test_the_address_of_a_proxied_client_is_the_one_in_its_header() -> None:
 
 def test_a_connection_of_the_proxy_itself_counts_for_its_address() -> None:
     gateway = proxied(connections_per_address=1)
-    said = b"PROXY UNKNOWN\r\n" + PING
-    assert b'"status":0' in answer(gateway, said) and b"overloaded" in answer(gateway, said)
+    data = b"PROXY UNKNOWN\r\n" + PING
+    assert b'"status":0' in answer(gateway, data) and b"overloaded" in answer(gateway, data)
 
 
 def test_a_proxied_client_is_counted_when_its_header_arrives() -> None:
@@ -139,12 +139,12 @@ def test_unanswered_requests_time_out(keepalive_ms: int) -> None:
         world.client.data_received(b'{"msg":"a"}\n')
         asked[world.binding.sequence] = then
     world.until(200.0)
-    waited = {sequence: now - asked[sequence] for sequence, now in world.told}
+    waited = {sequence: now - asked[sequence] for sequence, now in world.timed_out}
     assert waited.keys() == asked.keys()
     assert all(REPLY_TIMEOUT_S <= wait <= REPLY_TIMEOUT_S + 2 * STEP_S for wait in waited.values()), waited
 
 
-def test_a_client_gets_signs_of_life_until_its_request_is_answered() -> None:
+def test_a_client_gets_keepalives_until_its_request_is_answered() -> None:
     world = Waiting(30_000, b'{"msg":"hello","waiting_ms":1000}\n')
     world.until(10.0)
     world.client.data_received(b'{"msg":"a"}\n')
@@ -163,7 +163,7 @@ PING_FRAME, PONG_FRAME = b"\x89\x00", b"\x8a\x80" + bytes(4)
 
 
 @pytest.mark.parametrize("is_busy", [False, True])
-def test_a_websocket_that_answers_no_ping_has_vanished(is_busy: bool) -> None:
+def test_a_websocket_that_does_not_answer_pings_is_closed(is_busy: bool) -> None:
     """Its proxy may keep the connection open for ever, and take what is sent."""
     world = Waiting(30_000, UPGRADE, REQUEST_FRAME)
     for second in range(1, 200):
@@ -181,7 +181,7 @@ def test_a_websocket_that_answers_no_ping_has_vanished(is_busy: bool) -> None:
     assert (1012).to_bytes(2, "big") + b"no answer to a ping" in world.wire.written
 
 
-def test_time_in_which_the_gateway_does_not_read_is_no_silence() -> None:
+def test_the_ping_timeout_is_suspended_while_reading_is_paused() -> None:
     world = Waiting(30_000, UPGRADE, REQUEST_FRAME)
     world.until(31.0)
     assert PING_FRAME in world.wire.written
@@ -199,13 +199,13 @@ def test_time_in_which_the_gateway_does_not_read_is_no_silence() -> None:
 def test_an_idle_client_is_checked_once_per_keepalive() -> None:
     world = Waiting(300_000)
     world.until(300.0)
-    world.looks = 0
+    world.deadline_checks = 0
     world.until(3_300.0)
-    assert world.looks == 10
+    assert world.deadline_checks == 10
 
 
 def test_a_client_with_too_many_kept_values_is_disconnected() -> None:
-    gateway = played(Clock())
+    gateway = fake_gateway(Clock())
     wire = Wire()
     client = connected(gateway, wire)
     client.data_received(PING)
@@ -228,7 +228,7 @@ def test_a_client_with_too_many_kept_values_is_disconnected() -> None:
 )
 def test_goodbye_is_sent_in_the_encoding_of_the_client(encoding: Encoding, hello: bytes) -> None:
     wire = Wire()
-    client = connected(played(Clock()), wire)
+    client = connected(fake_gateway(Clock()), wire)
     client.data_received(hello)
     client.close(CloseConnection(CloseCode.RECONNECT, "stopping", send_goodbye=True))
     assert encode(encoding, {"msg": "goodbye", "code": 1012, "reason": "stopping"}) in wire.written
@@ -238,7 +238,7 @@ async def _events_after_the_end() -> tuple[bytes, Any]:
     loop = asyncio.get_running_loop()
     ours, theirs = socket.socketpair()
     theirs.settimeout(10)
-    gateway = played(loop)
+    gateway = fake_gateway(loop)
     _, client = await loop.create_connection(lambda: ClientProtocol(gateway), sock=ours)
     client.data_received(b'{"msg":"hello"}\n')
     client.writer.send_broadcast(Broadcast(pack({"msg": "first"})))
@@ -256,7 +256,7 @@ async def _events_after_the_end() -> tuple[bytes, Any]:
 
 def test_a_websocket_gets_events_in_shared_frames_until_it_closes() -> None:
     loop, wire = Clock(), Wire()
-    client = connected(played(loop), wire)
+    client = connected(fake_gateway(loop), wire)
     client.data_received(UPGRADE)
     client.bound()
     wire.written = b""
@@ -297,7 +297,7 @@ def served(talk: Talk, **more: Any) -> Any:
     loop = new_loop()
 
     async def story() -> Any:
-        gateway = played(loop)
+        gateway = fake_gateway(loop)
         vars(gateway).update(more)
         server = await loop.create_server(lambda: ClientProtocol(gateway), "127.0.0.1", 0)
         try:

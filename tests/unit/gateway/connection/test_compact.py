@@ -20,7 +20,7 @@ from gateway.connection.compact import MAX_ROOMS
 from gateway.connection.delivery import Broadcast
 from gateway.distribution import Distribution
 from partition.group.sync.compact_form import SPARE_NAMES, CompactForm
-from tests.support.gateway_connection import Clock, Wire, connected, played
+from tests.support.gateway_connection import Clock, Wire, connected, fake_gateway
 
 UPGRADE = (
     b"GET / HTTP/1.1\r\nHost: localhost\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n"
@@ -37,7 +37,7 @@ class Gateway:
 
     def __init__(self) -> None:
         self.loop = Clock()
-        self.parts = played(self.loop)
+        self.parts = fake_gateway(self.loop)
         self.hints: list[tuple[int, RequestKind, bytes]] = []
         self.link: Any = SimpleNamespace(group=0, boot=7, add_hint=lambda *hint: self.hints.append(hint))
         self.parts.inputs.flush = lambda group: None
@@ -240,7 +240,7 @@ def test_a_connection_reuses_room_numbers() -> None:
     assert len(reader.tables) == MAX_ROOMS
 
 
-def test_a_whole_state_begins_a_new_table() -> None:
+def test_a_snapshot_starts_a_new_table() -> None:
     gateway = Gateway()
     reader = Reader(gateway, compact=True)
     gateway.update([reader], pawns(2))

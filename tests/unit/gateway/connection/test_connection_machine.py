@@ -17,13 +17,13 @@ from connserver.protocol.model import Message, unpack
 from gateway.authentication import Anonymous, Authenticator
 from gateway.connection.before_login import Rules
 from gateway.connection.connection_machine import (
+    CLOSE_GRACE_S,
     FRAMES_PER_TURN,
     HALF_CLOSED,
-    LEAVING_S,
-    LOGIN_ATTEMPTS,
+    LOGIN_RETRY_S,
+    MAX_LOGIN_ATTEMPTS,
+    MIN_PAUSE_S,
     REPLY_TIMEOUT_S,
-    SHORTEST_PAUSE_S,
-    UNDECIDED_S,
     ConnectionMachine,
     Received,
     overloaded,
@@ -96,7 +96,7 @@ class Story:
         self.machine.bound()
         self.in_flight = 0
 
-    def looks(self, **known: Any) -> tuple[list[ConnectionEffect], float]:
+    def check_deadlines(self, **known: Any) -> tuple[list[ConnectionEffect], float]:
         known = {"unfinished": None, "oldest": inf, "sent": 0.0, **known}
         result = self.machine.check_deadlines(self.rules, self.now, **known)
         self.machine.check_invariants()
@@ -179,8 +179,8 @@ def test_a_login_waits_for_keys_and_what_follows_waits_behind_it() -> None:
     story = Story(who=who)
     login = {"msg": "login", "token": "ann's", "id": 1}
     effects = story.receives({"msg": "ping"}, login, {"msg": "world.look", "id": 2})
-    assert len(answers(effects)) == 1 and effects[-1] == Pause(UNDECIDED_S) and not forwarded(effects)
-    assert story.works() == [Pause(UNDECIDED_S)]
+    assert len(answers(effects)) == 1 and effects[-1] == Pause(LOGIN_RETRY_S) and not forwarded(effects)
+    assert story.works() == [Pause(LOGIN_RETRY_S)]
     who.knows = True
     assert [kind for kind, _ in forwarded(story.works())] == [RequestKind.LOGIN, RequestKind.CALL]
 
@@ -289,7 +289,7 @@ def test_a_later_login_goes_to_the_session_with_what_its_token_says() -> None:
 
 def test_too_many_refused_logins_close_the_connection() -> None:
     story = Story(who=Passwords())
-    for _ in range(LOGIN_ATTEMPTS - 1):
+    for _ in range(MAX_LOGIN_ATTEMPTS - 1):
         assert ends(story.receives({"msg": "login", "token": "guess"})) == []
     effects = story.receives({"msg": "login", "token": "guess"}, {"msg": "login", "token": "ann's"})
     assert [reply["error"] for reply in answers(effects)] == ["unauthorized"]
@@ -431,9 +431,11 @@ def test_the_clients_close_frame_is_answered_after_its_requests_but_soon() -> No
         story = Story()
         story.logs_in()
         assert ends(story.receives({"msg": "a"}, leaving)) == []
-        assert story.looks(oldest=0.0)[1] <= LEAVING_S
-        story.now = LEAVING_S
-        assert ends(story.is_answered() if answered else story.looks(oldest=0.0)[0]) == [(1000, False)]
+        assert story.check_deadlines(oldest=0.0)[1] <= CLOSE_GRACE_S
+        story.now = CLOSE_GRACE_S
+        assert ends(story.is_answered() if answered else story.check_deadlines(oldest=0.0)[0]) == [
+            (1000, False)
+        ]
 
 
 def test_draining_answers_received_messages_and_sends_goodbye() -> None:
@@ -495,7 +497,7 @@ def test_a_pause_is_never_shorter_than_a_loop_can_wait() -> None:
     story = Story(limits=Limits(messages_per_s=10_000, burst=1, bytes_per_s=1 << 30))
     story.logs_in()
     story.machine.allowance.messages = 0.5
-    assert story.receives({"msg": "a"}) == [Pause(SHORTEST_PAUSE_S)]
+    assert story.receives({"msg": "a"}) == [Pause(MIN_PAUSE_S)]
 
 
 def test_bytes_over_the_allowance_pause_the_client() -> None:
@@ -541,9 +543,9 @@ def test_an_overloaded_worker_gets_no_more_requests() -> None:
 
 def test_a_client_without_login_times_out_with_an_error() -> None:
     story = Story(limits=Limits(login_ms=5_000))
-    assert story.looks() == ([], 5.0)
+    assert story.check_deadlines() == ([], 5.0)
     story.now = 5.0
-    effects, _ = story.looks()
+    effects, _ = story.check_deadlines()
     assert [reply["error"] for reply in answers(effects)] == ["timeout"]
     assert ends(effects) == [(1008, False)]
 
@@ -551,7 +553,7 @@ def test_a_client_without_login_times_out_with_an_error() -> None:
 def test_a_silent_client_times_out_without_a_message() -> None:
     story = Story(encoding=None)
     story.now = 5.0
-    effects, _ = story.looks()
+    effects, _ = story.check_deadlines()
     assert answers(effects) == [] and ends(effects) == [(1008, False)]
 
 
@@ -559,18 +561,18 @@ def test_the_login_timeout_does_not_run_while_a_worker_decides() -> None:
     story = Story()
     story.receives({"msg": "login", "user": "ann"})
     story.now = 9.0
-    assert story.looks(oldest=0.0)[0] == []
+    assert story.check_deadlines(oldest=0.0)[0] == []
     story.machine.login_refused(9.0)
     story.in_flight = 0
-    assert story.looks() == ([], 14.0)
+    assert story.check_deadlines() == ([], 14.0)
 
 
 def test_an_incomplete_message_times_out() -> None:
     story = Story(limits=Limits(message_ms=10_000))
     story.logs_in()
-    assert story.looks(unfinished=3.0) == ([], 13.0)
+    assert story.check_deadlines(unfinished=3.0) == ([], 13.0)
     story.now = 13.0
-    effects, _ = story.looks(unfinished=3.0, sent=12.0)
+    effects, _ = story.check_deadlines(unfinished=3.0, sent=12.0)
     assert [reply["error"] for reply in answers(effects)] == ["timeout"]
     assert ends(effects) == [(1008, False)]
 
@@ -579,7 +581,7 @@ def test_an_unfinished_message_is_named_also_if_it_is_the_login() -> None:
     refusal = Refuse("bad_message", "no end", close=True, data=b'{"msg":"login","id":7,"user":"ann"}')
     story = Story(limits=Limits(login_ms=5_000))
     story.now = 5.0
-    effects, _ = story.looks(unfinished=0.0, refusal=refusal)
+    effects, _ = story.check_deadlines(unfinished=0.0, refusal=refusal)
     (reply,) = answers(effects)
     assert (reply["msg"], reply["id"], reply["error"], reply["reason"]) == ("login", 7, "timeout", "no end")
     assert ends(effects) == [(1008, False)]
@@ -589,34 +591,34 @@ def test_a_keepalive_is_sent_only_if_nothing_else_was() -> None:
     story = Story()
     story.logs_in()
     story.now = 29.0
-    assert story.looks(sent=0.0) == ([], 30.0)
+    assert story.check_deadlines(sent=0.0) == ([], 30.0)
     story.now = 30.0
-    assert story.looks(sent=0.0) == ([SendKeepalive()], 60.0)
-    assert story.looks(sent=10.0) == ([], 40.0)
+    assert story.check_deadlines(sent=0.0) == ([SendKeepalive()], 60.0)
+    assert story.check_deadlines(sent=10.0) == ([], 40.0)
 
 
-def test_a_client_that_waits_gets_signs_of_life_if_it_has_asked_for_them() -> None:
+def test_a_waiting_client_gets_keepalives_if_it_has_asked_for_them() -> None:
     story = Story()
     assert answers(story.receives({"msg": "hello", "waiting_ms": "soon"}))[0]["error"] == "bad_argument"
     story.receives({"msg": "hello", "waiting_ms": 10})  # a second is the minimum
     story.receives({"msg": "login", "user": "ann"})
     story.now = 4.0
-    assert story.looks(oldest=0.0, sent=3.5) == ([], 4.5)
+    assert story.check_deadlines(oldest=0.0, sent=3.5) == ([], 4.5)
     story.now = 6.0
-    assert story.looks(oldest=0.0, sent=3.5) == ([], 30.0), "another gateway may be faster"
+    assert story.check_deadlines(oldest=0.0, sent=3.5) == ([], 30.0), "another gateway may be faster"
     story.machine.bound()
     story.now = 20.0
-    assert story.looks(oldest=0.0, sent=18.0) == ([SendKeepalive()], 21.0)
-    assert story.looks(unfinished=15.0, sent=19.5) == ([], 20.5)
-    assert story.looks(sent=18.0) == ([], 48.0)
+    assert story.check_deadlines(oldest=0.0, sent=18.0) == ([SendKeepalive()], 21.0)
+    assert story.check_deadlines(unfinished=15.0, sent=19.5) == ([], 20.5)
+    assert story.check_deadlines(sent=18.0) == ([], 48.0)
 
 
 def test_an_unanswered_request_times_out() -> None:
     story = Story()
     story.logs_in()
     story.now = REPLY_TIMEOUT_S + 2
-    assert story.looks(oldest=2.5, sent=20.0) == ([], REPLY_TIMEOUT_S + 2.5)
-    assert TimeOutRequests() in story.looks(oldest=2.0, sent=20.0)[0]
+    assert story.check_deadlines(oldest=2.5, sent=20.0) == ([], REPLY_TIMEOUT_S + 2.5)
+    assert TimeOutRequests() in story.check_deadlines(oldest=2.0, sent=20.0)[0]
 
 
 def test_an_event_outside_the_table_is_a_bug() -> None:

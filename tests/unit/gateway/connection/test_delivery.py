@@ -117,9 +117,9 @@ def test_values_of_busy_rooms_are_all_kept() -> None:
             assert keep(latest, state("busy", t, *players) | whole)
     for number in range(500):
         assert keep(latest, state(f"room{number}", 1.0, ("ann", "pos", number)))
-    told = latest.take()
-    busy: list[Any] = [message for message in told if message["room"] == "busy"]
-    assert len(told) == len(busy) + 500
+    timed_out = latest.take()
+    busy: list[Any] = [message for message in timed_out if message["room"] == "busy"]
+    assert len(timed_out) == len(busy) + 500
     assert [message.get("all", False) for message in busy] == [True] + [False] * (len(busy) - 1)
     assert all(len(pack(message)) < ROOM_STATE_BYTES + 100 for message in busy)
     values = {change["from"]: change["value"] for message in busy for change in message["changes"]}

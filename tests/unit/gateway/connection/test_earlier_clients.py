@@ -44,5 +44,5 @@ def test_a_message_without_such_keys_is_encoded_once_for_all_clients() -> None:
     assert b"ann smith" not in special.with_names.encoded(Encoding.JSON)
 
 
-def test_todays_client_reads_all_keys() -> None:
+def test_the_current_client_reads_all_keys() -> None:
     assert CLIENT != NAMES_ONLY

@@ -152,7 +152,7 @@ def test_messages_to_a_client_use_its_terminator(encoding: Encoding, data: bytes
 @pytest.mark.timeout(20)
 @pytest.mark.parametrize("encoding", [CLASSIC, XML, JSON])
 @pytest.mark.parametrize("unit", [b"a", b"\r", b"a\n", b"%0"])
-def test_two_megabytes_in_small_pieces_take_linear_time(encoding: Encoding, unit: bytes) -> None:
+def test_two_megabytes_in_small_chunks_take_linear_time(encoding: Encoding, unit: bytes) -> None:
     # Copying what is pending for each piece would take 128 GB of copies.
     stream = b"b" + unit * (2**21 // len(unit))
     splitter = Splitter(encoding, 2**22)

@@ -15,8 +15,6 @@ from connserver.protocol.encodings import Encoding
 from gateway.connection.detection import DetectedProtocol, detect
 from gateway.connection.framer import Framer, ListenerSettings
 from gateway.connection.frames import (
-    Asked,
-    Asking,
     Close,
     Detected,
     FrameEvent,
@@ -24,6 +22,8 @@ from gateway.connection.frames import (
     Misconfigured,
     ProxiedPeer,
     Refuse,
+    RequestReceived,
+    RequestStarted,
     Send,
     StartTls,
 )
@@ -226,7 +226,7 @@ def test_head_gets_the_head_of_the_response_to_get() -> None:
 @pytest.mark.parametrize("path", ["/", "/index.html", "/healthz/x"])
 def test_any_other_request_is_for_a_page_or_a_plugin(path: str) -> None:
     asking, asked = run(get(path))
-    assert isinstance(asking, Asking) and isinstance(asked, Asked)
+    assert isinstance(asking, RequestStarted) and isinstance(asked, RequestReceived)
     assert (asked.exchange.method, asked.exchange.target) == ("GET", path)
 
 

@@ -37,7 +37,7 @@ def test_one_connection_has_many_requests_and_then_a_websocket() -> None:
     assert server.wire.written.startswith(b"HTTP/1.1 101 ") and not server.gateway.http.connections
 
 
-def test_a_request_for_a_group_that_the_gateway_does_not_know_goes_to_the_divided_one() -> None:
+def test_a_request_for_an_unknown_group_goes_to_the_group_it_was_split_from() -> None:
     server = Server()
     server.send("POST", "/pay")
     (_, call) = server.asked.pop()
@@ -45,7 +45,7 @@ def test_a_request_for_a_group_that_the_gateway_does_not_know_goes_to_the_divide
     assert server.asked == [(1, call)] and call.number, "its number shows that it is the same request"
 
 
-def test_requests_that_come_together_are_answered_in_order() -> None:
+def test_pipelined_requests_are_answered_in_order() -> None:
     server = Server()
     server.client.data_received(b"".join(b"GET /%d HTTP/1.1\r\nHost: a\r\n\r\n" % one for one in range(9)))
     for number in range(9):
@@ -57,7 +57,7 @@ def test_requests_that_come_together_are_answered_in_order() -> None:
         assert server.wire.written.endswith(b"\r\n\r\n%d" % number)
 
 
-def test_a_body_in_pieces_over_a_slow_line() -> None:
+def test_a_body_can_arrive_slowly_in_chunks() -> None:
     server = Server()
     server.client.data_received(b"POST /pay HTTP/1.1\r\nHost: a\r\nContent-Length: 20000\r\n\r\n")
     for _ in range(20):
@@ -75,7 +75,7 @@ def test_a_body_in_pieces_over_a_slow_line() -> None:
     assert stalled.wire.written.startswith(b"HTTP/1.1 408 ") and not stalled.asked
 
 
-def test_chunks_and_bodies_that_wait_for_permission() -> None:
+def test_chunked_bodies_and_expect_100_continue() -> None:
     server = Server()
     server.client.data_received(
         b"POST /pay HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\nExpect: 100-continue\r\n\r\n"
@@ -113,7 +113,7 @@ def test_idle_connections_are_closed_but_not_while_a_worker_answers() -> None:
     assert server.client.machine.is_closed and not server.wire.written
 
 
-def test_who_sends_a_request() -> None:
+def test_a_request_is_authenticated_by_its_credentials() -> None:
     server = Server()
     server.send("POST", "/call/shop.give", b'{"to":"bob"}', Authorization="Basic YW5uOg==")  # ann
     ((_, call),) = server.asked
@@ -150,7 +150,7 @@ def test_what_a_plugin_answers_cannot_harm_the_gateway() -> None:
     assert not server.wire.is_open and b"b: c" not in server.wire.written
 
 
-def test_without_a_worker_the_answer_says_when_to_come_again() -> None:
+def test_without_a_worker_the_response_says_when_to_retry() -> None:
     server = Server()
     server.send("POST", "/pay", b"x")
     assert server.client.http is not None
@@ -192,7 +192,7 @@ def test_files_are_compressed_and_sent_once(tmp_path: Path) -> None:
     assert [call.target for _, call in server.asked] == ["/../secret"]
 
 
-def test_players_of_media_get_parts(tmp_path: Path) -> None:
+def test_range_requests_get_partial_content(tmp_path: Path) -> None:
     server = Server(site(tmp_path))
     song = (tmp_path / "song.ogg").read_bytes()
     for wanted, status, part in (

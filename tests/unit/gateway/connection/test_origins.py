@@ -124,7 +124,7 @@ Sec-WebSocket-Version: 13
         ("X-Forwarded-Host: other.example", False),
     ],
 )
-def test_the_host_that_a_proxy_was_asked_for_is_the_own_one(more: str, is_allowed: bool) -> None:
+def test_a_forwarded_host_counts_as_the_same_origin(more: str, is_allowed: bool) -> None:
     request = UPGRADE.format(host="10.0.0.2:9000", more=f"Origin: https://play.example\n{more}".rstrip())
     (first, *_) = answered(request)
     assert isinstance(first, Misconfigured) is not is_allowed

@@ -34,7 +34,7 @@ def test_an_id_written_like_an_integer_becomes_one(encoding: Encoding, number: f
 @pytest.mark.parametrize(
     "text", ["", "01", "+1", "-0", "1.5", "01.0", "1e3", " 1", "1\n", "٣", str(2**53), str(2.0**53), "x"]
 )
-def test_other_ids_stay_text(encoding: Encoding, text: str) -> None:
+def test_other_ids_stay_strings(encoding: Encoding, text: str) -> None:
     assert read(encoding, text) == text
 
 

@@ -8,7 +8,7 @@ from websockets.http11 import Request
 from websockets.protocol import OPEN
 from websockets.server import ServerProtocol
 
-from gateway.connection.upgrade import accepted, chosen_subprotocol, usual_headers
+from gateway.connection.upgrade import accepted, chosen_subprotocol, parse_typical_request
 from gateway.connection.websocket import SUBPROTOCOLS
 
 HEAD = (
@@ -34,7 +34,7 @@ PARTS = [
 
 
 def test_the_usual_request_takes_the_fast_path() -> None:
-    headers = usual_headers(HEAD)
+    headers = parse_typical_request(HEAD)
     assert headers is not None and headers[b"host"] == b"game.example"
     assert chosen_subprotocol(headers, SUBPROTOCOLS) == "connserver.v1.json"
 
@@ -48,7 +48,7 @@ def test_the_usual_request_takes_the_fast_path() -> None:
 @given(at=st.integers(0, len(HEAD)), gone=st.integers(0, 8), new=st.sampled_from([b"", *PARTS]))
 def test_it_accepts_nothing_that_the_library_refuses(at: int, gone: int, new: bytes) -> None:
     head = HEAD[:at] + new + HEAD[at + gone :]
-    headers = usual_headers(head)
+    headers = parse_typical_request(head)
     if headers is None:
         return
     subprotocol = chosen_subprotocol(headers, SUBPROTOCOLS)

@@ -18,7 +18,16 @@ from websockets.uri import parse_uri
 from connserver.limits import Limits
 from connserver.protocol.encodings import Encoding
 from gateway.connection.framer import Framer, ListenerSettings
-from gateway.connection.frames import Asked, Asking, Close, Detected, FrameEvent, Frames, Pong, Send
+from gateway.connection.frames import (
+    Close,
+    Detected,
+    FrameEvent,
+    Frames,
+    Pong,
+    RequestReceived,
+    RequestStarted,
+    Send,
+)
 from gateway.connection.websocket import SUBPROTOCOLS
 
 SETTINGS = ListenerSettings(limits=Limits(login_message_bytes=1000), port=9000)
@@ -246,7 +255,7 @@ def test_invalid_utf_8_is_refused(data: bytes) -> None:
     assert before == [Detected(JSON), Frames(JSON, [b"{}"])]
 
 
-def test_fragments_may_divide_a_character() -> None:
+def test_fragments_may_split_a_character() -> None:
     connection = opened()
     events = connection.feed(frame(TEXT, b'{"a":"\xc3', fin=False) + frame(CONT, b'\xa9"}'), 0.0)
     assert events == [Detected(JSON), Frames(JSON, ['{"a":"é"}'.encode()])]
@@ -443,7 +452,11 @@ def test_hostile_requests_never_raise() -> None:
             data[chance.randrange(4, len(data))] = chance.choice(b"\0\r\n :;,=[]%/\xff\xc3aZ0")
         connection = Framer(SETTINGS)
         events = connection.feed(bytes(data), 0.0)
-        assert connection.is_websocket or not events or isinstance(events[-1], (Asking, Asked, Close))
+        assert (
+            connection.is_websocket
+            or not events
+            or isinstance(events[-1], (RequestStarted, RequestReceived, Close))
+        )
 
 
 @settings(max_examples=100)

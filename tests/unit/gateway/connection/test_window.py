@@ -9,15 +9,15 @@ import pytest
 
 from connserver.protocol.encodings import Encoding, encode
 from connserver.protocol.model import unpack_checked
-from gateway.connection.window import LAST, MORE, READ, SMALLEST_WINDOW, Window, numbered
+from gateway.connection.window import LAST, MIN_WINDOW_BYTES, MORE, READ, Window, numbered
 
 
 @pytest.mark.parametrize("is_text", [True, False])
 def test_a_small_buffer_gets_every_message_and_never_overflows(is_text: bool) -> None:
     chance = random.Random(7)
     for _ in range(60):
-        size = chance.choice([0, SMALLEST_WINDOW, 40_000])
-        room = max(size, SMALLEST_WINDOW)
+        size = chance.choice([0, MIN_WINDOW_BYTES, 40_000])
+        room = max(size, MIN_WINDOW_BYTES)
         window = Window(size, is_text=is_text)
         sent: list[bytes] = []
         received: list[bytes] = []
