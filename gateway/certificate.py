@@ -6,18 +6,31 @@ process starts.
 
 from __future__ import annotations
 
+import re
 import ssl
+from base64 import b64decode
 from collections.abc import Iterator
 from contextlib import contextmanager
-from datetime import datetime
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
-from typing import NoReturn
+from typing import Final, NoReturn
 
 from connserver import system, telemetry
 from connserver.config import GatewayConfig
 from connserver.errors import ConfigError, Fault
 from connserver.util.text_file import decode_text, versions
-from gateway.certificate_expiry import expiry_problem, validity
+
+RENEWAL_MARGIN: Final = timedelta(days=7)
+"""A certificate should be renewed this long before it expires, or in the last quarter of a short lifetime."""
+
+_TIME_FORMAT: Final = "%Y-%m-%d %H:%M UTC"
+
+_PEM_CERTIFICATE: Final = re.compile(r"-----BEGIN [A-Z0-9 ]*CERTIFICATE-----([^-]*)-----END")
+
+_TIME: Final = rb"(?:\x17\x0d|\x18\x0f(?=20))(\d{12,14})Z"
+_VALIDITY: Final = re.compile(rb"\x30[\x1e-\x22]" + _TIME + _TIME)
+"""`Validity` of RFC 5280, 4.1.2.5, in DER: two times, with two digits for the year before 2050, then four."""
+
 
 log = telemetry.get_logger(__name__)
 
@@ -88,6 +101,32 @@ def server_context(config: GatewayConfig) -> ssl.SSLContext | None:
     except OSError as error:
         raise _fault(Path(error.filename or certificate), f"cannot be read: {error.strerror}") from None
     return context
+
+
+def validity(pem: str) -> tuple[datetime, datetime] | None:
+    """The validity period of the first certificate in a PEM file; None if it cannot be found.
+
+    The dates are found by pattern, because an X.509 library would add 8 MB to each gateway.
+    """
+    first = _PEM_CERTIFICATE.search(pem)
+    times = _VALIDITY.search(b64decode(first[1])) if first else None
+    return (_parse_time(times[1]), _parse_time(times[2])) if times else None
+
+
+def expiry_problem(start: datetime, end: datetime, now: datetime) -> str:
+    """What is wrong with a certificate that is valid from `start` to `end`, or will be soon; or ""."""
+    if now < start:
+        return f"is not valid before {start:{_TIME_FORMAT}}, and clients refuse it until then"
+    if now < end - min(RENEWAL_MARGIN, (end - start) / 4):
+        return ""
+    if now < end:
+        return f"expires at {end:{_TIME_FORMAT}}: renew it"
+    return f"expired at {end:{_TIME_FORMAT}}, and clients refuse it: renew it"
+
+
+def _parse_time(digits: bytes) -> datetime:
+    text = digits.decode()
+    return datetime.strptime(text if len(text) == 14 else f"20{text}", "%Y%m%d%H%M%S").replace(tzinfo=UTC)
 
 
 class _Passphrase(Exception):

@@ -291,7 +291,7 @@ class WorkerLink:
 
     @property
     def is_full(self) -> bool:
-        """Whether UNANSWERED_BYTES is reached, so that new requests are refused."""
+        """Whether MAX_UNANSWERED_BYTES is reached, so that new requests are refused."""
         return self.unanswered_bytes >= MAX_UNANSWERED_BYTES
 
     def add_binding(self, binding: Binding) -> None:

@@ -121,8 +121,8 @@ class ConnectionMachine:
     `address`: the client's `admission.address_key`. `reads_names_only`: see `earlier_clients.py`.
     `uses_padding`: see `client_protocol.py`. `ignores_input`: further bytes are discarded. `is_answering`: an
     HTTP request is being answered. `waiting_s`: the keepalive interval while the client waits for a reply.
-    `_final_close`: how to close once every received message is answered. `_has_sent_close`: the client has sent a
-    close frame.
+    `_final_close`: how to close once every received message is answered. `_has_sent_close`: the client has
+    sent a close frame.
     """
 
     __slots__ = (

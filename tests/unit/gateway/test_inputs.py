@@ -19,7 +19,7 @@ from connserver.system import HAS_RECEIVE_LOW_WATER
 from gateway import input_router, worker_link
 from gateway.connection.input_frames import MAX_INPUT_BYTES, WAKE_BYTES
 from gateway.input_schedule import MARGIN_S
-from tests.unit.gateway.harness import PERIOD_S, Harness, line
+from tests.support.gateway_harness import PERIOD_S, Harness, line
 
 INPUT, CALL, REJECTED = RequestKind.INPUT, RequestKind.CALL, RequestKind.REJECTED
 PADDING = [" " * WAKE_BYTES]

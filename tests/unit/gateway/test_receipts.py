@@ -11,7 +11,7 @@ import pytest
 from connserver.cluster.messages import OutputKind, RequestKind
 from gateway.input_router import SETTLING_S
 from gateway.receipts import HOLD_S, TIMEOUT_S
-from tests.unit.gateway.harness import PERIOD_S, Harness, line
+from tests.support.gateway_harness import PERIOD_S, Harness, line
 
 INPUT, CALL, RECEIVED = RequestKind.INPUT, RequestKind.CALL, OutputKind.RECEIVED
 SUCCESS = {"msg": "go", "status": 0}

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from connserver.limits import NEW_USER_LIMIT, Limits
-from gateway import address_advice
+from gateway.connection import client_address
 from gateway.connection.forwarded import TrustedProxies
 from gateway.connection.framer import ListenerSettings
 from tests.support.gateway_connection import Passwords, Wire, connected
@@ -49,7 +49,7 @@ class LimitedServer(Server):
 @pytest.fixture
 def logged(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     lines: list[str] = []
-    for log in (address_advice._limit_log, address_advice._local_proxy_log):
+    for log in (client_address._limit_log, client_address._local_proxy_log):
         monkeypatch.setattr(log, "warning", lambda event, advice: lines.append(f"{event} {advice}"))
     return lines
 
