@@ -77,7 +77,7 @@ class GossipLink:
         self._timer = loop.call_later(FIRST_REPORT_S, self._report)
 
     def report_soon(self) -> None:
-        """Report a change early. Changes within SOON_S are coalesced into one report."""
+        """Report a change early. Changes within COALESCE_S are coalesced into one report."""
         if self._timer.when() > self._loop.time() + COALESCE_S:
             self._timer.cancel()
             self._timer = self._loop.call_later(COALESCE_S, self._report)

@@ -1,6 +1,6 @@
 """Decides whether this gateway serves clients.
 
-    STARTING ── all groups are reached ──▶ SERVING ── a reason to leave for PATIENCE_S ──▶ AWAY
+    STARTING ── all groups are reached ──▶ SERVING ── a reason to leave, LEAVE_DELAY_S ──▶ AWAY
                                               ▲                                             │
                                               └────────── no reason for RETURN_S ───────────┘
 
