@@ -27,10 +27,10 @@ def test_a_client_can_read_maps_with_any_keys(release: Release) -> None:
         {"set": {"pawns": {"7 seas": {"x": 2}}}},
         {"gone": [["pawns", "7 seas"]]},
     ]
-    world.client.send({"msg": "scores", "status": 0, "by": {"ann": 1, "ann smith": 2, "": 3}})
+    world.client.writer.send({"msg": "scores", "status": 0, "by": {"ann": 1, "ann smith": 2, "": 3}})
     for move in moves:
-        world.client.send_broadcast(Broadcast(pack({"msg": "room.shared", "room": "a", **move})))
-    world.client.flush()
+        world.client.writer.send_broadcast(Broadcast(pack({"msg": "room.shared", "room": "a", **move})))
+    world.client.writer.flush()
 
     scores, *received = client(world.wire.written.decode())[2:]  # after its hello and the reply to it
     assert scores["by"]["ann"] == 1 and sorted(scores["by"].values()) == [1, 2, 3]
