@@ -20,6 +20,17 @@ if TYPE_CHECKING:
 LIVE_STATES: Final = ("alive", "suspect")
 LISTED_TIMEOUT_S: Final = 3.0
 """Gateways report once a second, so a process that is not listed by then will not be."""
+GATEWAY_REPORT_TIMEOUT_S: Final = 5.0
+
+
+def status_with_gateways(admin: Admin) -> Status:
+    """Read the status. Right after a start it may list no gateway yet, so wait a little for one."""
+
+    def poll() -> Status | None:
+        status = admin.call(GetStatus())
+        return status if status.gateways else None
+
+    return until(poll, GATEWAY_REPORT_TIMEOUT_S) or admin.call(GetStatus())
 
 
 def route_of(admin: Admin, group: int) -> Route:

@@ -90,18 +90,13 @@ SECTIONS: Final = {
     },
     "Test under load": {
         "bench": ("connserver.cli.benchmark", "Benchmark the cluster's throughput and latency."),
-        "drill": ("connserver.cli.drill.command", "Kill a process under load and count lost operations."),
+        "drill": ("connserver.cli.drill", "Kill a process under load and count lost operations."),
     },
 }
 """Heading in `--help` → the commands listed under it, each with its module and one-line summary."""
 
 COMMANDS: Final = {name: entry for section in SECTIONS.values() for name, entry in section.items()}
 """Command → its module and its one-line summary."""
-
-CHANGING: Final[dict[str, tuple[str, ...]]] = {
-    "drill": (),
-}
-"""Commands that change a running cluster, with their subcommands: the log of operators has who ran them."""
 
 FAILED: Final = 1
 INTERRUPTED: Final = 130
@@ -121,10 +116,6 @@ class LazyGroup(click.Group):
             return None
         command = getattr(import_module(COMMANDS[cmd_name][0]), f"{cmd_name}_command")
         assert isinstance(command, click.Command)
-        if cmd_name in CHANGING:
-            from connserver.cli.kept_commands import keep
-
-            keep(command, cmd_name, CHANGING[cmd_name])
         return command
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:

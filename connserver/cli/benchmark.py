@@ -257,7 +257,7 @@ def _find_gateways(
     config: ClusterConfig | None, addresses: Sequence[str]
 ) -> tuple[list[tuple[str, int]], ServerProcesses]:
     """Return the gateways' addresses, and their cluster's processes if those are known."""
-    from connserver.cluster.admin_api.status import GetStatus
+    from connserver.admin.status import status_with_gateways
     from connserver.config import Endpoint, Locations
     from connserver.devtools.bench.cost import ServerProcesses, of_cluster
 
@@ -269,7 +269,7 @@ def _find_gateways(
     try:
         if config is not None:
             with Admin(config, Locations(config)) as cluster:
-                status = cluster.call(GetStatus())
+                status = status_with_gateways(cluster)
             hosts = {node.name: node.host for node in config.nodes}
             reported = [
                 _reachable(Endpoint.parse(row.endpoint), hosts.get(row.node)) for row in status.gateways

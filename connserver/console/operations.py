@@ -16,6 +16,7 @@ from connserver.admin.roles import OPERATOR, VIEWER
 from connserver.admin.undo import prepare_undo, run_undo
 from connserver.console import cluster_operations as on_cluster
 from connserver.console.caller import Caller
+from connserver.console.drilling import start_drill
 
 
 @dataclass(frozen=True)
@@ -95,10 +96,8 @@ _LOCAL: Final = (
     replace(console_operation(run_undo), function=_run_undo, run=_run_undo),
     _local("status", VIEWER, on_cluster.status),
     _local("live", VIEWER, on_cluster.live),
-    _local("resources", VIEWER, on_cluster.resources),
-    _local("method.list", VIEWER, on_cluster.method_list),
     _local("operator.history", VIEWER, on_cluster.operator_history),
-    _local("drill", OPERATOR, on_cluster.drill, harms=True),
+    _local("drill", OPERATOR, start_drill, harms=True),
 )
 _SHARED: Final = [console_operation(operation) for operation in all_operations() if operation.in_console]
 

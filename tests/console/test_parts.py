@@ -9,11 +9,11 @@ from pathlib import Path
 
 import pytest
 
+from connserver.admin.drill.judge import Judge
 from connserver.admin.roles import OPERATOR, Operator
-from connserver.cli.drill.judge import Judge
+from connserver.admin.usage import BOUNDS, MethodTimes, merge_histograms
 from connserver.console.jobs import Job, Jobs
 from connserver.console.live import Rates
-from connserver.console.measures import BOUNDS, methods_of
 from connserver.errors import ClusterError
 from connserver.supervisor.wanted_console import IDLE_S, FollowedConsole, end, keep, read_wanted, want
 
@@ -63,22 +63,9 @@ def test_times_of_methods_are_those_of_all_groups() -> None:
     none = [0] * (len(BOUNDS) + 1)
     quick, slow, endless = none[:], none[:], none[:]
     quick[0], slow[2], endless[-1] = 99, 1, 1
-    found = methods_of(
-        [
-            {"methods": {"a": [0.1, *quick], "b": [5.0, *endless]}},
-            {"error": "gone"},
-            {"methods": {"a": [0.3, *slow]}},
-        ]
-    )
-    assert [row["method"] for row in found] == ["b", "a"]
-    assert found[1] == {
-        "method": "a",
-        "calls": 100,
-        "total_ms": 400.0,
-        "mean_ms": 4.0,
-        "p99_ms": BOUNDS[0] * 1000,
-    }
-    assert found[0]["p99_ms"] is None
+    b, a = merge_histograms([{"a": [0.1, *quick], "b": [5.0, *endless]}, {"a": [0.3, *slow]}])
+    assert a == MethodTimes(method="a", calls=100, total_ms=400.0, mean_ms=4.0, p99_ms=BOUNDS[0] * 1000)
+    assert (b.method, b.p99_ms) == ("b", None)
 
 
 def test_the_course_of_a_drill_shows_its_pause() -> None:

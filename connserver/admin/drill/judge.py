@@ -1,10 +1,10 @@
-"""Records what the sessions of a drill have seen, and compares acknowledgements with received events.
+"""Records what the sessions of a drill observe, and compares acknowledgements with received events.
 
-* Lost is an acknowledged operation that no member of its room has received; an event that a member has not
-  received, without a message about the gap; or an event whose `seq` was later used for another one.
-* Duplicated is an operation with two events in a room, or an event that a member has received twice.
+* A loss is an acknowledged operation that no member of its room received, an event that a member missed
+  without being told of the gap, or an event whose `seq` was later reused.
+* A duplicate is an operation with two events in a room, or an event that a member received twice.
 
-Only what clients have seen counts. No sockets or clocks here; times are monotonic seconds.
+Only what clients observe counts. There is no I/O here; times are monotonic seconds.
 """
 
 from __future__ import annotations
@@ -14,7 +14,25 @@ from collections import Counter
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from itertools import pairwise
-from typing import Any
+
+from connserver.cluster.admin_api.base import AdminRecord
+
+
+class Pause(AdminRecord):
+    """Percentiles of the sessions' pauses."""
+
+    p50: int
+    p99: int
+    max: int
+
+
+class DrillSummary(AdminRecord):
+    """The counts of a `Verdict`."""
+
+    acked: int
+    lost: int
+    duplicated: int
+    pause_ms: Pause
 
 
 @dataclass(slots=True)
@@ -50,11 +68,9 @@ class Verdict:
         """Whether operations were acknowledged, and none was lost or duplicated."""
         return self.acked > 0 and not self.lost and not self.duplicated
 
-    def document(self) -> dict[str, Any]:
-        """The result for programs."""
-        p50, p99, most = self.pause_ms
-        counts = {"acked": self.acked, "lost": self.lost, "duplicated": self.duplicated}
-        return {**counts, "pause_ms": {"p50": p50, "p99": p99, "max": most}}
+    def summary(self) -> DrillSummary:
+        """Return the part that `--json` prints."""
+        return DrillSummary(self.acked, self.lost, self.duplicated, Pause(*self.pause_ms))
 
 
 class Judge:
@@ -63,7 +79,7 @@ class Judge:
     def __init__(self, rooms: dict[str, str]) -> None:
         self._rooms = rooms
         self._acks: dict[str, dict[str, int]] = {room: {} for room in rooms.values()}
-        self._places: dict[str, dict[str, set[int]]] = {room: {} for room in rooms.values()}
+        self._seqs_by_op: dict[str, dict[str, set[int]]] = {room: {} for room in rooms.values()}
         self._current: dict[str, Membership] = {}
         self._memberships: list[Membership] = []
         self._times: dict[str, list[float]] = {}
@@ -94,7 +110,7 @@ class Judge:
 
     def saw(self, session: str, seq: int, op: str) -> None:
         """A member has received an event."""
-        self._places[self._rooms[session]].setdefault(op, set()).add(seq)
+        self._seqs_by_op[self._rooms[session]].setdefault(op, set()).add(seq)
         if session in self._current:
             self._current[session].received.append((seq, op))
 
@@ -115,16 +131,16 @@ class Judge:
         return sum(map(len, self._acks.values()))
 
     def course(self, step_s: float, until: float) -> tuple[float, list[int]]:
-        """When the first operation was acknowledged, and how many were in each step from then on.
+        """Return the time of the first acknowledgement, and a histogram of acknowledgements from then on.
 
-        Another thread can ask for it while the drill runs.
+        Another thread may call this while the drill runs.
         """
         times = [at for session in list(self._times.values()) for at in list(session) if at <= until]
-        begun = min(times, default=until)
-        found = [0] * (int((until - begun) / step_s) + 1)
+        started_at = min(times, default=until)
+        bins = [0] * (int((until - started_at) / step_s) + 1)
         for at in times:
-            found[int((at - begun) / step_s)] += 1
-        return begun, found
+            bins[int((at - started_at) / step_s)] += 1
+        return started_at, bins
 
     def acked_since(self, at: float, sessions: Iterable[str]) -> bool:
         """Whether each of these sessions has got an acknowledgement after `at`."""
@@ -132,57 +148,57 @@ class Judge:
 
     def verdict(self, killed_at: float, ended_at: float, sessions: Sequence[str]) -> Verdict:
         """Compute the result; `sessions`: those whose pauses are measured."""
-        lost, doubled = self._lost(), self._doubled()
+        lost, duplicated = self._lost(), self._duplicated()
         pauses = sorted(self._pause(name, killed_at, ended_at) for name in sessions)
         return Verdict(
             acked=self.acknowledged,
             lost=len(lost),
-            duplicated=len(doubled),
+            duplicated=len(duplicated),
             doubted=self._doubted,
             refused=self._refused,
             pause_ms=(percentile(pauses, 50), percentile(pauses, 99), percentile(pauses, 100)),
-            examples=(*sorted(lost)[:3], *sorted(doubled)[:3]),
+            examples=(*sorted(lost)[:3], *sorted(duplicated)[:3]),
         )
 
     def _lost(self) -> set[str]:
-        found = set()
+        losses = set()
         covered: dict[str, set[int]] = {room: set() for room in self._acks}
         for room, acks in self._acks.items():
             for op, seq in acks.items():
-                if seq not in self._places[room].get(op, ()):
-                    found.add(f"operation {op}, acknowledged as event {seq} of {room}, reached no member")
+                if seq not in self._seqs_by_op[room].get(op, ()):
+                    losses.add(f"operation {op}, acknowledged as event {seq} of {room}, reached no member")
                     covered[room].add(seq)
         for member in self._memberships:
             received = {seq for seq, _ in member.received}
             last = max(received, default=0) if member.ended else self.newest(member.room)
             missing = set(range(member.after + 1, last + 1)) - received - member.gaps
             for seq in missing - covered[member.room]:
-                found.add(f"event {seq} of {member.room} did not reach a member")
-        return found | self._overwritten()
+                losses.add(f"event {seq} of {member.room} did not reach a member")
+        return losses | self._overwritten()
 
     def _overwritten(self) -> set[str]:
         """Events with the same `seq`, which means that the room has lost a part of its history."""
-        found = set()
-        for room, places in self._places.items():
-            times = Counter(seq for seqs in places.values() for seq in seqs)
-            found |= {
+        losses = set()
+        for room, seqs_by_op in self._seqs_by_op.items():
+            times = Counter(seq for seqs in seqs_by_op.values() for seq in seqs)
+            losses |= {
                 f"event {seq} of {room} was used for {count} operations"
                 for seq, count in times.items()
                 if count > 1
             }
-        return found
+        return losses
 
-    def _doubled(self) -> set[str]:
-        found = set()
-        for room, places in self._places.items():
-            for op, seqs in places.items():
+    def _duplicated(self) -> set[str]:
+        duplicates = set()
+        for room, seqs_by_op in self._seqs_by_op.items():
+            for op, seqs in seqs_by_op.items():
                 if len(seqs) > 1:
-                    found.add(f"operation {op} has the events {sorted(seqs)} of {room}")
+                    duplicates.add(f"operation {op} has the events {sorted(seqs)} of {room}")
         for member in self._memberships:
             for (seq, op), times in Counter(member.received).items():
                 if times > 1:
-                    found.add(f"{member.session} received event {seq} ({op}) {times} times")
-        return found
+                    duplicates.add(f"{member.session} received event {seq} ({op}) {times} times")
+        return duplicates
 
     def _pause(self, session: str, killed_at: float, ended_at: float) -> int:
         """The longest time without an acknowledgement that ended after the kill, in ms."""

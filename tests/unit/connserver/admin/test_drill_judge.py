@@ -6,8 +6,8 @@ from collections.abc import Callable
 
 import pytest
 
-from connserver.cli.drill.command import report
-from connserver.cli.drill.judge import Judge, Verdict, percentile
+from connserver.admin.drill.judge import Judge, Verdict, percentile
+from connserver.cli.drill import report
 
 ROOMS = {"s0": "r", "s1": "r", "witness": "r", "other": "q"}
 

@@ -10,17 +10,17 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from connserver.cli.drill.judge import Judge
-from connserver.cli.drill.session import DrillSession
+from connserver.admin.drill.judge import Judge
+from connserver.admin.drill.session import DrillSession
 from connserver.errors import ClusterError, ConnServerError
 
-TURN_S: Final = 0.005
+SEND_INTERVAL_S: Final = 0.005
 """Interval for sending the operations that are due."""
-ENTER_S: Final = 20.0
+JOIN_TIMEOUT_S: Final = 20.0
 """Timeout of a login, and of joining a room."""
-RESUME_S: Final = 30.0
+RESUME_TIMEOUT_S: Final = 30.0
 """Time for every session to get an acknowledgement after the kill."""
-DRAIN_S: Final = 15.0
+DRAIN_TIMEOUT_S: Final = 15.0
 """Time at the end for outstanding replies and events."""
 
 
@@ -37,8 +37,9 @@ class Plan:
 
 @dataclass(frozen=True, slots=True)
 class Course:
-    """When things happened, in monotonic seconds. `drained`: at the end all operations had a reply, and all
-    members all events."""
+    """The times of the kill and of the end, in monotonic seconds. `drained` means that in the end every
+    operation had a reply and every member had every event.
+    """
 
     killed_at: float
     stopped_at: float
@@ -58,7 +59,7 @@ class Load:
         sessions = self._plan.sessions
         try:
             try:
-                await asyncio.gather(*(session.enter(ENTER_S) for session in sessions))
+                await asyncio.gather(*(session.enter(JOIN_TIMEOUT_S) for session in sessions))
             except (ConnServerError, TimeoutError) as error:
                 raise ClusterError(
                     "the drill's sessions could not log in and join their rooms; nothing was killed: "
@@ -78,12 +79,12 @@ class Load:
             await asyncio.get_running_loop().run_in_executor(None, self._kill)
             killed_at = time.monotonic()
             end = killed_at + 2 * plan.seconds / 3
-            flowing = await self._until(lambda: judge.acked_since(killed_at, names), RESUME_S)
+            flowing = await self._until(lambda: judge.acked_since(killed_at, names), RESUME_TIMEOUT_S)
             pause_ms = round((time.monotonic() - killed_at) * 1000)
             self._say(
                 f"after {pause_ms} ms all sessions got acknowledgements again"
                 if flowing
-                else f"some sessions got no acknowledgement within {RESUME_S:g} s"
+                else f"some sessions got no acknowledgement within {RESUME_TIMEOUT_S:g} s"
             )
             await asyncio.sleep(max(0.0, end - time.monotonic()))
             stopped_at = time.monotonic()
@@ -91,7 +92,7 @@ class Load:
             operating.cancel()
             with contextlib.suppress(asyncio.CancelledError):
                 await operating
-        drained = await self._until(self._settled, DRAIN_S)
+        drained = await self._until(self._settled, DRAIN_TIMEOUT_S)
         return Course(killed_at, stopped_at, drained)
 
     def _settled(self) -> bool:
@@ -103,24 +104,24 @@ class Load:
         )
 
     @staticmethod
-    async def _until(look: Callable[[], bool], timeout_s: float) -> bool:
+    async def _until(condition: Callable[[], bool], timeout_s: float) -> bool:
         end = time.monotonic() + timeout_s
-        while not look():
+        while not condition():
             if time.monotonic() >= end:
                 return False
-            await asyncio.sleep(TURN_S)
+            await asyncio.sleep(SEND_INTERVAL_S)
         return True
 
     async def _operate(self) -> None:
         """Send operations from all senders in turn, until this task is cancelled."""
         rate = self._plan.operations_per_s
         senders = itertools.cycle(self._plan.senders)
-        begun, done = time.monotonic(), 0
+        started_at, sent = time.monotonic(), 0
         while True:
-            await asyncio.sleep(TURN_S)
+            await asyncio.sleep(SEND_INTERVAL_S)
             # After a delay, send what was missed, but at most the operations of 0.1 s.
-            due = int((time.monotonic() - begun) * rate)
-            done = max(done, due - int(rate / 10) - 1)
-            for session in itertools.islice(senders, due - done):
+            due = int((time.monotonic() - started_at) * rate)
+            sent = max(sent, due - int(rate / 10) - 1)
+            for session in itertools.islice(senders, due - sent):
                 session.operate()
-            done = due
+            sent = due

@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from connserver.cli.drill.judge import Judge
-from connserver.cli.drill.session import WINDOW, DrillSession
+from connserver.admin.drill.judge import Judge
+from connserver.admin.drill.session import WINDOW, DrillSession
 from connserver.client import transports
 from connserver.protocol.model import Message
 

@@ -1,0 +1,142 @@
+"""Prepares and runs a drill."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import secrets
+import signal
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from connserver.admin.client import Admin
+from connserver.admin.drill.judge import Judge, Verdict
+from connserver.admin.drill.load import Course, Load, Plan
+from connserver.admin.drill.session import DrillSession
+from connserver.admin.drill.targets import (
+    KillTarget,
+    Victim,
+    choose_victim,
+    gateways_of,
+    health_problem,
+    room_names,
+)
+from connserver.admin.operations import Effect, operation
+from connserver.admin.roles import OPERATOR
+from connserver.admin.status import status_with_gateways
+from connserver.admin.tokens import guest_tokens
+from connserver.cluster.admin_api.status import Status
+from connserver.config import ClusterConfig
+from connserver.errors import ClusterError
+from connserver.protocol.ids import Groups
+from connserver.system import runs_here
+
+SENDERS_PER_ROOM: Final = 4
+OPERATIONS_PER_SENDER: Final = 25.0
+"""Per second; the default limit of a session is eight times as high."""
+MIN_SENDERS: Final = 4
+MAX_SENDERS: Final = 64
+
+
+@dataclass(frozen=True, slots=True)
+class DrillResult:
+    """What a drill has killed, when, and what its sessions have observed."""
+
+    victim: Victim
+    course: Course
+    verdict: Verdict
+
+
+# The console draws the drill while it runs, so it calls `prepare_drill` and `run_drill` itself.
+@operation("drill", OPERATOR, Effect.DISRUPTS, in_console=False)
+def drill(
+    admin: Admin,
+    kill: KillTarget,
+    group: int | None,
+    load: float,
+    seconds: float,
+    *,
+    approve: Callable[[Plan, Victim], None],
+    say: Callable[[str], None],
+) -> DrillResult:
+    """Kill processes while sessions send `load` operations per second."""
+    plan, victim = prepare_drill(admin, kill, group, load, seconds)
+    approve(plan, victim)
+    return run_drill(plan, victim, say)
+
+
+def prepare_drill(
+    admin: Admin, kill: KillTarget, group: int | None, per_s: float, seconds: float
+) -> tuple[Plan, Victim]:
+    """Select the victim and create the sessions. Raises ClusterError if the cluster might not survive."""
+    status = status_with_gateways(admin)
+    fault = health_problem(status)
+    if fault:
+        raise ClusterError(f"the drill needs a healthy cluster, but {fault}")
+    victim = choose_victim(status, kill, group)
+    remote = [name for name, pid in victim.processes if not runs_here(name, pid)]
+    if remote:
+        raise ClusterError(f"{', '.join(remote)} does not run on this host; run the drill on its host")
+    return _plan(admin.config, status, victim, per_s, seconds), victim
+
+
+def run_drill(
+    plan: Plan, victim: Victim, say: Callable[[str], None], on_kill: Callable[[], None] = lambda: None
+) -> DrillResult:
+    """Run a prepared drill. `on_kill` is called just before the processes are killed."""
+    from connserver.transport.driver import new_loop
+
+    def kill() -> None:
+        on_kill()
+        # Some processes of a node can exit by themselves after others were killed.
+        killed = [name for name, pid in victim.processes if kill_process(name, pid)]
+        if not killed:
+            raise ClusterError("the processes to kill had already exited; run the drill again")
+
+    with asyncio.Runner(loop_factory=new_loop) as runner:
+        course = runner.run(Load(plan, kill, say).run())
+    names = [session.name for session in plan.senders]
+    return DrillResult(victim, course, plan.judge.verdict(course.killed_at, course.stopped_at, names))
+
+
+def kill_process(name: str, pid: int) -> bool:
+    """Kill the process unless it has exited or its pid was reused. Return whether it was killed."""
+    if not runs_here(name, pid):
+        return False
+    try:
+        os.kill(pid, signal.SIGKILL)
+    except ProcessLookupError:
+        return False
+    except PermissionError:
+        raise ClusterError(
+            f"{name} (pid {pid}) belongs to another user; run the drill as that user"
+        ) from None
+    return True
+
+
+def _plan(config: ClusterConfig, status: Status, victim: Victim, per_s: float, seconds: float) -> Plan:
+    run_id = secrets.token_hex(4)
+    count = min(max(round(per_s / OPERATIONS_PER_SENDER), MIN_SENDERS), MAX_SENDERS)
+    groups = Groups(tuple(row.first_partition for row in status.groups))
+    rooms = room_names(run_id, -(-count // SENDERS_PER_ROOM), victim.groups, groups)
+    senders = [(f"s{number}", rooms[number % len(rooms)]) for number in range(count)]
+    witnesses = [(f"witness{number}", room) for number, room in enumerate(rooms)]
+    judge = Judge(dict([*senders, *witnesses]))
+    for_senders, surviving = gateways_of(status, victim)
+    gateway_lists = [
+        _rotated(for_senders, number) + [a for a in surviving if a not in for_senders]
+        for number in range(count)
+    ]
+    gateway_lists += [_rotated(surviving, number) for number in range(len(witnesses))]
+    tokens = guest_tokens(config.auth, [f"drill-{run_id}-{number}" for number in range(len(gateway_lists))])
+    sessions = [
+        DrillSession(name, room, gateways, token, judge)
+        for (name, room), gateways, token in zip([*senders, *witnesses], gateway_lists, tokens, strict=True)
+    ]
+    return Plan(sessions, sessions[:count], judge, per_s, seconds)
+
+
+def _rotated(addresses: Sequence[str], by: int) -> list[str]:
+    by %= len(addresses)
+    return [*addresses[by:], *addresses[:by]]

@@ -1,1 +1,0 @@
-"""`cs-cluster drill`: `command` kills processes, `load` and `session` send requests, `judge` compares."""
