@@ -143,10 +143,6 @@ class Admin:
         """The untyped form of `call`."""
         return self.send(command, arguments, REPLY_TIMEOUT_S)
 
-    def ask_within(self, timeout_s: float, command: str, /, **arguments: Any) -> Any:
-        """The untyped form of `call` with a timeout."""
-        return self.send(command, arguments, timeout_s)
-
 
 class RetryingAdmin(Admin):
     """Retries failed requests for up to FAILOVER_TIMEOUT_S. Use it only for idempotent requests."""
