@@ -16,12 +16,21 @@ from math import inf
 from typing import Any
 
 from msgspec import Struct
-from msgspec.structs import asdict
 
 from connserver import telemetry
+from connserver.cluster.admin_api.recovery import (
+    ArchiveFailed,
+    ArchiveOwner,
+    ArchiveTaken,
+    GroupArchive,
+    IncompleteCalls,
+    Pending,
+    WorldArchive,
+)
 from connserver.cluster.messages import GroupPosition
 from connserver.errors import StorageError
 from connserver.protocol.ids import SPLIT_ERA, op_before
+from connserver.protocol.records import convert
 from connserver.storage.eras import ArchivedGroup, archived_group, raise_era
 from connserver.storage.ownership import ArchiveAccess, living, take_over
 from connserver.storage.world import ArchivedWorld, archived_world
@@ -144,12 +153,8 @@ class ArchiveEras:
         due = self._updates.next_due(after)
         self._timer = self._loop.call_at(due, self._retry) if due is not None else None
 
-    def state(self, group: int) -> dict[str, Any]:
-        """The state of a group in the archive, without waiting.
-
-        {state: "known", era, view, op, owner, is_foreign, living}, {state: "failed", error}, or
-        {state: "asked"} while it is being read. `living`: why it cannot be taken over, or "".
-        """
+    def state(self, group: int) -> GroupArchive | Pending | ArchiveFailed:
+        """Return the state of a group in the archive, or `Pending` while it is being read."""
         now = self._loop.time()
         known = self._states.setdefault(group, _ArchiveState(now - 2 * CACHE_S))
         if not known.is_reading and now - known.at > CACHE_S:
@@ -157,49 +162,53 @@ class ArchiveEras:
             known.archived, known.error = None, ""
             self._run(lambda: archived_group(self._access(), group), self._read_done, group, 0)
         if known.is_reading:
-            return {"state": "asked"}
+            return Pending()
         if known.archived is None:
-            return {"state": "failed", "error": known.error}
+            return ArchiveFailed(known.error)
         owner = known.archived.owner
         is_used = bool(owner.cluster_id or owner.last_write)
         is_foreign = is_used and owner.cluster_id != self._access().cluster_id
         refusal = living(owner.cluster_id, owner.addresses) if is_foreign and owner.addresses else ""
-        archived = {**asdict(known.archived), "owner": asdict(owner)}
-        return {"state": "known", "is_foreign": is_foreign, "living": refusal, **archived}
+        return GroupArchive(
+            is_foreign=is_foreign,
+            living=refusal,
+            era=known.archived.era,
+            view=known.archived.view,
+            op=known.archived.op,
+            owner=ArchiveOwner(owner.cluster_id, owner.last_write, list(owner.addresses)),
+        )
 
-    def world(self) -> dict[str, Any]:
-        """From which worlds the whole cluster can continue, see `archived_world`; without waiting.
-
-        {state: "asked"} until it is read, then once {state: "known", cut, complete_at, behind_s} or {state:
-        "failed", error}.
-        """
+    def world(self) -> WorldArchive | Pending | ArchiveFailed:
+        """Return `Pending` until `archived_world` has been read, and then its result, once."""
         if self._world is None:
             self._world = self._thread.submit(lambda: archived_world(self._access().dsn))
         if not self._world.done():
-            return {"state": "asked"}
+            return Pending()
         done, self._world = self._world, None
-        error = done.exception()
-        return (
-            {"state": "failed", "error": str(error)} if error else {"state": "known", **asdict(done.result())}
+        if error := done.exception():
+            return ArchiveFailed(str(error))
+        world = done.result()
+        cut = convert(world.cut, list[IncompleteCalls], from_attributes=True)
+        return WorldArchive(
+            cut=cut, complete_at=world.complete_at, behind_s=world.behind_s, groups=world.groups
         )
 
-    def take_over(self, owner: str | None, empty: list[int], back: bool = False) -> dict[str, Any]:
-        """Take the archive from the cluster `owner`, see `ownership.take_over`; without waiting.
-
-        {state: "asked"} until it is done, then once {state: "taken"} or {state: "failed", error}.
-        """
+    def take_over(
+        self, owner: str | None, empty: list[int], back: bool = False
+    ) -> ArchiveTaken | Pending | ArchiveFailed:
+        """Run `ownership.take_over`. Returns `Pending` until it is done, and then its result, once."""
         request = owner, empty, back
         if self._takeover is None or (self._takeover[0] != request and self._takeover[1].done()):
             work = self._thread.submit(lambda: take_over(self._access(), owner, empty, back=back))
             self._takeover = request, work
         if self._takeover[0] != request or not self._takeover[1].done():
-            return {"state": "asked"}
+            return Pending()
         error, self._takeover = self._takeover[1].exception(), None
         self._states.clear()
         if error is None:
             log.warning("archive.taken_over", owner=owner, emptied=empty, back=back)
-            return {"state": "taken"}
-        return {"state": "failed", "error": str(error)}
+            return ArchiveTaken()
+        return ArchiveFailed(str(error))
 
     def close(self) -> None:
         """Stop. Queries that are running end by their timeouts, and their results are ignored."""

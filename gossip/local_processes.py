@@ -7,11 +7,14 @@ on the socket cannot answer for a worker. Workers' messages about their logs go 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable
 from typing import Any, Protocol, assert_never
 
-from connserver.cluster.activity_page import CRASHED, WorkerCrash
-from connserver.cluster.arguments import Arguments
+from connserver.cluster.activity_page import WorkerCrash
+from connserver.cluster.admin_api.base import Request, RunsOn
+from connserver.cluster.admin_api.plugins import ReportCrash
+from connserver.cluster.admin_api.server import Handlers
+from connserver.cluster.admin_api.topology import HandOff
 from connserver.cluster.messages import (
     AdminReply,
     AdminRequest,
@@ -27,7 +30,7 @@ from connserver.cluster.messages import (
 from connserver.errors import TRY_AGAIN, ClusterError, Retryable
 from gossip.admin.pending_requests import AdminAnswer, Origin, ToWorker
 from gossip.admin.replica_commands import Log
-from gossip.admin.requests import REPLICA_PREFIX, AdminOutcome, AdminRequests, ReplicaCommands
+from gossip.admin.requests import AdminOutcome, AdminRequests
 from gossip.effects import ForgetCrash, LogNote, NodeEffect, SendLocal, SendPeer
 from gossip.membership.cluster_state import ClusterState
 from gossip.membership.local_reports import LocalReports
@@ -60,8 +63,7 @@ class LocalProcesses:
         logs: Logs,
         routes: Callable[[], Routes],
         cluster: Callable[[], ClusterState],
-        commands: Mapping[str, tuple[frozenset[str], Callable[[Arguments, float], Any]]],
-        replica_commands: ReplicaCommands,
+        handlers: Handlers[[float]],
         crashes: Iterable[WorkerCrash] = (),
     ) -> None:
         self.reports = LocalReports(identity.names)
@@ -72,11 +74,7 @@ class LocalProcesses:
         self._routes = routes
         self._cluster = cluster
         self._requests = AdminRequests(
-            lambda: cluster().groups,
-            lambda: routes().entries,
-            commands,
-            identity.node,
-            replica_commands,
+            identity.node, lambda: cluster().groups, lambda: routes().entries, handlers
         )
         self._effects: list[NodeEffect] = []
         self._urgency = Urgency.NONE
@@ -132,10 +130,8 @@ class LocalProcesses:
 
     def forward(self, peer: str, message: Forward, now: float) -> None:
         """Another gossip process forwards a request for a worker of this node."""
-        origin, node = Origin(message.number, peer=peer), self._identity.node
-        self._perform(
-            [self._requests.relay(origin, node, message.group, message.command, message.arguments, now)]
-        )
+        origin = Origin(message.number, peer=peer)
+        self._perform([self._requests.relay(origin, message.group, message.command, message.arguments, now)])
 
     def forwarded(self, peer: str, message: ForwardReply, now: float) -> None:
         """The answer to a request that this process has forwarded."""
@@ -156,13 +152,11 @@ class LocalProcesses:
     def report_crashes(self, records: Iterable[NodeRecord], now: float) -> None:
         """Report the crashes in these node records to primary workers, as far as this node has to."""
         for crash in self.crashes.due(records, self._routes().entries, now):
-            arguments = {"group": crash.group, "death": crash}
-            self._perform([self._requests.request(Origin(crash.worker), CRASHED, arguments, now)])
+            self._submit(Origin(crash.worker), ReportCrash(crash.group, crash), now)
 
     def request_group(self, group: int, now: float) -> None:
         """Ask the primary of a group to hand it over to this node."""
-        arguments = {"group": group, "to": self._identity.node}
-        self._perform([self._requests.request(Origin(0), "failover", arguments, now)])
+        self._submit(Origin(0), HandOff(group, to=self._identity.node), now)
 
     def tick(self, now: float, late_s: float) -> None:
         """Time has passed; this process was blocked for `late_s`."""
@@ -176,6 +170,9 @@ class LocalProcesses:
 
     def _changed(self, urgency: Urgency) -> None:
         self._urgency = max(self._urgency, urgency)
+
+    def _submit(self, origin: Origin, request: Request[object], now: float) -> None:
+        self._perform([self._requests.request(origin, request.command.name, request.arguments(), now)])
 
     def _answered(self, reply: AdminReply | ForwardReply, node: str, group: int | None, now: float) -> None:
         number, result, error, code = reply.number, reply.result, reply.error, reply.code
@@ -207,17 +204,17 @@ class LocalProcesses:
 
     def _send_request(self, request: ToWorker) -> None:
         if request.node != self._identity.node:
-            forward = Forward(request.number, request.group, request.command, request.arguments)
+            forward = Forward(request.number, request.group, request.command.name, request.arguments)
             self._effects.append(SendPeer(request.node, forward))
             return
         worker = self._logs.workers.attached.get(request.group)
-        is_for_any = request.command.startswith(REPLICA_PREFIX)
+        is_for_any = request.command.runs_on is RunsOn.REPLICA_WORKER
         if worker is None or not (worker.grant or is_for_any):
             which = "no worker" if is_for_any else "no primary worker"
             error = Retryable(f"group {request.group} has {which} on {request.node} now: {TRY_AGAIN}")
             self._perform(self._requests.failed(request.number, error))
             return
-        message = AdminRequest(request.number, request.command, request.arguments)
+        message = AdminRequest(request.number, request.command.name, request.arguments)
         self._effects.append(SendLocal(worker.identity, message))
 
     def check_invariants(self) -> None:

@@ -6,6 +6,7 @@ from collections import Counter
 from collections.abc import Iterable, Mapping
 from itertools import product
 
+from connserver.cluster.admin_api.status import Alert
 from connserver.cluster.messages import GroupPosition, RouteEntry
 from connserver.runtime.metrics import Sample
 from gossip.alerts.registry import CRITICAL, WARNING
@@ -30,7 +31,7 @@ def log_samples(replicas: ReplicaHost, refused: Mapping[str, int]) -> list[Sampl
 
 
 def cluster_samples(
-    cluster: ClusterState, routes: Iterable[RouteEntry], alerts: Iterable[Mapping[str, str]]
+    cluster: ClusterState, routes: Iterable[RouteEntry], alerts: Iterable[Alert]
 ) -> list[Sample]:
     """The cluster as this node knows it. `alerts`: rows of `status`."""
     samples: list[Sample] = []
@@ -47,7 +48,7 @@ def cluster_samples(
             samples.append(("connserver_replica_primary", group, int(is_primary)))
             lag = max(0, cluster.commits[entry.group][1] - row.head)
             samples.append(("connserver_replica_lag_entries", group, lag))
-    rows = [(alert["severity"], *alert["about"].partition(":")[::2], alert["name"]) for alert in alerts]
+    rows = [(alert.severity, *alert.about.partition(":")[::2], alert.name) for alert in alerts]
     present = Counter((severity, about) for severity, about, _, _ in rows)
     for kind in dict.fromkeys([*product((CRITICAL, WARNING), ABOUT), *present]):
         samples.append(("connserver_alerts", kind, present[kind]))

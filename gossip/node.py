@@ -15,7 +15,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import Any
 
-from connserver.cluster.arguments import Arguments, argument
+from connserver.cluster.admin_api.base import Empty
+from connserver.cluster.admin_api.server import Handlers
+from connserver.cluster.admin_api.topology import FinishUpgrade, PrepareGroup, SpreadGroups, UpgradeFinished
 from connserver.cluster.feature_levels import Level
 from connserver.cluster.messages import (
     Forward,
@@ -34,7 +36,7 @@ from connserver.errors import TRY_AGAIN, ClusterError, Retryable
 from connserver.protocol.ids import Groups
 from connserver.protocol.records import replace
 from gossip.admin.answers import AdminAnswers
-from gossip.admin.replica_commands import Archive, replica_commands
+from gossip.admin.replica_commands import Archive, ReplicaCommands
 from gossip.admin.upgrade import refuse_older, refuse_unfinished
 from gossip.alerts.local import local_alerts
 from gossip.bootstrap import NodePlacement
@@ -63,7 +65,7 @@ from gossip.routing.table import READY
 from gossip.settings.change import SettingsChange
 from gossip.startup import StartupState
 from gossip.update_schedule import UpdateSchedule
-from gossip.workers.replication import GroupsChanged
+from gossip.workers.replication import GroupsChanged, LogProblem
 from gossip.workers.worker_processes import Urgency
 
 
@@ -91,19 +93,20 @@ class GossipNode:
         self._publisher = Publisher(identity, self.membership, self.node_placement, self.records)
         self.settings = SettingsChange(identity.node, startup.settings, logs)
         self.admin_answers = AdminAnswers(self._view.cluster_state(()), wall_ms=startup.wall_ms, now=now)
+        self.admin_handlers = Handlers[[float]](
+            *self.admin_answers.handlers(),
+            *self.settings.handlers(lambda: self.admin_answers.cluster),
+            *ReplicaCommands(identity.node, lambda: self.admin_answers.cluster, logs, archive).handlers(),
+            FinishUpgrade.handled_by(self._finish_upgrade),
+            SpreadGroups.handled_by(self._spread_groups),
+            PrepareGroup.handled_by(self._prepare_group),
+        )
         self.local_processes = LocalProcesses(
             identity,
             logs,
             lambda: self.admin_answers.routes,
             lambda: self.admin_answers.cluster,
-            {
-                **self.admin_answers.commands(),
-                **self.settings.commands(lambda: self.admin_answers.cluster),
-                "upgrade.finish": (frozenset(), self._finish_upgrade),
-                "groups.spread": (frozenset(), self._spread_groups),
-                "groups.prepare": (frozenset({"firsts"}), self._prepare_group),
-            },
-            replica_commands(identity.node, lambda: self.admin_answers.cluster, logs, archive),
+            self.admin_handlers,
             startup.crashes,
         )
         self._logs = logs
@@ -111,8 +114,8 @@ class GossipNode:
         self._workers = logs.workers
         self.positions: list[GroupPosition] = []
         self._placed: Place | None = None
-        self.disk_problems: Sequence[str] = ()
-        """A sentence for each problem of the write-ahead log."""
+        self.disk_problems: Sequence[LogProblem] = ()
+        """The problems of the write-ahead log."""
         self._effects: list[NodeEffect] = []
         self._updates = UpdateSchedule(startup.clock)
 
@@ -280,26 +283,26 @@ class GossipNode:
         if self.settings.is_urgent:
             self._update_settings(now)
 
-    def _finish_upgrade(self, arguments: Arguments, now: float) -> dict[str, Any]:
+    def _finish_upgrade(self, request: FinishUpgrade, now: float) -> UpgradeFinished:
         """Let the cluster use the highest level that this process knows."""
         before, level = self.peering.level, self.identity.level
         refuse_older(self.admin_answers.cluster, level)
         if level > before:
             self._activate_level(level)
             self._publisher.send_early()
-        return {"level": level, "before": before}
+        return UpgradeFinished(level=level, before=before)
 
-    def _spread_groups(self, arguments: Arguments, now: float) -> dict[str, Any]:
+    def _spread_groups(self, request: SpreadGroups, now: float) -> Empty:
         """From now on groups are spread evenly over the nodes."""
         refuse_unfinished(self.peering.level)
         self._view.spreads = True
         self._updates.changed(Urgency.AT_ONCE)
-        return {}
+        return Empty()
 
-    def _prepare_group(self, arguments: Arguments, now: float) -> dict[str, Any]:
+    def _prepare_group(self, request: PrepareGroup, now: float) -> Empty:
         """Let all nodes have logs and workers for a group that will come from a division."""
         refuse_unfinished(self.peering.level, Level.SPLIT)
-        groups = Groups(tuple(argument(arguments, "firsts", list[int], "a list of partitions")))
+        groups = Groups(tuple(request.firsts))
         known, move = self._view.groups, self.admin_answers.cluster.move
         if groups.firsts[: len(known)] != known.firsts or len(groups) > len(known) + 1:
             raise ClusterError(f"the groups are {known.firsts}, so {groups.firsts} cannot be the next ones")
@@ -307,7 +310,7 @@ class GossipNode:
             raise Retryable(f"group {move[0]} moves to {' '.join(move[1])}; {TRY_AGAIN}")
         self._view.planned = groups
         self._updates.changed(Urgency.AT_ONCE)
-        return {}
+        return Empty()
 
     def _activate_level(self, level: int) -> None:
         """Store and activate a higher feature level."""

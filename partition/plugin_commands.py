@@ -7,13 +7,19 @@ switch happens in the event loop, between two calls. The command is answered whe
 from __future__ import annotations
 
 import asyncio
-import functools
-from collections.abc import Callable
-from typing import Any
+from collections.abc import Callable, Coroutine
+from typing import Final
 
 from msgspec.structs import replace
 
 from connserver import telemetry
+from connserver.cluster.admin_api.plugins import (
+    ChangePlugin,
+    CheckPluginChange,
+    ListGroupPlugins,
+    PluginChanged,
+)
+from connserver.cluster.admin_api.server import parse_request
 from connserver.cluster.messages import AdminReply, AdminRequest
 from connserver.errors import TRY_AGAIN, ClusterError, PluginLoadError, Retryable
 from partition.objects.kinds import Kinds
@@ -24,10 +30,8 @@ from partition.versions.loading import LoadedPlugins
 from partition.versions.plugin_set import PluginSet
 from partition.versions.version_manager import PlannedChange, PluginChange, VersionManager
 
-PLUGIN_CHECK, PLUGIN_SET = "replica.plugin.check", "worker.plugin.set"
-PLUGIN_ROWS = "worker.plugin.rows"
-"""Lists the plugins that run now, while `plugin.list` of the gossip process is up to a second old."""
-PLUGIN_COMMANDS = frozenset({PLUGIN_CHECK, PLUGIN_SET, PLUGIN_ROWS})
+PLUGIN_REQUESTS: Final = (ListGroupPlugins, CheckPluginChange, ChangePlugin)
+PLUGIN_COMMANDS: Final = frozenset(request.command.name for request in PLUGIN_REQUESTS)
 
 INDEX_OBJECTS = 256
 """Objects that are read for new indexes in one turn: a few milliseconds of work."""
@@ -65,31 +69,35 @@ class PluginCommands:
         self._last_plan: tuple[PluginChange, PlannedChange] | None = None
         self._tasks: set[asyncio.Task[None]] = set()
 
-    def execute(self, request: AdminRequest) -> None:
-        """Check or carry out a change of plugins, or list the plugins."""
-        if request.command == PLUGIN_ROWS:
-            backup = self._backup()
-            fixed = [] if backup is None else self._versions.fixed_kinds(backup.store)
-            self._reply(AdminReply(request.number, {**self._versions.describe(), "fixed_kinds": fixed}, ""))
+    def execute(self, message: AdminRequest) -> None:
+        """Execute one of the `PLUGIN_COMMANDS`. The reply to a check or a change is sent later."""
+        try:
+            # A change must not silently ignore an option, but a listing may.
+            is_listing = message.command == ListGroupPlugins.command.name
+            request = parse_request(message.command, message.arguments, ignore_unknown=is_listing)
+            if isinstance(request, ListGroupPlugins):
+                backup = self._backup()
+                plugins = self._versions.describe(None if backup is None else backup.store)
+                self._reply(AdminReply(message.number, request.encode_result(plugins), ""))
+                return
+            assert isinstance(request, CheckPluginChange | ChangePlugin)
+            change = PluginChange.of(request)
+        except ValueError as error:
+            self._refuse(message, ClusterError(str(error)))
             return
         if self._busy:
-            why = f"another change of plugins is in progress on this worker: {TRY_AGAIN}"
-            self._refuse(request, Retryable(why))
-            return
-        try:
-            change = PluginChange.of(request.arguments)
-        except ValueError as error:
-            self._refuse(request, ClusterError(str(error)))
+            reason = f"another change of plugins is in progress on this worker: {TRY_AGAIN}"
+            self._refuse(message, Retryable(reason))
             return
         self._busy = True
-        self._start(self._carry_out(request, change))
+        self._start(self._apply_change(message, request, change))
 
     def follow(self, store: Store) -> None:
         """Load the group's new plugin set on a backup, before it may become primary."""
         plugin_set, code = self._versions.stored_plugin_set(store)
         self._start(self._load(plugin_set, code))
 
-    def _start(self, work: Any) -> None:
+    def _start(self, work: Coroutine[object, object, None]) -> None:
         task = self._loop.create_task(work)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
@@ -109,19 +117,26 @@ class PluginCommands:
         self._log_plugin_set("plugins.followed")
         self._changed()
 
-    async def _carry_out(self, request: AdminRequest, change: PluginChange) -> None:
+    async def _apply_change(
+        self, message: AdminRequest, request: CheckPluginChange | ChangePlugin, change: PluginChange
+    ) -> None:
         try:
-            plan = await self._plan(change, only_check=request.command == PLUGIN_CHECK)
-            if request.command == PLUGIN_CHECK:
-                self._reply(AdminReply(request.number, plan.describe(), ""))
+            plan = await self._plan(change, only_check=isinstance(request, CheckPluginChange))
+            if isinstance(request, CheckPluginChange):
+                self._reply(AdminReply(message.number, request.encode_result(plan.describe()), ""))
                 return
             new = await asyncio.to_thread(self._versions.prepare, plan)
             await self._read_indexes(new.table.kinds)
-            self._switch(request, plan, new)
+            active = self._active()
+            if active is None:
+                raise Retryable(f"this worker is no longer the group's primary: {TRY_AGAIN}")
+            active.primary.run_command(
+                message.number, lambda: request.encode_result(self._switch(active, plan, new))
+            )
         except PluginLoadError as error:
-            self._refuse(request, ClusterError(str(error)))
+            self._refuse(message, ClusterError(str(error)))
         except Retryable as error:
-            self._refuse(request, error)
+            self._refuse(message, error)
         finally:
             self._busy = False
             self._versions.drop_unused()
@@ -143,19 +158,13 @@ class PluginCommands:
         key = replace(change, revision=None)
         # A check never reuses a plan: objects may have been created since an earlier `plugin check`.
         if not only_check and last is not None and last[0] == key and last[1].before == plan_input[0]:
-            return last[1]  # a PLUGIN_CHECK right before has tried the same
+            return last[1]  # the preceding check has tested this very change
         plan = await asyncio.to_thread(self._versions.plan, change, plan_input)
         self._last_plan = key, plan
         return plan
 
-    def _switch(self, request: AdminRequest, plan: PlannedChange, new: LoadedPlugins) -> None:
-        active = self._active()
-        if active is None:
-            self._refuse(request, Retryable(f"this worker is no longer the group's primary: {TRY_AGAIN}"))
-            return
-        active.primary.run_command(request.number, functools.partial(self._between_calls, active, plan, new))
-
-    def _between_calls(self, active: ActivePrimary, plan: PlannedChange, new: LoadedPlugins) -> object:
+    def _switch(self, active: ActivePrimary, plan: PlannedChange, new: LoadedPlugins) -> PluginChanged:
+        """Activate the new plugins. Runs between two calls of the primary."""
         group = active.primary.group
         if self._versions.current.plugin_set.revision != plan.before.revision:
             raise ClusterError(
@@ -183,6 +192,6 @@ class PluginCommands:
         ]
         log.info(event, revision=plugin_set.revision, plugins=", ".join(names))
 
-    def _refuse(self, request: AdminRequest, error: ClusterError) -> None:
-        log.warning("plugins.refused", command=request.command, error=str(error))
-        self._reply(AdminReply.failure(request.number, error))
+    def _refuse(self, message: AdminRequest, error: ClusterError) -> None:
+        log.warning("plugins.refused", command=message.command, error=str(error))
+        self._reply(AdminReply.failure(message.number, error))

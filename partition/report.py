@@ -6,13 +6,12 @@ from typing import Any
 
 from connserver.cluster.messages import WorkerReport
 from connserver.protocol.ids import format_oid
-from connserver.protocol.records import replace
 from partition.objects.memory import MemoryLimit
 from partition.promotion import ActivePrimary
 from partition.worker_state import WorkerState
 
-DAMAGED_OBJECTS = 16
-"""Damaged objects that are reported, each of which is an alert."""
+MAX_DAMAGED_OBJECTS = 16
+"""Each damaged object in the report becomes an alert."""
 
 
 def report(
@@ -22,41 +21,40 @@ def report(
     active: ActivePrimary | None,
     memory: MemoryLimit | None = None,
 ) -> WorkerReport:
-    """The present report. Its storage state is that of the archiver, unless the group has a problem."""
-    backup, archiver, problem = state.backup, state.archiver, state.problem
-    limit_mb = memory.limit >> 20 if memory is not None else 0
-    full_mb = limit_mb if memory is not None and memory.is_reached else 0
-    filling_mb = limit_mb if memory is not None and memory.is_near and not full_mb else 0
-    if backup is None or archiver is None:
-        return WorkerReport(
-            group, 0, 0, state.trouble if problem else "standby", problem,
-            is_loading=backup is None, plugins=plugins, full_mb=full_mb, filling_mb=filling_mb,
-        )  # fmt: skip
-    status = archiver.status()
-    found = WorkerReport(
-        group,
-        backup.applied,
-        status.archived_op,
-        state.trouble if problem and not status.error else status.state,
-        status.error or problem,
+    """Build the current report. `active` is None on a backup."""
+    # Until the state is loaded and its archiver runs, only the plugins, memory and problems are reported.
+    backup = state.backup if state.archiver is not None else None
+    archive = state.archiver.status() if state.archiver is not None and backup is not None else None
+    if backup is None:
+        active = None
+    primary = active.primary if active else None
+
+    if state.problem and not (archive and archive.error):
+        storage, storage_error = state.trouble, state.problem
+    else:
+        storage, storage_error = (archive.state, archive.error) if archive else ("standby", "")
+    applied = backup.applied if backup else 0
+    damaged = backup.store.damaged()[:MAX_DAMAGED_OBJECTS] if backup else []
+    failing = primary.group.dispatcher.failing() if primary else []
+    slow = primary.group.scheduler.periodic_tasks.slow() if primary else []
+    limit_mb = memory.limit >> 20 if memory else 0
+    full_mb = limit_mb if memory and memory.is_reached else 0
+
+    return WorkerReport(
+        group=group,
+        commit=primary.queue.commit if primary else applied,
+        archived=archive.archived_op if archive else 0,
+        storage=storage,
+        storage_error=storage_error,
+        is_loading=state.backup is None,
         plugins=plugins,
-        damaged=[
-            {"oid": format_oid(image.oid), "kind": image.kind}
-            for image in backup.store.damaged()[:DAMAGED_OBJECTS]
-        ],
+        quarantined=active.quarantine.describe() if active else [],
+        parked_calls=primary.group.calls.parked if primary else 0,
+        held_timers=len(primary.group.timers.held) if primary else 0,
+        failing=[{**row} for row in failing],
+        damaged=[{"oid": format_oid(image.oid), "kind": image.kind} for image in damaged],
         full_mb=full_mb,
-        filling_mb=filling_mb,
-        groups=state.known_groups,
-    )
-    if active is None:
-        return found
-    primary = active.primary
-    return replace(
-        found,
-        commit=primary.queue.commit,
-        parked_calls=primary.group.calls.parked,
-        held_timers=len(primary.group.timers.held),
-        quarantined=active.quarantine.describe(),
-        failing=primary.group.dispatcher.failing(),
-        slow=primary.group.scheduler.periodic_tasks.slow(),
+        slow=[{**row} for row in slow],
+        filling_mb=limit_mb if memory and memory.is_near and not full_mb else 0,
+        groups=state.known_groups if backup else [],
     )

@@ -19,6 +19,9 @@ import zmq
 
 from connserver import telemetry
 from connserver.cluster.activity_page import RunningNote, note_path
+from connserver.cluster.admin_api.objects import GetLogPosition
+from connserver.cluster.admin_api.server import parse_request
+from connserver.cluster.admin_api.topology import SplitGroup
 from connserver.cluster.feature_levels import Level
 from connserver.cluster.messages import (
     BACKUP,
@@ -38,6 +41,7 @@ from connserver.cluster.messages import (
 from connserver.cluster.route_feed import RouteFeed
 from connserver.errors import TRY_AGAIN, ClusterError, PluginLoadError, Retryable
 from connserver.limits import PLUGIN_LAST_RESORT_S, PLUGIN_RETRY_S
+from connserver.protocol.ids import Groups
 from connserver.runtime.clock import SteadyClock
 from connserver.runtime.metrics import MetricsSocket, Sample
 from connserver.runtime.process import RESTART_STATUS, Lifeline, ProcessOptions
@@ -59,7 +63,7 @@ from partition.promotion import ActivePrimary, WorkerServices, promote
 from partition.report import report
 from partition.role_rules import Action, WorkerStatus, next_action
 from partition.serving.backup import Backup
-from partition.serving.operator_requests import POSITION, groups_argument, operate_in_turn
+from partition.serving.operator_requests import operate_in_turn
 from partition.serving.primary import Primary
 from partition.versions.version_manager import new_version_manager
 from partition.worker_state import WorkerState
@@ -80,8 +84,6 @@ STOP_S = STOP_COMMIT_S + STOP_ARCHIVE_S + 2.5
 STOP_POLL_INTERVAL_S = 0.01
 """Between two looks at that."""
 
-SPLIT = "worker.divide"
-"""Divides the group. `firsts`: the first partition of each group of the cluster afterwards."""
 
 LISTEN_AGAIN_S = 0.1
 """Until a worker whose port is taken tries again."""
@@ -462,10 +464,10 @@ class Worker:
     def _on_admin(self, request: AdminRequest) -> None:
         if request.command in PLUGIN_COMMANDS:
             self._plugin_commands.execute(request)
-        elif self._active is not None and request.command == SPLIT:
+        elif self._active is not None and request.command == SplitGroup.command.name:
             self._split(self._active.primary, request)
         elif self._active is not None:
-            if request.command == POSITION and self._state.archiver is not None:
+            if request.command == GetLogPosition.command.name and self._state.archiver is not None:
                 self._state.archiver.stop_deferring()  # the command waits until PostgreSQL has this position
             operate_in_turn(self._active.primary, self._active.quarantine, request, self._clock)
         else:
@@ -480,7 +482,9 @@ class Worker:
             self._reply(AdminReply(request.number, None, why))
             return
         try:
-            groups = groups_argument(request.arguments)
+            split = parse_request(request.command, request.arguments, group=self._group, ignore_unknown=True)
+            assert isinstance(split, SplitGroup)
+            groups = Groups(tuple(split.firsts))
         except ValueError as error:
             self._reply(AdminReply(request.number, None, str(error)))
             return

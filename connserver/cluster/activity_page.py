@@ -50,9 +50,6 @@ Source: TypeAlias = tuple[_Word, _Word, _Word]
 number) for an outbox message, or zeros for a tick. For hangs, see also `partition.group.faults.culprits`.
 """
 
-CRASHED = "worker.died"
-"""The command that reports a WorkerCrash to a group's primary worker, in its argument `death`."""
-
 
 class WorkerCrash(Row):
     """A worker crashed while it was running this request. `worker`: a number unique to the worker process."""

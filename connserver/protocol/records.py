@@ -46,8 +46,10 @@ __all__ = [
     "Row",
     "asdict",
     "convert",
+    "fallback",
     "field",
     "pack_record",
+    "plain_text",
     "record_reader",
     "replace",
 ]
@@ -61,20 +63,29 @@ _INITIAL_BUFFER_BYTES = 256
 """Initial size of the encoding buffer, which is enough for most records."""
 
 
-def _plain_text(value: object) -> str:
+def plain_text(value: object) -> str:
     """Convert an instance of a `str` subclass, such as a `Ref`, to a plain string."""
     if isinstance(value, str):
         return str(value)
     raise TypeError(f"a {type(value).__name__} cannot be packed")
 
 
-_pack_into = Encoder(enc_hook=_plain_text).encode_into
+_pack_into = Encoder(enc_hook=plain_text).encode_into
 """Used instead of `Encoder.encode`, which crashes the process if its buffer cannot grow. This raises
 MemoryError, and leaves nothing behind for the next call.
 """
 
 
-@dataclass_transform(frozen_default=True, field_specifiers=(field,))
+def fallback(value: R) -> R:
+    """Declare the value that a field has when an earlier release does not send it: `age: int = fallback(0)`.
+
+    At run time this is an ordinary default. For mypy the field is required, so code that builds the record
+    cannot forget it.
+    """
+    return value
+
+
+@dataclass_transform(frozen_default=True, field_specifiers=(field, fallback))
 class Record(Struct, frozen=True):
     """The base class of all records; see the module."""
 

@@ -1,6 +1,6 @@
-"""Administration: the commands of `cs-cluster` that a gossip process answers.
+"""The admin commands that a gossip process executes or forwards; see `connserver.cluster.admin_api`.
 
-Begin with `requests`, which checks a command and answers it or forwards it to another node or worker;
-`pending_requests` and `object_listing` hold what was forwarded. `replica_commands` does handoffs and
-recovery. `status`, `replica_status` and `answers` build the replies.
+Begin with `requests`, which routes each command to a handler, another node or a worker. `pending_requests`
+and `object_listing` track what was forwarded. `answers` handles the commands that describe the cluster, with
+results built by `status` and `replica_status`. `replica_commands` handles handoffs and recovery.
 """

@@ -6,14 +6,15 @@ other.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable
 from math import inf
-from typing import Any
 
-from connserver.cluster.arguments import Arguments
+from connserver.cluster.admin_api.base import Handler
+from connserver.cluster.admin_api.plugins import ListPlugins
+from connserver.cluster.admin_api.status import Alert as AlertStatus
+from connserver.cluster.admin_api.status import FindRoute, GetStatus, GetStatusSummary, ListRoutes, Status
 from connserver.cluster.messages import AlertRecord, Routes
 from gossip.admin import status
-from gossip.admin.arguments import flag_argument, text_argument
 from gossip.alerts.detection import cluster_alerts
 from gossip.alerts.registry import ActiveAlerts, Alert
 from gossip.membership.cluster_state import LIVING, ClusterState
@@ -24,9 +25,6 @@ CLOCK_STEP_MS = 1_000
 """Smaller steps of the wall clock are ignored, because new times of alerts need a new node record."""
 ALERTS_S = 1.0
 """Time between two updates of the alerts while no request asks for them. They cost more than routes."""
-
-Commands = Mapping[str, tuple[frozenset[str], Callable[[Arguments, float], Any]]]
-"""By name: the arguments that a command may have, and a function that returns its answer."""
 
 
 class AdminAnswers:
@@ -79,27 +77,27 @@ class AdminAnswers:
         self._is_new = False
         self._cluster_alerts.update(cluster_alerts(self.cluster, self.routes.entries), now)
 
-    def alerts(self, now: float) -> list[dict[str, Any]]:
-        """The present alerts, as `status` shows them."""
+    def alerts(self, now: float) -> list[AlertStatus]:
+        """Return the current alerts, as `status` shows them."""
         self._update_alerts(now)
         return status.merged_alerts(self._all_alerts(now))
 
-    def commands(self) -> Commands:
-        """The commands that are answered here."""
-        return {
-            "status": (frozenset({"verbose"}), self._status),
-            "routes": (frozenset(), lambda _, now: status.all_routes(self.routes)),
-            "route": (frozenset({"target"}), self._route),
-            "plugin.list": (frozenset(), lambda _, now: status.plugins(self.cluster, self.routes.entries)),
-        }
+    def handlers(self) -> list[Handler[[float]]]:
+        """Return the handlers of the commands that describe the cluster."""
+        return [
+            GetStatus.handled_by(lambda request, now: self.status(now)),
+            GetStatusSummary.handled_by(lambda request, now: status.summarize(self.status(now))),
+            ListRoutes.handled_by(lambda request, now: status.all_routes(self.routes)),
+            FindRoute.handled_by(
+                lambda request, now: status.route(self.cluster, self.routes.entries, request.target)
+            ),
+            ListPlugins.handled_by(lambda request, now: status.plugins(self.cluster, self.routes.entries)),
+        ]
 
-    def _status(self, arguments: Arguments, now: float) -> dict[str, Any]:
-        verbose = flag_argument(arguments, "verbose")
+    def status(self, now: float) -> Status:
+        """Return the full status, with up-to-date alerts."""
         self._update_alerts(now)
-        return status.status(self.cluster, self.routes.entries, self._all_alerts(now), verbose=verbose)
-
-    def _route(self, arguments: Arguments, now: float) -> dict[str, Any]:
-        return status.route(self.cluster, self.routes.entries, text_argument(arguments, "target"))
+        return status.status(self.cluster, self.routes.entries, self._all_alerts(now))
 
     def _all_alerts(self, now: float) -> list[AlertRecord]:
         found = self.own_alert_records(now) + self._cluster_alerts.records(self._wall(now), now)

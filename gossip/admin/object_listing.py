@@ -1,82 +1,70 @@
-"""Collects the page of an `object.list` command from one group after the other. Pure.
+"""Collects one page of `object.list` by asking one group after another. No I/O.
 
 Invariant: a page has at most `limit` rows, and the next page begins exactly after it. All groups together
-have the time limit of one command.
+share the timeout of one command.
 """
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Final
 
 from msgspec import Struct, field
 
-from connserver.cluster.arguments import Arguments, limit_argument
+from connserver.cluster.admin_api.objects import ListObjects, ObjectPage, StoredObject
 from connserver.errors import ClusterError
 from connserver.limits import ADMIN_FORWARD_MS
-from connserver.protocol.ids import Groups, format_oid
-from connserver.protocol.records import Record, convert
-from gossip.admin.arguments import group_argument, oid_argument, only, text_argument
+from connserver.protocol.ids import Groups, parse_oid
+from connserver.protocol.records import Record, convert, replace
 
-DEFAULT_ROWS = 100
+DEFAULT_ROWS: Final = 100
 
 
-class _Page(Record):
-    """What a worker returns. Each object has its id under `oid`."""
+class _WorkerPage(Record):
+    """An `ObjectPage` from a worker. On the last page, earlier releases send None as `next`."""
 
-    objects: list[dict[str, Any]]
+    objects: list[StoredObject]
     next: str | None = None
 
 
 class ObjectListing(Struct):
-    """Objects of these groups, one after the other, after the id `after` if that is not empty.
+    """A page that is being collected. `groups` remain to be asked; `deadline` is in monotonic seconds."""
 
-    `deadline` is in monotonic seconds. `search`: a part of a text in them, or "". A page of a search can have
-    fewer rows than `limit` although others follow, because workers look at a limited number of objects.
-    """
-
-    kind: str
-    after: str
-    limit: int
+    request: ListObjects
     groups: tuple[int, ...]
     deadline: float
-    search: str = ""
-    rows: list[Any] = field(default_factory=list)
+    rows: list[StoredObject] = field(default_factory=list)
 
-    def request(self, after: str) -> dict[str, Any]:
-        """The arguments for the next group."""
-        found = {"kind": self.kind, "after": after, "limit": self.limit - len(self.rows)}
-        return {**found, "search": self.search} if self.search else found
+    @property
+    def _missing_rows(self) -> int:
+        return (self.request.limit or DEFAULT_ROWS) - len(self.rows)
 
-    def add(self, group: int, node: str, result: Any) -> dict[str, Any] | None:
+    def next_request(self) -> ListObjects:
+        """Return the request for the next group."""
+        return replace(self.request, limit=self._missing_rows, group=None)
+
+    def add(self, group: int, node: str, result: object) -> ObjectPage | None:
         """Add the rows of a group. Returns the finished page, or None if the next group must be asked."""
         try:
-            part = convert(result, _Page)
+            page = convert(result, _WorkerPage)
         except ValueError as error:
             raise ClusterError(
                 f"the worker of group {group} on {node} returned no list of objects: {error}"
             ) from None
-        after = part.next or ""
-        self.rows += part.objects[: self.limit - len(self.rows)]
+        self.rows += page.objects[: self._missing_rows]
         self.groups = self.groups[1:]
-        more = not after and bool(self.groups)
-        if more and len(self.rows) < self.limit:
+        self.request = replace(self.request, after="")  # the following groups are read from their start
+        if page.next or not self.groups:
+            return ObjectPage(self.rows, page.next or "")
+        if self._missing_rows:
             return None
-        if more and self.rows:
-            # the page ends with this group; the next one begins with the next group
-            after = self.rows[-1]["oid"]
-        return {"objects": self.rows, "next": after}
+        return ObjectPage(self.rows, self.rows[-1].oid)  # this group has no more rows, but the next one may
 
 
-def new_listing(arguments: Arguments, groups: Groups, now: float) -> ObjectListing:
-    """The listing for these arguments. ClusterError or ValueError if they are wrong."""
-    only(arguments, "kind", "after", "limit", "group", "search")
-    limit = limit_argument(arguments, DEFAULT_ROWS)
-    chosen, after = groups.in_order, ""
-    if arguments.get("after", ""):
-        oid = oid_argument(arguments, "after")
-        chosen, after = chosen[chosen.index(groups.of(oid)) :], format_oid(oid)
-    if arguments.get("group") is not None:
-        chosen = (group_argument(arguments, len(groups)),)
-    kind = text_argument(arguments, "kind") if arguments.get("kind") else ""
-    search = text_argument(arguments, "search") if arguments.get("search") else ""
-    return ObjectListing(kind, after, limit, chosen, now + ADMIN_FORWARD_MS / 1000, search)
+def new_listing(request: ListObjects, groups: Groups, now: float) -> ObjectListing:
+    """Begin a listing of the requested group, or of all. Raises ValueError if `after` is not an id."""
+    remaining: tuple[int, ...] = groups.in_order
+    if request.after:
+        remaining = remaining[remaining.index(groups.of(parse_oid(request.after))) :]
+    if request.group is not None:
+        remaining = (request.group,)
+    return ObjectListing(request, remaining, now + ADMIN_FORWARD_MS / 1000)

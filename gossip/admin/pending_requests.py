@@ -7,10 +7,10 @@ monotonic seconds.
 
 from __future__ import annotations
 
-from typing import Any
-
 from msgspec import Struct
 
+from connserver.cluster.admin_api.base import REPLY_MARGIN_S, Command, RunsOn
+from connserver.cluster.admin_api.server import Arguments
 from connserver.errors import (
     OUTCOME_UNKNOWN,
     OUTCOME_UNKNOWN_CHECK_FIRST,
@@ -19,11 +19,8 @@ from connserver.errors import (
     OutcomeUnknown,
     Retryable,
 )
-from connserver.limits import ADMIN_FORWARD_MS, ADMIN_PENDING, ADMIN_PLUGIN_MS
+from connserver.limits import ADMIN_PENDING
 from gossip.admin.object_listing import ObjectListing
-
-SLOW = frozenset({"worker.plugin.set", "replica.plugin.check"})
-"""Commands with the time limit ADMIN_PLUGIN_MS."""
 
 
 class Origin(Struct, frozen=True):
@@ -41,7 +38,7 @@ class AdminAnswer(Struct, frozen=True):
     """Send this answer to the origin. If `error` is empty, `result` is the answer. `code`: see AdminReply."""
 
     origin: Origin
-    result: Any
+    result: object
     error: str
     code: str = ""
 
@@ -60,8 +57,8 @@ class ToWorker(Struct, frozen=True):
     number: int
     node: str
     group: int
-    command: str
-    arguments: dict[str, Any]
+    command: Command
+    arguments: dict[str, object]
 
 
 class PendingRequest(Struct, frozen=True):
@@ -71,7 +68,7 @@ class PendingRequest(Struct, frozen=True):
     node: str
     group: int
     deadline: float
-    limit_ms: int
+    timeout_s: float
     is_replica_command: bool
     listing: ObjectListing | None
 
@@ -100,23 +97,23 @@ class PendingRequests:
         origin: Origin,
         node: str,
         group: int,
-        command: str,
-        arguments: dict[str, Any],
+        command: Command,
+        arguments: Arguments,
         now: float,
         *,
-        is_replica_command: bool = False,
         listing: ObjectListing | None = None,
     ) -> ToWorker:
         """Remember a request; returns what to send. ClusterError if too many are pending."""
         if len(self._pending) >= ADMIN_PENDING:
             raise Retryable(f"{ADMIN_PENDING} requests to workers are pending: {TRY_AGAIN}")
         self._number += 1
-        limit_ms = ADMIN_PLUGIN_MS if command in SLOW else ADMIN_FORWARD_MS
-        deadline = listing.deadline if listing else now + limit_ms / 1000
+        timeout_s = command.timeout_s - REPLY_MARGIN_S
+        deadline = listing.deadline if listing else now + timeout_s
+        is_replica_command = command.runs_on is RunsOn.REPLICA_GOSSIP
         self._pending[self._number] = PendingRequest(
-            origin, node, group, deadline, limit_ms, is_replica_command, listing
+            origin, node, group, deadline, timeout_s, is_replica_command, listing
         )
-        return ToWorker(self._number, node, group, command, arguments)
+        return ToWorker(self._number, node, group, command, dict(arguments))
 
     def answered(self, number: int, node: str, group: int | None) -> PendingRequest | None:
         """Remove and return the request with this number. None if it was sent to another node or `group`."""
@@ -144,7 +141,7 @@ class PendingRequests:
         for number, row in list(self._pending.items()):
             if now >= row.deadline:
                 error = OutcomeUnknown(
-                    f"{row.receiver} did not answer within {row.limit_ms / 1000:g} s; {OUTCOME_UNKNOWN}. "
+                    f"{row.receiver} did not answer within {row.timeout_s:g} s; {OUTCOME_UNKNOWN}. "
                     f"It may be busy or hang: see the log of {row.log}"
                 )
                 answers += self.failed(number, error)

@@ -5,8 +5,7 @@ Replicas on dead nodes are shown without numbers. Numbers of different nodes are
 
 from __future__ import annotations
 
-from typing import Any
-
+from connserver.cluster.admin_api.status import ReplicaStatus
 from connserver.cluster.messages import GroupPosition, RouteEntry
 from gossip.membership.cluster_state import LIVING, UNKNOWN, ClusterState
 from gossip.placement.placement import ABLE
@@ -26,7 +25,7 @@ def positions(cluster: ClusterState, entry: RouteEntry) -> dict[str, GroupPositi
     return found
 
 
-def members(cluster: ClusterState, entry: RouteEntry) -> list[dict[str, Any]]:
+def members(cluster: ClusterState, entry: RouteEntry) -> list[ReplicaStatus]:
     """One row per replica in the order of the placement.
 
     `status` is "unknown", and numbers are None, if the node is not alive. `lag`: how many committed ops the
@@ -43,28 +42,28 @@ def group_commit(rows: dict[str, GroupPosition]) -> int:
     return max((row.commit for row in rows.values() if row.era == era), default=0)
 
 
-def _member(name: str, row: GroupPosition | None, commit: int) -> dict[str, Any]:
+def _member(name: str, row: GroupPosition | None, commit: int) -> ReplicaStatus:
     if row is None:
-        return {
-            "node": name,
-            "status": UNKNOWN,
-            "commit": None,
-            "head": None,
-            "lag": None,
-            "archived": None,
-            "ready": False,
-            "problem": "",
-        }
-    return {
-        "node": name,
-        "status": row.status,
-        "commit": row.commit,
-        "head": row.head,
-        "lag": max(0, commit - row.head),
-        "archived": row.archived,
-        "ready": row.ready,
-        "problem": row.problem,
-    }
+        return ReplicaStatus(
+            node=name,
+            status=UNKNOWN,
+            commit=None,
+            head=None,
+            lag=None,
+            archived=None,
+            ready=False,
+            problem="",
+        )
+    return ReplicaStatus(
+        node=name,
+        status=row.status,
+        commit=row.commit,
+        head=row.head,
+        lag=max(0, commit - row.head),
+        archived=row.archived,
+        ready=row.ready,
+        problem=row.problem,
+    )
 
 
 def why(cluster: ClusterState, entry: RouteEntry) -> str:

@@ -1,110 +1,91 @@
-"""The commands of administrators: answers them, or forwards them to a worker or another gossip process.
+"""Routes admin commands: runs their handlers, or forwards them to a worker or another gossip process.
 
-All arguments are checked first (`gossip.admin.arguments`). A request is forwarded to one process, once: it is
-not retried, because it might be executed twice. No I/O; times are in monotonic seconds.
+`Command.runs_on` decides where a command goes. A request is forwarded once and never retried, because it
+might otherwise be executed twice. No I/O; times are in monotonic seconds.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
-from typing import Any
+from collections.abc import Callable, Sequence
+from typing import Annotated, Final, assert_never
 
-from connserver.cluster.arguments import Arguments, fields_argument
+from connserver.cluster.admin_api.base import Command, Request, RunsOn
+from connserver.cluster.admin_api.objects import DeleteObject, GetObject, ListObjects, PutObject
+from connserver.cluster.admin_api.server import (
+    Arguments,
+    Handlers,
+    find_command,
+    parse_argument,
+    parse_request,
+)
 from connserver.cluster.messages import RouteEntry
 from connserver.errors import TRY_AGAIN, ClusterError, Retryable
-from connserver.protocol.ids import Groups, format_oid
-from gossip.admin.arguments import (
-    group_argument,
-    oid_argument,
-    only,
-    replica_of,
-    text_argument,
-)
+from connserver.protocol.ids import Groups, parse_oid
+from connserver.protocol.records import Meta
 from gossip.admin.object_listing import ObjectListing, new_listing
 from gossip.admin.pending_requests import AdminAnswer, Origin, PendingRequests, ToWorker
 from gossip.routing.table import READY, STARTING
 
-WORKER_PREFIX = "worker."
-REPLICA_PREFIX = "replica."
-"""Prefix of commands for the worker of a given node, primary or backup."""
-
-OPERATOR = ("operator",)
-"""An argument with the name of who has sent a command, for the history."""
-
 AdminOutcome = AdminAnswer | ToWorker
-ReplicaCommands = Mapping[str, tuple[frozenset[str], Callable[[int, Arguments, float], Any]]]
-"""Commands that the gossip process of a node executes for one of its replicas. By name: the arguments besides
-`group` and `node`, and a function (group, arguments, now) → result."""
+
+_OBJECT_COMMANDS: Final = {each.command for each in (GetObject, ListObjects, PutObject, DeleteObject)}
+"""The commands for primary workers that are routed by object id instead of by their `group` argument."""
 
 
 class AdminRequests:
-    """`routes()`: the present routing table. `commands`: those that this process answers itself (see
-    `gossip.admin.answers`). `replica_commands` are executed by the gossip process of the given node, or by
-    that of the group's primary.
+    """The admin requests that reach the gossip process of `node`.
+
+    `groups()` and `routes()` return the current partition groups and routing table. Each of the `handlers`
+    receives its request and the current time.
     """
 
     def __init__(
         self,
+        node: str,
         groups: Callable[[], Groups],
         routes: Callable[[], Sequence[RouteEntry]],
-        commands: Mapping[str, tuple[frozenset[str], Callable[[Arguments, float], Any]]],
-        node: str = "",
-        replica_commands: ReplicaCommands | None = None,
+        handlers: Handlers[[float]],
     ) -> None:
+        self._node = node
         self._groups = groups
         self._routes = routes
-        self._commands = commands
-        self._node = node
-        self._replica_commands = replica_commands or {}
-        self._forwards: dict[str, Callable[[Origin, str, Arguments, float], AdminOutcome]] = {
-            "object.get": self._object_one,
-            "object.delete": self._object_one,
-            "object.put": self._object_put,
-            "object.list": self._object_list,
-        }
+        self._handlers = handlers
         self._pending = PendingRequests()
-        self._next = 0
+        self._objects_placed = 0
 
-    # --- events ---------------------------------------------------------------------------------
+    # --- events ---
 
-    def request(self, origin: Origin, command: str, arguments: Arguments, now: float) -> AdminOutcome:
-        """An administrator's command. Returns its answer, or a request to forward."""
+    def request(self, origin: Origin, name: str, arguments: Arguments, now: float) -> AdminOutcome:
+        """Handle a command from a client. Returns its answer, or the request to forward."""
         try:
-            if command in self._commands:
-                allowed, answer = self._commands[command]
-                only(arguments, *allowed)
-                return AdminAnswer(origin, answer(arguments, now), "")
-            if command in self._replica_commands:
-                return self._replica_command(origin, command, arguments, now)
-            if command.startswith(WORKER_PREFIX):
-                return self._forward(
-                    origin, group_argument(arguments, len(self._groups())), command, dict(arguments), now
-                )
-            if command.startswith(REPLICA_PREFIX):
-                return self._to_replica(origin, command, arguments, now)
-            if command not in self._forwards:
-                raise ClusterError(f"unknown command {command[:60]!r}; known: {', '.join(self.known())}")
-            return self._forwards[command](origin, command, arguments, now)
+            return self._route(origin, find_command(name), arguments, now)
         except (ClusterError, ValueError) as error:
             return AdminAnswer.failure(origin, error)
 
-    def relay(
-        self, origin: Origin, node: str, group: int, command: str, arguments: Arguments, now: float
-    ) -> AdminOutcome:
-        """Another gossip process has forwarded a command for this `node`."""
+    def relay(self, origin: Origin, group: int, name: str, arguments: Arguments, now: float) -> AdminOutcome:
+        """Handle a command that another gossip process has forwarded for this node's replica or worker."""
         if not 0 <= group < len(self._groups()):
             return AdminAnswer(origin, None, f"there is no partition group {group}")
         try:
-            if command in self._replica_commands:
-                return self._execute(origin, command, group, arguments, now)
-            return self._pending.add(origin, node, group, command, dict(arguments), now)
+            command = find_command(name)
+            if command.runs_on is RunsOn.REPLICA_GOSSIP:
+                request = parse_request(name, arguments, group=group, ignore_unknown=True)
+                return self._execute(origin, request, now)
+            return self._pending.add(origin, self._node, group, command, arguments, now)
         except (ClusterError, ValueError) as error:
             return AdminAnswer.failure(origin, error)
 
     def answered(
-        self, number: int, node: str, group: int | None, result: Any, error: str, now: float, code: str = ""
+        self,
+        number: int,
+        node: str,
+        group: int | None,
+        result: object,
+        error: str,
+        now: float,
+        code: str = "",
     ) -> list[AdminOutcome]:
-        """An answer from `node`; from a worker of this node also with its `group`."""
+        """Handle an answer from `node`. `group` is given if it comes from a worker of this node."""
         request = self._pending.answered(number, node, group)
         if request is None:
             return []
@@ -113,121 +94,123 @@ class AdminRequests:
         try:
             page = request.listing.add(request.group, node, result)
             if page is not None:
-                return [AdminAnswer(request.origin, page, "")]
-            return [self._request_objects(request.origin, "", request.listing, now)]
+                return [AdminAnswer(request.origin, request.listing.request.encode_result(page), "")]
+            return [self._request_objects(request.origin, request.listing, now)]
         except ClusterError as failure:
             return [AdminAnswer.failure(request.origin, failure)]
 
     def failed(self, number: int, error: ClusterError) -> Sequence[AdminOutcome]:
-        """A forwarded request could not be sent."""
+        """Fail a forwarded request that could not be sent."""
         return self._pending.failed(number, error)
 
     def worker_exited(self, node: str, group: int) -> Sequence[AdminOutcome]:
-        """A worker has exited, and will not answer."""
+        """Fail the pending requests of a worker that has exited."""
         return self._pending.worker_exited(node, group)
 
     def tick(self, now: float) -> Sequence[AdminOutcome]:
-        """Answer requests whose time limit has passed with an error."""
+        """Fail the requests that have timed out."""
         return self._pending.tick(now)
 
-    def known(self) -> list[str]:
-        """The names of all commands."""
-        prefixes = (WORKER_PREFIX + "…", REPLICA_PREFIX + "…")
-        return sorted([*self._commands, *self._forwards, *self._replica_commands, *prefixes])
+    # --- routing ---
 
-    # --- commands for a gossip process -----------------------------------------------------
+    def _route(self, origin: Origin, command: Command, arguments: Arguments, now: float) -> AdminOutcome:
+        # Worker commands keep their arguments unchanged: the worker checks them, and may know newer ones.
+        match command.runs_on:
+            case RunsOn.GOSSIP:
+                return self._execute(origin, parse_request(command.name, arguments), now)
+            case RunsOn.REPLICA_GOSSIP:
+                route = self._route_of(arguments)
+                request = parse_request(command.name, arguments)
+                node = _replica_node(route, arguments.get("node") or route.node)
+                if node == self._node:
+                    return self._execute(origin, request, now)
+                return self._pending.add(origin, node, route.group, command, request.arguments(), now)
+            case RunsOn.REPLICA_WORKER:
+                route = self._route_of(arguments)
+                node = _replica_node(route, arguments.get("node"))
+                return self._pending.add(origin, node, route.group, command, arguments, now)
+            case RunsOn.PRIMARY if command in _OBJECT_COMMANDS:
+                return self._route_by_object(origin, command, arguments, now)
+            case RunsOn.PRIMARY:
+                return self._to_primary(origin, self._route_of(arguments).group, command, arguments, now)
+            case _:
+                assert_never(command.runs_on)
 
-    def _replica_command(
-        self, origin: Origin, command: str, arguments: Arguments, now: float
-    ) -> AdminOutcome:
-        allowed, _ = self._replica_commands[command]
-        only(arguments, "group", "node", *allowed)
-        group = group_argument(arguments, len(self._groups()))
-        entry = self._routes()[group]
-        node = replica_of(entry, arguments.get("node") or entry.node)
-        if node == self._node:
-            return self._execute(origin, command, group, arguments, now)
-        sent = {name: value for name, value in arguments.items() if name in allowed}
-        return self._pending.add(origin, node, group, command, sent, now, is_replica_command=True)
+    def _execute(self, origin: Origin, request: Request[object], now: float) -> AdminAnswer:
+        return AdminAnswer(origin, self._handlers.run(request, now), "")
 
-    def _execute(
-        self, origin: Origin, command: str, group: int, arguments: Arguments, now: float
-    ) -> AdminOutcome:
-        allowed, function = self._replica_commands[command]
-        return AdminAnswer(
-            origin, function(group, {n: v for n, v in arguments.items() if n in allowed}, now), ""
-        )
+    def _route_of(self, arguments: Arguments) -> RouteEntry:
+        """Return the route of the group that the `group` argument names."""
+        last = len(self._groups()) - 1
+        limits = Meta(ge=0, le=last, description=f"a partition group, from 0 to {last}")
+        group = parse_argument("group", arguments.get("group"), Annotated[int, limits])
+        assert isinstance(group, int)
+        return self._routes()[group]
 
-    # --- commands for a worker -------------------------------------------------------------
+    def _route_by_object(
+        self, origin: Origin, command: Command, arguments: Arguments, now: float
+    ) -> ToWorker:
+        request, groups = parse_request(command.name, arguments), self._groups()
+        match request:
+            case ListObjects():
+                if request.group is not None:
+                    self._route_of(arguments)  # rejects a group that does not exist
+                return self._request_objects(origin, new_listing(request, groups, now), now)
+            case PutObject(oid="", near=""):
+                group = self._next_ready_group()
+            case PutObject(oid=""):
+                group = groups.of(parse_oid(request.near))
+            case _:
+                assert isinstance(request, GetObject | PutObject | DeleteObject)
+                group = groups.of(parse_oid(request.oid))
+        return self._to_primary(origin, group, command, request.arguments(), now)
 
-    def _to_replica(self, origin: Origin, command: str, arguments: Arguments, now: float) -> AdminOutcome:
-        group = group_argument(arguments, len(self._groups()))
-        node = replica_of(self._routes()[group], arguments.get("node"))
-        return self._pending.add(origin, node, group, command, dict(arguments), now)
+    def _request_objects(self, origin: Origin, listing: ObjectListing, now: float) -> ToWorker:
+        request = listing.next_request()
+        return self._to_primary(origin, listing.groups[0], request.command, request.arguments(), now, listing)
 
-    def _object_one(self, origin: Origin, command: str, arguments: Arguments, now: float) -> AdminOutcome:
-        only(arguments, "oid", *OPERATOR)
-        oid = oid_argument(arguments, "oid")
-        sent = {"oid": format_oid(oid), **_operator(arguments)}
-        return self._forward(origin, self._groups().of(oid), command, sent, now)
-
-    def _object_put(self, origin: Origin, command: str, arguments: Arguments, now: float) -> AdminOutcome:
-        only(arguments, "oid", "kind", "fields", "near", *OPERATOR)
-        kind = text_argument(arguments, "kind")
-        fields = fields_argument(arguments)
-        sent: dict[str, Any] = {"oid": "", "kind": kind, "fields": fields, **_operator(arguments)}
-        if arguments.get("oid", ""):
-            oid = oid_argument(arguments, "oid")
-            group, sent["oid"] = self._groups().of(oid), format_oid(oid)
-        elif arguments.get("near", ""):
-            near = oid_argument(arguments, "near")
-            group, sent["near"] = self._groups().of(near), format_oid(near)
-        else:
-            group = self._next_ready()
-        return self._forward(origin, group, command, sent, now)
-
-    def _object_list(self, origin: Origin, command: str, arguments: Arguments, now: float) -> AdminOutcome:
-        listing = new_listing(arguments, self._groups(), now)
-        return self._request_objects(origin, listing.after, listing, now)
-
-    def _request_objects(
-        self, origin: Origin, after: str, listing: ObjectListing, now: float
-    ) -> AdminOutcome:
-        return self._forward(origin, listing.groups[0], "object.list", listing.request(after), now, listing)
-
-    # --- forwarding -------------------------------------------------------------------------------
-
-    def _next_ready(self) -> int:
-        ready = [entry.group for entry in self._routes() if entry.state == READY]
+    def _next_ready_group(self) -> int:
+        """Choose the group of a new object, round-robin."""
+        ready = [route.group for route in self._routes() if route.state == READY]
         if not ready:
-            why = "no partition group is ready for a new object: see `cs-cluster status`"
-            raise _not_ready(why, is_starting=any(entry.state == STARTING for entry in self._routes()))
-        self._next += 1
-        return ready[self._next % len(ready)]
+            reason = "no partition group is ready for a new object: see `cs-cluster status`"
+            raise _not_ready(reason, is_starting=any(route.state == STARTING for route in self._routes()))
+        self._objects_placed += 1
+        return ready[self._objects_placed % len(ready)]
 
-    def _forward(
+    def _to_primary(
         self,
         origin: Origin,
         group: int,
-        command: str,
-        arguments: dict[str, Any],
+        command: Command,
+        arguments: Arguments,
         now: float,
         listing: ObjectListing | None = None,
     ) -> ToWorker:
-        entry = self._routes()[group]
-        if entry.state != READY:
-            why = f"group {group} is {entry.state}: {entry.reason}"
-            raise _not_ready(why, is_starting=entry.state == STARTING)
-        return self._pending.add(origin, entry.node, group, command, arguments, now, listing=listing)
+        route = self._routes()[group]
+        if route.state != READY:
+            reason = f"group {group} is {route.state}: {route.reason}"
+            raise _not_ready(reason, is_starting=route.state == STARTING)
+        return self._pending.add(origin, route.node, group, command, arguments, now, listing=listing)
 
     def check_invariants(self) -> None:
-        """What holds after every event; called by the tests."""
+        """Assert what must hold after every event; called by the tests."""
         self._pending.check_invariants()
 
 
-def _not_ready(why: str, *, is_starting: bool) -> ClusterError:
-    return Retryable(f"{why}; {TRY_AGAIN}") if is_starting else ClusterError(why)
+def _not_ready(reason: str, *, is_starting: bool) -> ClusterError:
+    return Retryable(f"{reason}; {TRY_AGAIN}") if is_starting else ClusterError(reason)
 
 
-def _operator(arguments: Arguments) -> dict[str, str]:
-    return {name: text_argument(arguments, name) for name in OPERATOR if arguments.get(name)}
+def _replica_node(route: RouteEntry, node: object) -> str:
+    """Return `node` if it has a replica of the group, or raise ClusterError."""
+    if not node:
+        raise ClusterError(
+            f"group {route.group} has no primary yet: {route.reason or 'see `cs-cluster status`'}"
+        )
+    if node not in route.replicas:
+        replicas = ", ".join(route.replicas)
+        raise ClusterError(
+            f"node {str(node)[:60]!r} has no replica of group {route.group}; its nodes are {replicas}"
+        )
+    return str(node)

@@ -1,18 +1,37 @@
-"""The answers of `status`, `routes`, `route` and `plugin.list`. Pure.
-
-The keys of `status` are stable, because scripts use them. More is included only with `verbose`.
-"""
+"""Builds the results of `status`, `routes`, `route` and `plugin.list` from the cluster state. No I/O."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from datetime import UTC, datetime
-from typing import Any
 
-from connserver.cluster.messages import AlertRecord, GatewayReport, RouteEntry, Routes, WorkerRecord
+from connserver.cluster.admin_api.base import to_document
+from connserver.cluster.admin_api.plugins import ClusterPlugins, WorkerPlugin
+from connserver.cluster.admin_api.status import (
+    Alert,
+    GatewayStatus,
+    GroupStatus,
+    NodeEndpoint,
+    NodeStatus,
+    ProcessStatus,
+    Route,
+    RoutingTable,
+    Status,
+    StatusSummary,
+    StorageStatus,
+    TargetRoute,
+)
+from connserver.cluster.messages import (
+    AlertRecord,
+    GatewayReport,
+    ProcessRecord,
+    RouteEntry,
+    Routes,
+    WorkerRecord,
+)
 from connserver.limits import ADMIN_ROWS
 from connserver.protocol.ids import format_oid, object_id
-from connserver.protocol.records import asdict
+from connserver.protocol.records import convert
 from gossip.admin import replica_status
 from gossip.consensus.protocol import FIRST_CONFIG
 from gossip.membership.cluster_state import LIVING, ClusterState
@@ -32,83 +51,84 @@ STORAGE_STATES = {
 """The reported states of workers and supervisors as those of `status`; any other one is "down"."""
 
 
-def status(
-    cluster: ClusterState,
-    routes: Sequence[RouteEntry],
-    alerts: Iterable[AlertRecord],
-    *,
-    verbose: bool,
-) -> dict[str, Any]:
-    """The answer of `status`."""
-    document: dict[str, Any] = {
-        "cluster": cluster.name,
-        "nodes": [_node(cluster, name, verbose=verbose) for name in cluster.states],
-        "processes": _processes(cluster, verbose=verbose),
-        "gateways": [_gateway(node, row, verbose=verbose) for node, row in _living_gateways(cluster)],
-        "groups": [_group(cluster, entry, verbose=verbose) for entry in routes],
-        "storage": _storage(cluster, routes, verbose=verbose),
-        "alerts": merged_alerts(alerts),
-    }
-    if verbose:
-        document["answered_by"] = cluster.node
-        document["level"] = cluster.level
-        document["even"] = cluster.placement is not None and cluster.placement.even
-    return document
+def status(cluster: ClusterState, routes: Sequence[RouteEntry], alerts: Iterable[AlertRecord]) -> Status:
+    """Build the full status."""
+    return Status(
+        cluster=cluster.name,
+        nodes=[_node(cluster, name) for name in cluster.states],
+        processes=[_process(process) for process in cluster.processes],
+        gateways=[_gateway(node, gateway) for node, gateway in _living_gateways(cluster)],
+        groups=[_group(cluster, entry) for entry in routes],
+        storage=_storage(cluster, routes),
+        alerts=merged_alerts(alerts),
+        answered_by=cluster.node,
+        level=cluster.level,
+        even=cluster.placement is not None and cluster.placement.even,
+    )
 
 
-def all_routes(routes: Routes) -> dict[str, Any]:
-    """The answer of `routes`."""
-    return {"routes": [asdict(entry) for entry in routes.entries], "version": routes.version}
+def summarize(full: Status) -> StatusSummary:
+    """Drop the fields that only the full status has, at every depth."""
+    return convert(to_document(full), StatusSummary)
 
 
-def route(cluster: ClusterState, routes: Sequence[RouteEntry], target: str) -> dict[str, Any]:
-    """The answer of `route`: the primary of an object, partition, room or user. ValueError if it is none."""
-    found = find(target)
-    group = cluster.groups.of(object_id(found.partition, 0))
+def all_routes(routes: Routes) -> RoutingTable:
+    """Build the result of `routes`. A `Route` has the same fields as a `RouteEntry`."""
+    return RoutingTable(
+        routes=convert(routes.entries, list[Route], from_attributes=True), version=routes.version
+    )
+
+
+def route(cluster: ClusterState, routes: Sequence[RouteEntry], target: str) -> TargetRoute:
+    """Find the primary of an object, partition, room or user. Raises ValueError for any other target."""
+    location = find(target)
+    group = cluster.groups.of(object_id(location.partition, 0))
     entry = routes[group]
-    return {
-        "target": target,
-        "oid": "" if found.oid is None else format_oid(found.oid),
-        "partition": int(found.partition),
-        "group": int(group),
-        "view": entry.view,
-        "primary": {"node": entry.node, "endpoint": entry.endpoint},
-        "replicas": entry.replicas,
-        "state": entry.state,
-        "reason": entry.reason,
-        "gateways": [{"node": node, "endpoint": row.endpoint} for node, row in _living_gateways(cluster)],
-    }
+    return TargetRoute(
+        target=target,
+        oid="" if location.oid is None else format_oid(location.oid),
+        partition=location.partition,
+        group=group,
+        view=entry.view,
+        primary=NodeEndpoint(entry.node, entry.endpoint),
+        replicas=entry.replicas,
+        state=entry.state,
+        reason=entry.reason,
+        gateways=[NodeEndpoint(node, gateway.endpoint) for node, gateway in _living_gateways(cluster)],
+    )
 
 
-def plugins(cluster: ClusterState, routes: Sequence[RouteEntry]) -> dict[str, Any]:
-    """The answer of `plugin.list`: the plugins of all running workers."""
+def plugins(cluster: ClusterState, routes: Sequence[RouteEntry]) -> ClusterPlugins:
+    """List the plugins of all running workers."""
     primaries = {entry.group: entry.node for entry in routes}
     rows = [
-        {**plugin, "node": name, "group": row.group, "primary": primaries.get(row.group) == name}
+        {**plugin, "node": name, "group": worker.group, "primary": primaries.get(worker.group) == name}
         for name in cluster.states
-        for row in _living_workers(cluster, name)
-        for plugin in row.plugins
+        for worker in _living_workers(cluster, name)
+        for plugin in worker.plugins
     ]
-    return {"plugins": rows[:ADMIN_ROWS], "more": len(rows) > ADMIN_ROWS}
+    return ClusterPlugins(plugins=convert(rows[:ADMIN_ROWS], list[WorkerPlugin]), more=len(rows) > ADMIN_ROWS)
 
 
-def merged_alerts(alerts: Iterable[AlertRecord]) -> list[dict[str, Any]]:
-    """Each alert once, with its earliest time; critical ones first, then by time, causes before effects."""
+def merged_alerts(alerts: Iterable[AlertRecord]) -> list[Alert]:
+    """Merge the alerts that several nodes have raised, keeping the earliest time of each.
+
+    Critical alerts come first, then older ones, and causes come before their effects.
+    """
     earliest: dict[tuple[str, str], AlertRecord] = {}
     for alert in alerts:
-        known = earliest.get((alert.about, alert.text))
-        if known is None or alert.since_ms < known.since_ms:
+        duplicate = earliest.get((alert.about, alert.text))
+        if duplicate is None or alert.since_ms < duplicate.since_ms:
             earliest[alert.about, alert.text] = alert
-    ranked = sorted(earliest.values(), key=_rank)
     return [
-        {
-            "since": timestamp(row.since_ms),
-            "severity": row.severity,
-            "text": row.text,
-            "about": row.about,
-            "name": row.name,
-        }
-        for row in ranked[:ADMIN_ROWS]
+        Alert(
+            since=timestamp(alert.since_ms),
+            severity=alert.severity,
+            text=alert.text,
+            about=alert.about,
+            name=alert.name,
+        )
+        for alert in sorted(earliest.values(), key=_rank)[:ADMIN_ROWS]
     ]
 
 
@@ -125,69 +145,78 @@ def timestamp(unix_ms: int) -> str:
         return "1970-01-01T00:00:00Z"
 
 
-# --- parts of `status` ------------------------------------------------------------------------------------
+# --- parts of `status` ---
 
 
-def _node(cluster: ClusterState, name: str, *, verbose: bool) -> dict[str, Any]:
-    row: dict[str, Any] = {
-        "name": name,
-        "state": cluster.states[name],
-        "incarnation": cluster.incarnations[name],
-    }
-    if verbose:
-        record = cluster.current(name)
-        row["refusal"] = record.refusal if record else ""
-        own, other = cluster.settings_of(cluster.node), cluster.settings_of(name)
-        row["differs"] = own is not None and other is not None and own.running != other.running
-        row["turn"], row["waits"] = (other.turn, other.waits) if other is not None else ("", "")
-        known = cluster.records.get(name)
-        row["version"] = known.release if known else ""
-    return row
+def _node(cluster: ClusterState, name: str) -> NodeStatus:
+    current, last_known = cluster.current(name), cluster.records.get(name)
+    own_settings, settings = cluster.settings_of(cluster.node), cluster.settings_of(name)
+    return NodeStatus(
+        name=name,
+        state=cluster.states[name],
+        incarnation=cluster.incarnations[name],
+        refusal=current.refusal if current else "",
+        differs=own_settings is not None
+        and settings is not None
+        and own_settings.running != settings.running,
+        turn=settings.turn if settings else "",
+        waits=settings.waits if settings else "",
+        version=last_known.release if last_known else "",
+    )
 
 
-def _processes(cluster: ClusterState, *, verbose: bool) -> list[dict[str, Any]]:
-    rows = []
-    for process in cluster.processes:
-        row = asdict(process)
-        if not verbose:
-            del row["reason"], row["reason_code"], row["last_end"]
-        rows.append(row)
-    return rows
+def _process(process: ProcessRecord) -> ProcessStatus:
+    return ProcessStatus(
+        node=process.node,
+        role=process.role,
+        name=process.name,
+        pid=process.pid,
+        state=process.state,
+        restarts=process.restarts,
+        endpoint=process.endpoint,
+        reason=process.reason,
+        last_end=process.last_end,
+        reason_code=process.reason_code,
+    )
 
 
-def _gateway(node: str, row: GatewayReport, *, verbose: bool) -> dict[str, Any]:
-    shown: dict[str, Any] = {"node": node, "endpoint": row.endpoint, "clients": row.clients}
-    if verbose:
-        shown |= {"name": row.name, "pid": row.pid, "messages_per_s": row.messages_per_s}
-        shown["version"] = row.release
-    return shown
+def _gateway(node: str, gateway: GatewayReport) -> GatewayStatus:
+    return GatewayStatus(
+        node=node,
+        endpoint=gateway.endpoint,
+        clients=gateway.clients,
+        name=gateway.name,
+        pid=gateway.pid,
+        messages_per_s=gateway.messages_per_s,
+        version=gateway.release,
+    )
 
 
-def _group(cluster: ClusterState, entry: RouteEntry, *, verbose: bool) -> dict[str, Any]:
+def _group(cluster: ClusterState, entry: RouteEntry) -> GroupStatus:
     worker = cluster.worker(entry.node, entry.group) if entry.node else None
     commit = replica_status.group_commit(replica_status.positions(cluster, entry))
-    shown: dict[str, Any] = {
-        "id": entry.group,
-        "first_partition": entry.first_partition,
-        "last_partition": entry.last_partition,
-        "view": entry.view,
-        "primary": entry.node,
-        "replicas": entry.replicas,
-        "members": replica_status.members(cluster, entry),
-        "commit": max(commit, worker.commit if worker else 0),
-        "archived": worker.archived if worker else 0,
-        "moving_to": entry.moving_to,
-    }
-    if verbose:
-        names = ("era", "grant", "endpoint", "state")
-        shown |= {name: getattr(entry, name) for name in names}
-        shown["reason"] = replica_status.why(cluster, entry)
-        shown["move"] = move_condition(cluster, entry)
-        shown["since"] = cluster.placement.since[entry.group] if cluster.placement else FIRST_CONFIG
-    return shown
+    return GroupStatus(
+        id=entry.group,
+        first_partition=entry.first_partition,
+        last_partition=entry.last_partition,
+        view=entry.view,
+        primary=entry.node,
+        replicas=entry.replicas,
+        members=replica_status.members(cluster, entry),
+        commit=max(commit, worker.commit if worker else 0),
+        archived=worker.archived if worker else 0,
+        moving_to=entry.moving_to,
+        era=entry.era,
+        grant=entry.grant,
+        endpoint=entry.endpoint,
+        state=entry.state,
+        reason=replica_status.why(cluster, entry),
+        move=move_condition(cluster, entry),
+        since=cluster.placement.since[entry.group] if cluster.placement else FIRST_CONFIG,
+    )
 
 
-def _storage(cluster: ClusterState, routes: Sequence[RouteEntry], *, verbose: bool) -> dict[str, Any]:
+def _storage(cluster: ClusterState, routes: Sequence[RouteEntry]) -> StorageStatus:
     state, error, lag = "unknown", "", 0
     for reported, text in [*_supervised_storage(cluster), *_worker_storage(cluster)]:
         if STORAGE_RANKS[reported] > STORAGE_RANKS[state]:
@@ -196,16 +225,15 @@ def _storage(cluster: ClusterState, routes: Sequence[RouteEntry], *, verbose: bo
         worker = cluster.worker(entry.node, entry.group) if entry.node else None
         if worker:
             lag += max(0, worker.commit - worker.archived)
-    return {"state": state, "lag_ops": lag, **({"error": error} if verbose else {})}
+    return StorageStatus(state=state, lag_ops=lag, error=error)
 
 
 def _supervised_storage(cluster: ClusterState) -> Iterable[tuple[str, str]]:
     for name in cluster.states:
         record = cluster.current(name)
         if record and record.storage and cluster.states[name] in LIVING:
-            facts: Mapping[str, Any] = record.storage
-            state = str(facts.get("state", ""))
-            yield STORAGE_STATES.get(state, "down"), str(facts.get("error", ""))
+            state = str(record.storage.get("state", ""))
+            yield STORAGE_STATES.get(state, "down"), str(record.storage.get("error", ""))
 
 
 def _worker_storage(cluster: ClusterState) -> Iterable[tuple[str, str]]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 
+from connserver.cluster.admin_api.plugins import ATTACHED
 from connserver.cluster.messages import RouteEntry, WorkerRecord
 from gossip.alerts.registry import AFTER_S, Alert
 from gossip.membership.cluster_state import LIVING, ClusterState
@@ -199,8 +200,8 @@ def _plugins(cluster: ClusterState) -> Iterable[Alert]:
 
 def _worker_plugins(node: str, row: WorkerRecord) -> Iterable[Alert]:
     for plugin in row.plugins:
-        state, known = str(plugin.get("state", "")), plugin.get("name", "?")
-        if state.startswith("cannot be loaded"):
+        state, known = str(plugin.get("state", ATTACHED)), plugin.get("name", "?")
+        if state != ATTACHED:
             text = f"Plugin {known} {plugin.get('version', '')} of group {row.group} on {node} {state}."
             yield Alert(
                 "plugin-unloadable",

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 
 from connserver.cluster.messages import GroupPosition
-from connserver.runtime.free_space import DISK_FULL
 from gossip.alerts.registry import Alert
 from gossip.membership.clocks import MAX_SKEW_MS
 from gossip.membership.local_reports import LocalReports
 from gossip.membership.membership import Membership
+from gossip.workers.replication import LogProblem
 from gossip.workers.worker_processes import WorkerProcesses, worker_name
 
 
@@ -18,10 +18,10 @@ def local_alerts(
     workers: WorkerProcesses,
     reports: LocalReports,
     positions: Sequence[GroupPosition],
-    disk_problems: Sequence[str],
+    disk_problems: Sequence[LogProblem],
     now: float,
 ) -> Iterable[Alert]:
-    """`disk_problems` has a sentence for each problem of the write-ahead log."""
+    """`disk_problems` lists the problems of the write-ahead log."""
     node = membership.node
     yield from _workers(node, workers)
     yield from _host(node, reports, disk_problems, now)
@@ -40,11 +40,13 @@ def _workers(node: str, workers: WorkerProcesses) -> Iterable[Alert]:
         yield Alert("process-waits", f"process:{name}", text)
 
 
-def _host(node: str, reports: LocalReports, disk_problems: Sequence[str], now: float) -> Iterable[Alert]:
+def _host(
+    node: str, reports: LocalReports, disk_problems: Sequence[LogProblem], now: float
+) -> Iterable[Alert]:
     if reports.supervisor_silent(now):
         text = f"The supervisor of node {node} is not responding, so crashed processes are not restarted."
         yield Alert("node-unsupervised", f"node:{node}", f"{text} Start it again with `cs-cluster up`.")
-    if reports.low_disk and not any(text.startswith(DISK_FULL) for text in disk_problems):
+    if reports.low_disk and not any(problem.is_disk_full for problem in disk_problems):
         yield Alert("disk-low", f"node:{reports.host_node}", reports.low_disk)
     if reports.low_memory:
         yield Alert("memory-low", f"node:{reports.host_node}", reports.low_memory)
@@ -79,9 +81,11 @@ def _gateways(node: str, reports: LocalReports) -> Iterable[Alert]:
             yield Alert("clients-refused", "clients", text)
 
 
-def _logs(node: str, positions: Sequence[GroupPosition], disk_problems: Sequence[str]) -> Iterable[Alert]:
-    for text in disk_problems:
-        yield Alert("node-log", f"node:{node}", f"Write-ahead log of node {node}: {text}.")
+def _logs(
+    node: str, positions: Sequence[GroupPosition], disk_problems: Sequence[LogProblem]
+) -> Iterable[Alert]:
+    for problem in disk_problems:
+        yield Alert("node-log", f"node:{node}", f"Write-ahead log of node {node}: {problem.text}.")
     for row in positions:
         if row.problem:
             yield Alert("group-log", f"group:{row.group}", f"{row.problem} (on {node})")

@@ -8,13 +8,18 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
-from typing import Any
 
-from connserver.cluster.arguments import Arguments, argument
+from connserver.cluster.admin_api.base import Empty, Handler
+from connserver.cluster.admin_api.topology import (
+    ActiveSettings,
+    GetActiveSettings,
+    NodeSettings,
+    ProposeSettings,
+    ReportSettingsFile,
+    SettingsAccepted,
+)
 from connserver.cluster.messages import GetSettings, Heartbeat, RestartNode, RouteEntry, Settings, SettingsUse
 from connserver.config.differences import listed
-from connserver.protocol.records import Number, asdict
-from gossip.admin.answers import Commands
 from gossip.alerts.registry import Alert
 from gossip.effects import LogNote, NodeEffect, SendLocal, SendPeer, StoreSettings
 from gossip.local_processes import LocalProcesses, Logs
@@ -112,34 +117,33 @@ class SettingsChange:
             )
             yield Alert("settings-wait", "settings", text)
 
-    def commands(self, cluster: Callable[[], ClusterState]) -> Commands:
-        """The commands of administrators. `cluster()`: its current state."""
-        return {
-            "settings": (frozenset(), lambda _, now: self._describe(cluster())),
-            "settings.propose": (frozenset({"text", "number"}), self._propose),
-            "settings.file": (frozenset({"text"}), self._read_file),
+    # --- admin commands ---
+
+    def handlers(self, cluster: Callable[[], ClusterState]) -> list[Handler[[float]]]:
+        """Return the handlers of the settings commands. `cluster()` returns the current cluster state."""
+        return [
+            GetActiveSettings.handled_by(lambda request, now: self._describe(cluster())),
+            ProposeSettings.handled_by(self._propose),
+            ReportSettingsFile.handled_by(self._read_file),
+        ]
+
+    def _describe(self, cluster: ClusterState) -> ActiveSettings:
+        active = self.tracker.in_force
+        nodes = {
+            name: NodeSettings(
+                running=use.running, file=use.file, is_edited=use.is_edited, turn=use.turn, waits=use.waits
+            )
+            for name in cluster.states
+            if (use := cluster.settings_of(name))
         }
+        return ActiveSettings(
+            number=active.number, digest=active.digest, text=active.text, former=active.former, nodes=nodes
+        )
 
-    def _describe(self, cluster: ClusterState) -> dict[str, Any]:
-        """The active settings, and which ones each live node uses."""
-        known = self.tracker.in_force
-        nodes = {name: asdict(use) for name in cluster.states if (use := cluster.settings_of(name))}
-        return {
-            "number": known.number,
-            "digest": known.digest,
-            "text": known.text,
-            "former": known.former,
-            "nodes": nodes,
-        }
+    def _read_file(self, request: ReportSettingsFile, now: float) -> Empty:
+        self.tracker.read_file(request.text)
+        return Empty()
 
-    def _read_file(self, arguments: Arguments, now: float) -> dict[str, Any]:
-        """The cluster.toml of this node has these settings now."""
-        self.tracker.read_file(argument(arguments, "text", str, "the settings"))
-        return {}
-
-    def _propose(self, arguments: Arguments, now: float) -> dict[str, Any]:
-        """Bring the settings `text` into force, instead of those with this `number`."""
-        text = argument(arguments, "text", str, "the settings")
-        number = argument(arguments, "number", Number, "the number of the settings in force")
-        proposed = self.tracker.propose(text, number)
-        return {"number": proposed.number, "digest": proposed.digest}
+    def _propose(self, request: ProposeSettings, now: float) -> SettingsAccepted:
+        accepted = self.tracker.propose(request.text, request.number)
+        return SettingsAccepted(number=accepted.number, digest=accepted.digest)

@@ -21,6 +21,7 @@ from typing import Any, Protocol, assert_never
 
 from connserver import telemetry
 from connserver.cluster.activity_page import NoteReader, Source, end_leases, note_path
+from connserver.cluster.admin_api.status import NodeUsage
 from connserver.cluster.codec import encode
 from connserver.cluster.messages import ProcessRecord
 from connserver.config.schema import ReplicationConfig
@@ -42,6 +43,7 @@ from gossip.workers.exit_watch import ExitWatch
 from gossip.workers.hang_detection import CHECK_INTERVAL_S, HangDetection
 from gossip.workers.replication import (
     GroupsChanged,
+    LogProblem,
     Replication,
     SendToProcess,
     WatchProcesses,
@@ -92,7 +94,7 @@ class LogOwner(Protocol):
 class LogShell:
     """Runs the logs and workers of a gossip process. Raises ClusterError if the log on disk is unusable.
 
-    `problems` is a live list with a sentence for each problem of the log on disk.
+    `problems` is a live list of the problems of the log on disk.
     """
 
     def __init__(
@@ -110,7 +112,7 @@ class LogShell:
     ) -> None:
         power = config.durability == "power"
         opened = WalFiles.open(folder / LOG_FOLDER, Boot(boot_id(), power, cluster, name), level)
-        self.problems = list(opened.problems)
+        self.problems = [LogProblem(text) for text in opened.problems]
         for problem in opened.problems:
             log.error("log.damaged", folder=str(folder / LOG_FOLDER), reason=problem)
         self._loop = loop
@@ -237,18 +239,18 @@ class LogShell:
         self._flush_soon()
         return refusal
 
-    def usage(self) -> dict[str, int]:
+    def usage(self) -> NodeUsage:
         """How large the log is, and how much room its disk and memory have."""
         disk = shutil.disk_usage(self._folder)
         free, memory, _ = free_memory()
-        return {
-            "log_bytes": self.machine.host.payload_bytes,
-            "log_limit_bytes": self.machine.host.timing.log_bytes,
-            "disk_free_bytes": disk.free,
-            "disk_bytes": disk.total,
-            "memory_free_bytes": free,
-            "memory_bytes": memory,
-        }
+        return NodeUsage(
+            log_bytes=self.machine.host.payload_bytes,
+            log_limit_bytes=self.machine.host.timing.log_bytes,
+            disk_free_bytes=disk.free,
+            disk_bytes=disk.total,
+            memory_free_bytes=free,
+            memory_bytes=memory,
+        )
 
     def status(self, group: int) -> ReplicaStatus | None:
         """The state of this node's replica of a group; None if it has none."""
@@ -335,18 +337,21 @@ class LogShell:
 
     def _disk_full(self, full: bool) -> None:
         log.error("log.disk_full" if full else "log.disk_has_room", folder=str(self._folder))
-        text = f"{DISK_FULL} {self._folder / LOG_FOLDER}: {MAKE_ROOM}"
-        self.problems[:] = [problem for problem in self.problems if problem != text] + [text] * full
+        self.problems[:] = [problem for problem in self.problems if not problem.is_disk_full]
+        if full:
+            text = f"{DISK_FULL} {self._folder / LOG_FOLDER}: {MAKE_ROOM}"
+            self.problems.append(LogProblem(text, is_disk_full=True))
         self._full = full
         self.machine.disk_full(full, self._loop.time())
         self._flush_soon()
 
     def _on_log_discarded(self, old: LogDiscarded) -> None:
         log.warning("log.given_up", group=old.group, era=old.era, head=old.head, by=old.by)
-        self.problems.append(
+        text = (
             f"the log of group {old.group} in era {old.era}, up to op {old.head}, was replaced by the log of "
             f"era {old.by}, which `cs-cluster recover` started"
         )
+        self.problems.append(LogProblem(text))
 
     # --- effects ----------------------------------------------------------------------------------------
 

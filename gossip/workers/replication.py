@@ -76,6 +76,13 @@ class WatchProcesses(Struct, frozen=True):
     pids: frozenset[int]
 
 
+class LogProblem(Struct, frozen=True):
+    """A problem of the write-ahead log on disk. `text` describes it to the operator."""
+
+    text: str
+    is_disk_full: bool = False
+
+
 class GroupsChanged(Struct, frozen=True):
     """The published state of this node's replicas or workers has changed.
 

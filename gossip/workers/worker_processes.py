@@ -21,6 +21,10 @@ DOWN = frozenset({"stopped", "failed", "backoff"})
 """The states of a ProcessRecord whose process is not running."""
 ENDPOINT_CHARS = 255
 ENDPOINT_FORMS = ("pipe://", "ipc://", "tcp://")
+REPORTED_FIELDS = tuple(
+    name for name in WorkerReport.__struct_fields__ if name not in ("group", "is_loading")
+)
+"""The fields that are copied from a `WorkerReport` to the fields of the same names in a `WorkerRecord`."""
 
 
 class Urgency(IntEnum):
@@ -64,24 +68,13 @@ class WorkerProcess(Struct):
             Groups(tuple(message.groups))
         self.reports += 1
         before = self.record
-        self.record = replace(
-            before,
+        values = {name: getattr(message, name) for name in REPORTED_FIELDS}
+        values.update(
             state="loading" if message.is_loading else "ready",
-            commit=message.commit,
-            archived=message.archived,
             storage=message.storage[:40],
             storage_error=message.storage_error[:400],
-            plugins=message.plugins,
-            quarantined=message.quarantined,
-            parked_calls=message.parked_calls,
-            held_timers=message.held_timers,
-            failing=message.failing,
-            damaged=message.damaged,
-            full_mb=message.full_mb,
-            slow=message.slow,
-            filling_mb=message.filling_mb,
-            groups=message.groups,
         )
+        self.record = replace(before, **values)
         if len(pack_record(self.record)) > WORKER_RECORD_BYTES:
             self.record = replace(self.record, plugins=[], quarantined=[], failing=[], damaged=[], slow=[])
         if _state(before) != _state(self.record):

@@ -18,6 +18,7 @@ from typing import Any
 from msgspec import Struct, field
 from msgspec.structs import replace
 
+from connserver.cluster.admin_api.objects import ObjectPage, StoredObject
 from connserver.cluster.feature_levels import KNOWN
 from connserver.cluster.messages import Image
 from connserver.cluster.messages.inputs import MAX_INPUT_DELAY_S
@@ -461,12 +462,12 @@ class Dispatcher:
         """The name of a user object or another named object; None if there is no such object."""
         return object_administration.name_of(self.store, oid)
 
-    def admin_get(self, oid: int) -> Message:
+    def admin_get(self, oid: int) -> StoredObject:
         """An object, for operators; ClientError `not_found`."""
         return object_administration.get(self.store, self.plugins, oid)
 
-    def admin_list(self, kind: str, after: int, limit: int, search: TextSearch | None = None) -> Message:
-        """A page of the objects with ids above `after`: `{objects, next}`."""
+    def admin_list(self, kind: str, after: int, limit: int, search: TextSearch | None = None) -> ObjectPage:
+        """A page of the objects with ids above `after`."""
         return object_administration.list_objects(self.store, self.plugins, kind, after, limit, search)
 
     def admin_put(

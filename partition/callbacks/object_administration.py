@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, Final
 
+from connserver.cluster.admin_api.objects import ObjectPage, StoredObject
 from connserver.cluster.messages import Image
 from connserver.errors import ClientError, PluginLoadError, WrongPartition
 from connserver.limits import ADMIN_ROWS
@@ -29,7 +30,7 @@ SEARCH_COST: Final = 10_000
 """See TextSearch; it takes some milliseconds."""
 
 
-def get(store: Store, plugins: PluginTable, oid: int) -> Message:
+def get(store: Store, plugins: PluginTable, oid: int) -> StoredObject:
     """An object with all its stored fields, of which sensitive ones are masked; ClientError `not_found`."""
     image = store.image(oid)
     if image is None:
@@ -37,22 +38,18 @@ def get(store: Store, plugins: PluginTable, oid: int) -> Message:
     return _describe(image, Masking.of(plugins.kinds))
 
 
-def _describe(image: Image, masking: Masking) -> Message:
-    fields, damaged = _fields(image)
+def _describe(image: Image, masking: Masking) -> StoredObject:
+    fields, is_damaged = _fields(image)
     name = fields.pop(NAME, "")
-    described: Message = {
-        "oid": format_oid(image.oid),
-        "kind": image.kind,
-        "schema": image.schema,
-        "fields": masking.apply(image.kind, fields),
-    }
-    if name:
-        described["name"] = name
-    if sensitive := masking.sensitive.get(image.kind):
-        described["sensitive"] = [*sensitive]
-    if damaged:
-        described["damaged"] = True
-    return described
+    return StoredObject(
+        oid=format_oid(image.oid),
+        kind=image.kind,
+        schema=image.schema,
+        fields=masking.apply(image.kind, fields),
+        name=name,
+        sensitive=list(masking.sensitive.get(image.kind, ())),
+        damaged=is_damaged,
+    )
 
 
 def _fields(image: Image) -> tuple[dict[str, Any], bool]:
@@ -73,7 +70,7 @@ def name_of(store: Store, oid: int) -> str | None:
 
 def list_objects(
     store: Store, plugins: PluginTable, kind: str, after: int, limit: int, search: TextSearch | None = None
-) -> Message:
+) -> ObjectPage:
     """Objects of a kind ("": of all plugins) with ids above `after`; `next`: where the next page begins, if
     more follow. A search ends early after SEARCH_COST, so that calls of players need not wait."""
     limit = max(1, min(limit, ADMIN_ROWS))
@@ -90,8 +87,8 @@ def list_objects(
                 break
         else:
             last = None
-    rows: list[Value] = [_describe(image, masking) for image in found[:limit]]
-    return {"objects": rows, "next": None if last is None else format_oid(last)}
+    rows = [_describe(image, masking) for image in found[:limit]]
+    return ObjectPage(rows, next="" if last is None else format_oid(last))
 
 
 def create(

@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from math import inf
 from random import Random
-from typing import Any
 
+from connserver.cluster.admin_api.objects import BeginUndo
 from connserver.cluster.feature_levels import Level
 from connserver.cluster.messages import OutputKind, RequestKind
 from connserver.errors import ClientError
@@ -324,9 +324,9 @@ class Group:
         self._background.finish(work, caller, result)
         self.router.deliver_local()
 
-    def undo(self, arguments: dict[str, Any]) -> None:
-        """Start an operator's undo. Raises ValueError if the arguments are invalid."""
-        self.undos.begin(arguments)
+    def undo(self, request: BeginUndo) -> None:
+        """Start an operator's undo."""
+        self.undos.begin(request)
         self.router.deliver_local()
 
     def output(self, gateway: int, connection: int, kind: OutputKind, body: bytes, answer: int) -> None:

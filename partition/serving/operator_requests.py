@@ -1,360 +1,372 @@
-"""Carries out operators' commands on a primary worker: reads and changes objects, sessions, roles and
-rooms."""
+"""The handlers of the admin commands that run on a primary worker; see `connserver.cluster.admin_api`.
+
+A handler runs between two calls, and raises ValueError or ClientError to refuse its request. Splits are
+handled by `partition.worker`, and plugin changes by `partition.plugin_commands`.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from heapq import nsmallest
-from typing import Annotated, Any, Final
+from typing import Final
 
-from connserver.cluster.activity_page import CRASHED, WorkerCrash
-from connserver.cluster.arguments import Arguments, argument, fields_argument, limit_argument
+from connserver.cluster.admin_api import objects, players, plugins, status, topology
+from connserver.cluster.admin_api.base import Empty, Request
+from connserver.cluster.admin_api.server import Arguments, Handlers, parse_request
 from connserver.cluster.feature_levels import Level
 from connserver.cluster.messages import AdminRequest
 from connserver.errors import ClientError, ClusterError, NotFound
-from connserver.limits import (
-    ADMIN_ROWS,
-    KEY_CHARS,
-    NAME_CHARS,
-    ROOM_NAME_CHARS,
-    ROOM_WHO_PAGE,
-    USER_NAME_CHARS,
-)
+from connserver.limits import ADMIN_ROWS, ROOM_WHO_PAGE
 from connserver.protocol.ids import Groups, format_oid, named_id, object_id, parse_oid
-from connserver.protocol.records import Meta, convert
+from connserver.protocol.model import Value
+from connserver.protocol.records import convert
 from connserver.system import used_memory
 from partition.callbacks.arguments import NAME_ARGUMENT
-from partition.callbacks.effects import Caller, Outcome, operator
+from partition.callbacks.effects import Outcome, operator
 from partition.group.faults.quarantine import Quarantine
 from partition.group.group import Group
 from partition.group.rooms.room_requests import page_of
 from partition.group.sessions.roles import checked_roles
-from partition.objects.kinds import DETAILS
 from partition.objects.masking import Masking
 from partition.objects.text_search import TextSearch
+from partition.serving import secret_requests
 from partition.serving.primary import Primary
-from partition.serving.secret_requests import SECRET_COMMANDS
-
-SEARCH_CHARS: Final = 256
-RELEASE = "worker.release"
-"""Ends the quarantine that has a given incident number."""
-
-
-POSITION = "worker.position"
-"""Returns the op of the last change, so that the archive can be waited for."""
 
 
 def operate_in_turn(
-    primary: Primary, quarantine: Quarantine, request: AdminRequest, clock: Callable[[], float]
+    primary: Primary, quarantine: Quarantine, message: AdminRequest, clock: Callable[[], float]
 ) -> None:
-    """Carry out a command; its result is sent when the command and all earlier changes have committed."""
+    """Execute a command, and reply when it and all earlier changes have committed."""
 
-    def carry_out() -> object:
+    def execute() -> object:
         try:
-            if request.command == RELEASE:
-                return {"released": quarantine.release(str(request.arguments.get("incident", "")))}
-            if request.command == POSITION:
-                return {"op": primary.queue.head}
-            if request.command == CRASHED:
-                death = convert(request.arguments.get("death"), WorkerCrash)
-                return {"counted": quarantine.worker_crashed(death, primary.queue.head + 1)}
-            return operate(primary.group, request.command, request.arguments, clock())
+            request = _parse(primary.group, message.command, message.arguments)
+            if type(request) in PRIMARY_HANDLERS.request_types:
+                return PRIMARY_HANDLERS.run(request, primary, quarantine)
+            return GROUP_HANDLERS.run(request, primary.group, clock())
         except (ClientError, ValueError) as error:
             is_missing = isinstance(error, ClientError) and error.error == "not_found"
             raise (NotFound if is_missing else ClusterError)(str(error)) from None
 
-    primary.run_command(request.number, carry_out)
+    primary.run_command(message.number, execute)
 
 
-def operate(group: Group, command: str, arguments: Arguments, now: float) -> Any:
-    """Carry out one command; ValueError or ClientError says why not."""
-    handler = COMMANDS.get(command)
-    if handler is None:
-        raise ValueError(f"unknown command {command!r}; a worker has {', '.join(sorted(COMMANDS))}")
-    return handler(group, arguments, now)
+def operate(group: Group, command: str, arguments: Arguments, now: float) -> object:
+    """Execute a command on a group that has no `Primary`, such as one of a `TestWorld`."""
+    return GROUP_HANDLERS.run(_parse(group, command, arguments), group, now)
 
 
-def _get(group: Group, arguments: Arguments, now: float) -> Any:
-    return group.dispatcher.admin_get(_oid(arguments))
+def _parse(group: Group, command: str, arguments: Arguments) -> Request[object]:
+    # Unknown arguments are ignored, so that a later release can add optional ones.
+    return parse_request(command, arguments, group=group.group, ignore_unknown=True)
 
 
-def _list(group: Group, arguments: Arguments, now: float) -> Any:
-    after = arguments.get("after") or ""
-    limit = limit_argument(arguments)
-    kind = arguments.get("kind") or ""
-    return group.dispatcher.admin_list(kind, parse_oid(after) if after else -1, limit, _search(arguments))
+def _cursor(after: str) -> int:
+    """Return the id above which a page begins."""
+    return parse_oid(after) if after else -1
 
 
-def _put(group: Group, arguments: Arguments, now: float) -> Any:
-    fields = fields_argument(arguments)
-    oid = _oid(arguments) if arguments.get("oid") else None
-    near = parse_oid(arguments["near"]) if arguments.get("near") else object_id(group.first_partition, 0)
+# --- objects and internal methods ---
+
+
+def _get_object(request: objects.GetObject, group: Group, now: float) -> objects.StoredObject:
+    return group.dispatcher.admin_get(parse_oid(request.oid))
+
+
+def _list_objects(request: objects.ListObjects, group: Group, now: float) -> objects.ObjectPage:
+    search = TextSearch(request.search) if request.search else None
+    return group.dispatcher.admin_list(
+        request.kind, _cursor(request.after), request.limit or ADMIN_ROWS, search
+    )
+
+
+def _put_object(request: objects.PutObject, group: Group, now: float) -> objects.ObjectWritten:
+    oid = parse_oid(request.oid) if request.oid else None
+    near = parse_oid(request.near) if request.near else object_id(group.first_partition, 0)
     group.set_time(now)
-    kind, caller = str(arguments.get("kind", "")), _operator(arguments)
-    return _write(group, group.dispatcher.admin_put(oid, kind, fields, near, caller), now)
+    outcome = group.dispatcher.admin_put(oid, request.kind, request.fields, near, operator(request.operator))
+    return convert(_apply(group, outcome, now), objects.ObjectWritten)
 
 
-def _delete(group: Group, arguments: Arguments, now: float) -> Any:
+def _delete_object(request: objects.DeleteObject, group: Group, now: float) -> Empty:
     group.set_time(now)
-    return _write(group, group.dispatcher.admin_delete(_oid(arguments), _operator(arguments)), now)
+    _apply(group, group.dispatcher.admin_delete(parse_oid(request.oid), operator(request.operator)), now)
+    return Empty()
 
 
-def _call(group: Group, arguments: Arguments, now: float) -> Any:
-    """Run an internal method of a plugin. It can create its object, if `name` is that of a named one."""
-    group.set_time(now)
-    method, name = _text(arguments, "method", NAME_CHARS), _text(arguments, "name", KEY_CHARS)
-    fields = {**fields_argument(arguments), **({NAME_ARGUMENT: name} if name else {})}
-    caller = _operator(arguments)
-    outcome = group.dispatcher.internal(method, fields, me=_oid(arguments), caller=caller, now=now)
-    if not arguments.get("if_exists"):
-        return _write(group, outcome, now)
+def _call_method(request: objects.CallMethod, group: Group, now: float) -> Value:
+    return _apply(group, _run_internal(request, group, now), now) or {}
+
+
+def _call_method_if_exists(
+    request: objects.CallMethodIfExists, group: Group, now: float
+) -> objects.MethodResult:
+    outcome = _run_internal(request, group, now)
     if outcome.error is None or outcome.error.error != "not_found":
-        _write(group, outcome, now)
-    return {"returned": outcome.result}
+        _apply(group, outcome, now)
+    return objects.MethodResult(outcome.result)
 
 
-def _internals(group: Group, arguments: Arguments, now: float) -> Any:
-    """The internal methods whose names end so."""
-    ending = _text(arguments, "ending", NAME_CHARS)
-    return {"methods": sorted(name for name in group.plugins.internals if name.endswith(ending))}
+def _run_internal(
+    request: objects.CallMethod | objects.CallMethodIfExists, group: Group, now: float
+) -> Outcome:
+    group.set_time(now)
+    fields = request.fields | ({NAME_ARGUMENT: request.name} if request.name else {})
+    caller = operator(request.operator)
+    return group.dispatcher.internal(
+        request.method, fields, me=parse_oid(request.oid), caller=caller, now=now
+    )
 
 
-def _write(group: Group, outcome: Outcome, now: float) -> Any:
+def _apply(group: Group, outcome: Outcome, now: float) -> Value:
+    """Apply the effects of an outcome and return its result, or raise its error."""
     if outcome.error is not None:
         raise outcome.error
     group.apply(outcome, now)
-    return outcome.result or {}
+    return outcome.result
 
 
-def _kick(group: Group, arguments: Arguments, now: float) -> Any:
+def _list_internal_methods(
+    request: objects.ListInternalMethods, group: Group, now: float
+) -> objects.MethodNames:
+    return objects.MethodNames(
+        sorted(name for name in group.plugins.internals if name.endswith(request.ending))
+    )
+
+
+# --- kinds ---
+
+
+def _declared_kinds(group: Group) -> dict[str, objects.DeclaredKind]:
+    return {
+        name: objects.DeclaredKind(schema=kind.schema, defaults=kind.defaults(), undo=kind.undo)
+        for name, kind in group.plugins.kinds.by_name.items()
+    }
+
+
+def _list_kinds(request: objects.ListKinds, group: Group, now: float) -> objects.DeclaredKinds:
+    table = group.plugins
+    routes = (route.run for route in table.https.values())
+    masking = Masking.of(table.kinds)
+    details = objects.KindDetails(
+        user=table.kinds.user,
+        payments=[method.name for method in (*table.methods.values(), *routes) if method.payment],
+        declared={kind: list(names) for kind, names in masking.declared.items()},
+        sensitive={kind: list(names) for kind, names in masking.sensitive.items()},
+    )
+    return objects.DeclaredKinds(kinds=_declared_kinds(group), details=details)
+
+
+# --- parked calls and undo ---
+
+
+def _list_parked_calls(request: objects.ListParkedCalls, group: Group, now: float) -> objects.ParkedCallPage:
+    above = _cursor(request.after)
+    calls = [parked for parked in group.calls.describe_parked() if parse_oid(parked.call) > above]
+    rows = calls[:ADMIN_ROWS]
+    return objects.ParkedCallPage(rows, next=rows[-1].call if len(calls) > len(rows) else "")
+
+
+def _retry_call(request: objects.RetryCall, group: Group, now: float) -> Empty:
     group.set_time(now)
-    return {"sessions": group.kick(_oid(arguments))}
+    group.retry_call(parse_oid(request.oid))
+    return Empty()
 
 
-def _erase(group: Group, arguments: Arguments, now: float) -> Any:
-    name = _text(arguments, "user", USER_NAME_CHARS)
-    if not name or not group.router.is_local(named_id("user", name)):
+def _begin_undo(request: objects.BeginUndo, group: Group, now: float) -> Empty:
+    group.set_time(now)
+    group.undo(request)
+    return Empty()
+
+
+def _list_undos(request: objects.ListUndos, group: Group, now: float) -> objects.UndoPage:
+    return group.undos.describe(_cursor(request.after))
+
+
+# --- users and sessions ---
+
+
+def _list_users(request: players.ListUsers, group: Group, now: float) -> players.UserPage:
+    kind = group.dispatcher.plugins.kind_of_user().name
+    if request.user:
+        page = group.dispatcher.admin_list(kind, named_id("user", request.user) - 1, 1)
+        return players.UserPage(
+            [_user_row(group, user) for user in page.rows if user.name == request.user], next=""
+        )
+    search = TextSearch(request.search, only_names=True) if request.search else None
+    page = group.dispatcher.admin_list(kind, _cursor(request.after), request.limit or ADMIN_ROWS, search)
+    return players.UserPage([_user_row(group, user) for user in page.rows if user.name], next=page.next)
+
+
+def _user_row(group: Group, user: objects.StoredObject) -> players.UserRow:
+    oid = parse_oid(user.oid)
+    sessions = group.sessions.of_user(oid)
+    return players.UserRow(
+        user=user.name,
+        oid=user.oid,
+        kind=user.kind,
+        connected=any(session.binding is not None for session in sessions),
+        rooms=sorted({room for session in sessions for room in session.rooms}),
+        roles=sorted(group.session_services.roles.of(oid)),
+    )
+
+
+def _change_roles(request: players.ChangeRoles, group: Group, now: float) -> players.UserRoles:
+    add, remove = checked_roles(request.add), checked_roles(request.remove)
+    group.set_time(now)
+    group.change_roles(request.user, add, remove)
+    oid = named_id("user", request.user)
+    return players.UserRoles(
+        roles=sorted(group.session_services.roles.of(oid)), known=group.dispatcher.user_name(oid) is not None
+    )
+
+
+def _erase_user(request: players.EraseUser, group: Group, now: float) -> Empty:
+    if not group.router.is_local(named_id("user", request.user)):
         raise ValueError("`user` must be the name of a user of this group")
     if group.dispatcher.level < Level.PRIVACY:
         raise ValueError("users cannot be erased during an upgrade: run `cs-cluster upgrade --finish` first")
     group.set_time(now)
-    group.session_services.erasures.begin(name, _text(arguments, "operator", USER_NAME_CHARS))
+    group.session_services.erasures.begin(request.user, request.operator)
     group.router.deliver_local()
-    return {}
+    return Empty()
 
 
-def _erasures(group: Group, arguments: Arguments, now: float) -> Any:
-    return {
-        "erasures": group.session_services.erasures.describe(_text(arguments, "user", USER_NAME_CHARS))[
-            :ADMIN_ROWS
-        ]
-    }
+def _list_erasures(request: players.ListErasures, group: Group, now: float) -> players.Erasures:
+    return players.Erasures(group.session_services.erasures.describe(request.user)[:ADMIN_ROWS])
 
 
-def _retry(group: Group, arguments: Arguments, now: float) -> Any:
-    group.set_time(now)
-    group.retry_call(_oid(arguments))
-    return {}
-
-
-def _users(group: Group, arguments: Arguments, now: float) -> Any:
-    """The users that are stored, or one of them."""
-    name, after = _text(arguments, "user", USER_NAME_CHARS), _text(arguments, "after", 32)
-    if name:
-        above, limit, search = named_id("user", name) - 1, 1, None
-    else:
-        above, limit = parse_oid(after) if after else -1, limit_argument(arguments)
-        search = _search(arguments, only_names=True)
-    kind = group.dispatcher.plugins.kind_of_user().name
-    answer: Any = group.dispatcher.admin_list(kind, above, limit, search)
-    rows = [row for row in answer["objects"] if row.get("name") and (not name or row["name"] == name)]
-    return {"users": [_user(group, row) for row in rows], "next": "" if name else answer["next"] or ""}
-
-
-def _user(group: Group, row: Any) -> dict[str, Any]:
-    user = parse_oid(row["oid"])
-    sessions = group.sessions.of_user(user)
-    return {
-        "user": row["name"],
-        "oid": row["oid"],
-        "kind": row["kind"],
-        "connected": any(session.binding is not None for session in sessions),
-        "rooms": sorted({room for session in sessions for room in session.rooms}),
-        "roles": sorted(group.session_services.roles.of(user)),
-    }
-
-
-def _sessions(group: Group, arguments: Arguments, now: float) -> Any:
-    after, part = _text(arguments, "after", 32), _text(arguments, "search", USER_NAME_CHARS).lower()
-    above, limit = parse_oid(after) if after else -1, limit_argument(arguments)
-    chosen = (one for one in group.sessions.all() if one.oid > above and part in one.name.lower())
-    found = nsmallest(limit + 1, chosen, key=lambda session: session.oid)
+def _list_sessions(request: players.ListSessions, group: Group, now: float) -> players.SessionPage:
+    above, search, limit = _cursor(request.after), request.search.lower(), request.limit or ADMIN_ROWS
+    matches = (
+        session for session in group.sessions.all() if session.oid > above and search in session.name.lower()
+    )
+    sessions = nsmallest(limit + 1, matches, key=lambda session: session.oid)
     rows = [
-        {
-            "session": format_oid(session.oid),
-            "user": session.name,
-            "oid": format_oid(session.user),
-            "connected": session.binding is not None,
-            "rooms": sorted(session.rooms),
-        }
-        for session in found[:limit]
+        players.SessionRow(
+            session=format_oid(session.oid),
+            user=session.name,
+            oid=format_oid(session.user),
+            connected=session.binding is not None,
+            rooms=sorted(session.rooms),
+        )
+        for session in sessions[:limit]
     ]
-    return {"sessions": rows, "next": rows[-1]["session"] if len(found) > len(rows) else ""}
+    return players.SessionPage(rows, next=rows[-1].session if len(sessions) > len(rows) else "")
 
 
-def _roles(group: Group, arguments: Arguments, now: float) -> Any:
-    name = _text(arguments, "user", USER_NAME_CHARS)
-    if not name:
-        raise ValueError("`user` must be the name of a user")
-    add, remove = (checked_roles(arguments.get(way, [])) for way in ("add", "remove"))
+def _kick_user(request: players.KickUser, group: Group, now: float) -> players.SessionsEnded:
     group.set_time(now)
-    group.change_roles(name, add, remove)
-    user = named_id("user", name)
-    return {
-        "roles": sorted(group.session_services.roles.of(user)),
-        "known": group.dispatcher.user_name(user) is not None,
-    }
+    return players.SessionsEnded(group.kick(parse_oid(request.oid)))
 
 
-def _rooms(group: Group, arguments: Arguments, now: float) -> Any:
-    after, part = _text(arguments, "after", ROOM_NAME_CHARS), _text(arguments, "search", ROOM_NAME_CHARS)
-    if room := _text(arguments, "room", ROOM_NAME_CHARS):
-        return {"rooms": [group.rooms.describe(room)] if group.rooms.get(room) else [], "next": ""}
-    names = [name for name in group.rooms.names() if name > after and part.lower() in name.lower()]
-    page = names[: limit_argument(arguments)]
-    return {
-        "rooms": [group.rooms.describe(name) for name in page],
-        "next": page[-1] if len(names) > len(page) else "",
-    }
+# --- rooms ---
 
 
-def _members(group: Group, arguments: Arguments, now: float) -> Any:
-    after = _text(arguments, "after", USER_NAME_CHARS)
-    room = group.rooms.get(_text(arguments, "room", ROOM_NAME_CHARS))
-    names = set[str]()
-    if room is not None:
-        watch = argument(arguments, "spectators", bool | None, "true or false")
-        names = {viewer.name for viewer in room.viewers.values() if viewer.watches == bool(watch)}
-    members, more = page_of(sorted(names), after, min(ROOM_WHO_PAGE, limit_argument(arguments)))
-    return {"members": members, "next": members[-1] if more else ""}
+def _list_rooms(request: players.ListRooms, group: Group, now: float) -> players.RoomPage:
+    rooms = group.rooms
+    if request.room:
+        return players.RoomPage([rooms.describe(request.room)] if rooms.get(request.room) else [], next="")
+    search = request.search.lower()
+    names = [name for name in rooms.names() if name > request.after and search in name.lower()]
+    rows = [rooms.describe(name) for name in names[: request.limit or ADMIN_ROWS]]
+    return players.RoomPage(rows, next=rows[-1].room if len(names) > len(rows) else "")
 
 
-def _close(group: Group, arguments: Arguments, now: float) -> Any:
-    name = _text(arguments, "room", ROOM_NAME_CHARS)
-    room = group.rooms.get(name)
+def _list_members(request: players.ListMembers, group: Group, now: float) -> players.MemberPage:
+    room = group.rooms.get(request.room)
+    viewers = () if room is None else room.viewers.values()
+    names = sorted({viewer.name for viewer in viewers if viewer.watches == request.spectators})
+    members, has_more = page_of(names, request.after, min(ROOM_WHO_PAGE, request.limit or ADMIN_ROWS))
+    return players.MemberPage(members, next=members[-1] if has_more else "")
+
+
+def _close_room(request: players.CloseRoom, group: Group, now: float) -> players.RoomClosed:
+    room = group.rooms.get(request.room)
     if room is None:
-        raise ValueError(f"there is no room {name!r}")
+        raise ValueError(f"there is no room {request.room!r}")
     members = len(room.users)
-    group.close_room(name, now)
-    return {"members": members}
+    group.close_room(request.room, now)
+    return players.RoomClosed(members)
 
 
-def _parked(group: Group, arguments: Arguments, now: float) -> Any:
-    after = _text(arguments, "after", 32)
-    above = parse_oid(after) if after else -1
-    rows = [row for row in group.calls.describe_parked() if parse_oid(row["call"]) > above]
-    page = rows[:ADMIN_ROWS]
-    return {"calls": page, "next": page[-1]["call"] if len(rows) > len(page) else ""}
+# --- the group itself ---
 
 
-def _undo(group: Group, arguments: Arguments, now: float) -> Any:
+def _reserve_split(request: topology.ReserveSplit, group: Group, now: float) -> Empty:
     group.set_time(now)
-    group.undo({name: value for name, value in arguments.items() if name != "group"})
-    return {}
+    group.splitter.reserve(Groups(tuple(request.firsts)))
+    return Empty()
 
 
-def _undos(group: Group, arguments: Arguments, now: float) -> Any:
-    after = _text(arguments, "after", 32)
-    rows, last = group.undos.describe(parse_oid(after) if after else -1)
-    return {"undos": rows, "next": format_oid(last) if last else ""}
-
-
-def _reserve(group: Group, arguments: Arguments, now: float) -> Any:
-    group.set_time(now)
-    group.splitter.reserve(groups_argument(arguments))
-    return {}
-
-
-def groups_argument(arguments: Arguments) -> Groups:
-    """The groups of the cluster after a division; `firsts` has the first partition of each."""
-    return Groups(tuple(argument(arguments, "firsts", list[int], "a list of partitions")))
-
-
-def _kinds(group: Group, arguments: Arguments, now: float) -> Any:
-    """Describe the declared kinds. Earlier releases neither send `details` nor answer it."""
-    plugins = group.plugins
-    answer: dict[str, Any] = {
-        name: {"schema": kind.schema, "defaults": kind.defaults(), "undo": kind.undo}
-        for name, kind in plugins.kinds.by_name.items()
-    }
-    if arguments.get("details"):
-        routes = (route.run for route in plugins.https.values())
-        masking = Masking.of(plugins.kinds)
-        answer[DETAILS] = {
-            "user": plugins.kinds.user,
-            "payments": [method.name for method in (*plugins.methods.values(), *routes) if method.payment],
-            "declared": masking.declared,
-            "sensitive": masking.sensitive,
-        }
-    return answer
-
-
-def _usage(group: Group, arguments: Arguments, now: float) -> Any:
-    """What the group and its worker need, and how long callbacks ran: the sum, then the count of each
-    bucket."""
+def _get_usage(request: status.GetWorkerUsage, group: Group, now: float) -> status.WorkerUsage:
     dispatcher = group.dispatcher
-    return {
-        "memory_bytes": used_memory(),
-        "limit_bytes": dispatcher.memory.limit if dispatcher.memory is not None else 0,
-        "objects": len(group.store),
-        "sessions": len(group.sessions),
-        "rooms": len(group.rooms),
-        "kinds": {kind: sum(schemas.values()) for kind, schemas in group.store.counts().items()},
-        "methods": {method: times.value() for method, times in dispatcher.times.items()},
-    }
+    return status.WorkerUsage(
+        memory_bytes=used_memory(),
+        limit_bytes=dispatcher.memory.limit if dispatcher.memory is not None else 0,
+        objects=len(group.store),
+        sessions=len(group.sessions),
+        rooms=len(group.rooms),
+        kinds={kind: sum(schemas.values()) for kind, schemas in group.store.counts().items()},
+        methods={method: times.value() for method, times in dispatcher.times.items()},
+    )
 
 
-def _search(arguments: Arguments, *, only_names: bool = False) -> TextSearch | None:
-    text = _text(arguments, "search", SEARCH_CHARS)
-    return TextSearch(text, only_names=only_names) if text else None
+GROUP_HANDLERS: Final = Handlers[[Group, float]](
+    objects.GetObject.handled_by(_get_object),
+    objects.ListObjects.handled_by(_list_objects),
+    objects.PutObject.handled_by(_put_object),
+    objects.DeleteObject.handled_by(_delete_object),
+    objects.CallMethod.handled_by(_call_method),
+    objects.CallMethodIfExists.handled_by(_call_method_if_exists),
+    objects.ListInternalMethods.handled_by(_list_internal_methods),
+    objects.ListKinds.handled_by(_list_kinds),
+    objects.ListKindsWithoutDetails.handled_by(lambda request, group, now: _declared_kinds(group)),
+    objects.ListParkedCalls.handled_by(_list_parked_calls),
+    objects.RetryCall.handled_by(_retry_call),
+    objects.BeginUndo.handled_by(_begin_undo),
+    objects.ListUndos.handled_by(_list_undos),
+    players.ListUsers.handled_by(_list_users),
+    players.ChangeRoles.handled_by(_change_roles),
+    players.EraseUser.handled_by(_erase_user),
+    players.ListErasures.handled_by(_list_erasures),
+    players.ListSessions.handled_by(_list_sessions),
+    players.KickUser.handled_by(_kick_user),
+    players.ListRooms.handled_by(_list_rooms),
+    players.ListMembers.handled_by(_list_members),
+    players.CloseRoom.handled_by(_close_room),
+    topology.ReserveSplit.handled_by(_reserve_split),
+    status.GetWorkerUsage.handled_by(_get_usage),
+    *secret_requests.HANDLERS,
+)
+"""The handlers that need only the group and the current time."""
 
 
-def _operator(arguments: Arguments) -> Caller:
-    """The cause of a command for the history, with the name of the operator if it is known."""
-    return operator(_text(arguments, "operator", USER_NAME_CHARS))
+# --- commands that need the primary's log or quarantine ---
 
 
-def _text(arguments: Arguments, name: str, max_chars: int) -> str:
-    kind = Annotated[str, Meta(max_length=max_chars)] | None
-    return argument(arguments, name, kind, f"a text of at most {max_chars} characters") or ""
+def _get_log_position(
+    request: objects.GetLogPosition, primary: Primary, quarantine: Quarantine
+) -> objects.LogPosition:
+    return objects.LogPosition(primary.queue.head)
 
 
-def _oid(arguments: Arguments) -> int:
-    return parse_oid(argument(arguments, "oid", str, "an object id"))
+def _release_quarantine(
+    request: plugins.ReleaseQuarantine, primary: Primary, quarantine: Quarantine
+) -> plugins.QuarantineReleased:
+    return plugins.QuarantineReleased(
+        convert(quarantine.release(request.incident), list[plugins.QuarantinedMethod])
+    )
 
 
-COMMANDS: dict[str, Callable[[Group, Arguments, float], Any]] = {
-    "object.get": _get,
-    "object.list": _list,
-    "object.put": _put,
-    "object.delete": _delete,
-    "worker.call": _call,
-    "worker.internals": _internals,
-    "worker.kick": _kick,
-    "worker.erase": _erase,
-    "worker.erasures": _erasures,
-    "worker.retry": _retry,
-    "worker.sessions": _sessions,
-    "worker.roles": _roles,
-    "worker.rooms": _rooms,
-    "worker.members": _members,
-    "worker.close": _close,
-    "worker.parked": _parked,
-    "worker.undo": _undo,
-    "worker.undos": _undos,
-    "worker.kinds": _kinds,
-    "worker.usage": _usage,
-    "worker.users": _users,
-    "worker.reserve": _reserve,
-    **SECRET_COMMANDS,
-}
+def _count_crash(
+    request: plugins.ReportCrash, primary: Primary, quarantine: Quarantine
+) -> plugins.CrashCounted:
+    return plugins.CrashCounted(quarantine.worker_crashed(request.death, primary.queue.head + 1))
+
+
+PRIMARY_HANDLERS: Final = Handlers[[Primary, Quarantine]](
+    objects.GetLogPosition.handled_by(_get_log_position),
+    plugins.ReleaseQuarantine.handled_by(_release_quarantine),
+    plugins.ReportCrash.handled_by(_count_crash),
+)

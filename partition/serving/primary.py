@@ -18,6 +18,8 @@ from math import inf
 from typing import Any, Protocol
 
 from connserver import telemetry
+from connserver.cluster.admin_api.base import to_document
+from connserver.cluster.admin_api.topology import GroupSplit
 from connserver.cluster.messages import (
     AdminReply,
     Cause,
@@ -495,8 +497,9 @@ class Primary:
             why = f"group {self.group.group} is moving; {TRY_AGAIN}"
             self._log.reply(AdminReply.failure(number, Retryable(why)))
             return
+        result = to_document(GroupSplit(group=len(groups) - 1))
         if self.group.splitter.is_done(groups):  # the request was repeated
-            self._log.reply(AdminReply(number, {"group": len(groups) - 1}, ""))
+            self._log.reply(AdminReply(number, result, ""))
             return
 
         def split() -> None:
@@ -511,7 +514,7 @@ class Primary:
             except ValueError as refusal:
                 error = str(refusal)
             turn = self._finish_turn()
-            turn.replies.append(AdminReply(number, None if error else {"group": len(groups) - 1}, error))
+            turn.replies.append(AdminReply(number, None if error else result, error))
             self._enqueue(turn)
             self._flush.mark()
 

@@ -1,48 +1,43 @@
-"""Carries out `cs-cluster secret` on the primary worker of one group."""
+"""The handlers behind `cs-cluster secret`, which run on the primary worker of each group."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import Annotated, Any, Final
+from typing import Final
 
-from connserver.cluster.arguments import Arguments, argument
+from connserver.cluster.admin_api.base import Empty, Handler
+from connserver.cluster.admin_api.plugins import ListSecrets, RemoveSecret, SecretRemoved, Secrets, SetSecret
 from connserver.cluster.feature_levels import Level
-from connserver.plugin.secrets import MAX_SECRET_BYTES, NAME_RULE, is_secret_name
-from connserver.protocol.records import Meta
+from connserver.plugin.secrets import NAME_RULE, is_secret_name
 from partition.group.administration.plugin_secrets import EncryptedSecret
 from partition.group.group import Group
 
-_Ciphertext = Annotated[bytes, Meta(max_length=2 * MAX_SECRET_BYTES)]
 
-
-def _set(group: Group, arguments: Arguments, now: float) -> Any:
+def _set_secret(request: SetSecret, group: Group, now: float) -> Empty:
     if group.dispatcher.level < Level.PRIVACY:
         raise ValueError("secrets can be set when the upgrade is finished: run `cs-cluster upgrade --finish`")
-    ciphertext = argument(arguments, "ciphertext", _Ciphertext, "an encrypted secret")
-    updated = argument(arguments, "updated", float, "a time in Unix seconds")
+    _check_name(request.name)
     group.set_time(now)
-    group.secrets.set(_name(arguments), EncryptedSecret(ciphertext, updated))
-    return {}
+    group.secrets.set(request.name, EncryptedSecret(request.ciphertext, request.updated))
+    return Empty()
 
 
-def _remove(group: Group, arguments: Arguments, now: float) -> Any:
+def _remove_secret(request: RemoveSecret, group: Group, now: float) -> SecretRemoved:
+    _check_name(request.name)
     group.set_time(now)
-    return {"removed": group.secrets.remove(_name(arguments))}
+    return SecretRemoved(group.secrets.remove(request.name))
 
 
-def _list(group: Group, arguments: Arguments, now: float) -> Any:
-    return {"secrets": group.secrets.describe()}
+def _list_secrets(request: ListSecrets, group: Group, now: float) -> Secrets:
+    return Secrets(group.secrets.describe())
 
 
-def _name(arguments: Arguments) -> str:
-    name: str = argument(arguments, "name", str, "the name of a secret")
+def _check_name(name: str) -> None:
     if not is_secret_name(name):
         raise ValueError(f"`name` cannot be the name of a secret: {NAME_RULE}")
-    return name
 
 
-SECRET_COMMANDS: Final[dict[str, Callable[[Group, Arguments, float], Any]]] = {
-    "worker.secret.set": _set,
-    "worker.secret.remove": _remove,
-    "worker.secret.list": _list,
-}
+HANDLERS: Final[tuple[Handler[[Group, float]], ...]] = (
+    SetSecret.handled_by(_set_secret),
+    RemoveSecret.handled_by(_remove_secret),
+    ListSecrets.handled_by(_list_secrets),
+)

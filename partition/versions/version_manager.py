@@ -17,14 +17,27 @@ from typing import Any
 from msgspec import Struct
 from msgspec.structs import asdict, replace
 
+from connserver.cluster.admin_api.plugins import (
+    ATTACHED,
+    MAX_FOLDER_CHARS,
+    ChangePlugin,
+    CheckPluginChange,
+    GroupPlugins,
+    InvisibleFieldRow,
+    PluginChanged,
+    PluginPlan,
+    PluginRow,
+    ResetFieldRow,
+)
 from connserver.cluster.messages import Image
 from connserver.config import ClusterConfig
 from connserver.errors import TRY_AGAIN, PluginLoadError, Retryable
-from connserver.limits import PLUGIN_PACKED_BYTES, PLUGIN_SAMPLE_BYTES, PLUGIN_SAMPLE_OBJECTS
+from connserver.limits import PLUGIN_SAMPLE_BYTES, PLUGIN_SAMPLE_OBJECTS
 from connserver.plugin.invisible_fields import InvisibleField
 from connserver.plugin.package import pack
 from connserver.plugin.reset_fields import ResetField
 from connserver.protocol.ids import Groups
+from connserver.protocol.records import convert
 from partition.callbacks.fixed_options import refuse_changed_options, remember_options
 from partition.callbacks.manifest import check_needs
 from partition.callbacks.plugin_table import PluginTable
@@ -50,10 +63,6 @@ from partition.versions.plugin_set import (
 )
 from partition.versions.staging import StagingFolder
 
-ACTIONS = ("attach", "detach", "reload", "rollback")
-MAX_FOLDER_CHARS = 1_000
-MAX_TIMEOUT_MS = 60_000
-
 
 class PluginChange(Struct, frozen=True):
     """An operator's command to change the plugins of a group.
@@ -70,35 +79,15 @@ class PluginChange(Struct, frozen=True):
     revision: int | None
 
     @classmethod
-    def of(cls, arguments: Mapping[str, Any]) -> PluginChange:
-        """Parse the arguments of an operator's command. Raises ValueError if they are invalid."""
-        known = {"action", "name", "code", "folder", "timeout_ms", "revision", "group", "node"}
-        unknown = sorted(set(arguments) - known)
-        if unknown:
-            raise ValueError(f"unknown argument {unknown[0][:60]!r}")
-        action, name = arguments.get("action"), arguments.get("name", "")
-        code, folder = arguments.get("code", b""), arguments.get("folder", "")
-        if action not in ACTIONS:
-            raise ValueError(f"`action` must be one of {', '.join(ACTIONS)}")
-        if not isinstance(name, str) or len(name) > 32 or (not name and action != "attach"):
+    def of(cls, request: CheckPluginChange | ChangePlugin) -> PluginChange:
+        """Return the change that a request asks for. Raises ValueError if it does not fit its action."""
+        if not request.name and request.action != "attach":
             raise ValueError("`name` must be the name of a plugin")
-        if not isinstance(folder, str) or len(folder) > MAX_FOLDER_CHARS:
-            raise ValueError("`folder` must be the path from which the plugin was read")
-        if not isinstance(code, bytes) or len(code) > PLUGIN_PACKED_BYTES:
-            raise ValueError(f"`code` must be a package of at most {PLUGIN_PACKED_BYTES} bytes")
-        if bool(code) != (action in ("attach", "reload")):
+        if bool(request.code) != (request.action in ("attach", "reload")):
             raise ValueError("`code` is required for attach and reload, and not possible for other actions")
-        timeout_ms = _integer_argument(arguments, "timeout_ms", 10, MAX_TIMEOUT_MS)
         return cls(
-            str(action), name, code, folder, timeout_ms, _integer_argument(arguments, "revision", 0, 1 << 53)
+            request.action, request.name, request.code, request.folder, request.timeout_ms, request.revision
         )
-
-
-def _integer_argument(arguments: Mapping[str, Any], name: str, minimum: int, maximum: int) -> int | None:
-    value = arguments.get(name)
-    if value is not None and not (type(value) is int and minimum <= value <= maximum):
-        raise ValueError(f"`{name}` must be an integer from {minimum} to {maximum}")
-    return value
 
 
 class PlannedChange(Struct, frozen=True):
@@ -117,19 +106,19 @@ class PlannedChange(Struct, frozen=True):
     shorter_kept_s: tuple[tuple[str, float, float], ...] = ()
     resets: tuple[ResetField, ...] = ()
 
-    def describe(self) -> dict[str, Any]:
+    def describe(self) -> PluginPlan:
         """The result of the operator's command."""
         before, after = self.before.find(self.name), self.plugin_set.find(self.name)
-        return {
-            "name": self.name,
-            "revision": self.before.revision,
-            "was": before.chosen.version if before else "",
-            "now": after.chosen.version if after else "",
-            "digest": after.chosen.digest if after else "",
-            "invisible": [field.row() for field in self.invisible],
-            "shorter_kept_s": [list(row) for row in self.shorter_kept_s],
-            "resets": [asdict(reset) for reset in self.resets],
-        }
+        return PluginPlan(
+            name=self.name,
+            revision=self.before.revision,
+            was=before.chosen.version if before else "",
+            now=after.chosen.version if after else "",
+            digest=after.chosen.digest if after else "",
+            invisible=[convert(field.row(), InvisibleFieldRow) for field in self.invisible],
+            shorter_kept_s=list(self.shorter_kept_s),
+            resets=[ResetFieldRow(reset.kind, reset.field, reset.text) for reset in self.resets],
+        )
 
 
 class VersionManager:
@@ -382,17 +371,17 @@ class VersionManager:
 
     def switch(
         self, plan: PlannedChange, new: LoadedPlugins, store: Store, objects: SystemObjects
-    ) -> dict[str, Any]:
+    ) -> PluginChanged:
         """Store the new plugin set in this turn, just before the dispatcher starts to use it.
 
         Returns the result of the operator's command.
         """
         routes = new.table.https.items()
-        result = {
-            **plan.describe(),
-            "way_back": missing_migration(self.current.table, new.table, plan.name),
-            "paths": [" ".join(place) for place, route in routes if route.run.plugin == plan.name],
-        }
+        result = PluginChanged(
+            **asdict(plan.describe()),
+            way_back=missing_migration(self.current.table, new.table, plan.name),
+            paths=[" ".join(place) for place, route in routes if route.run.plugin == plan.name],
+        )
         self._write_plugin_set(new, plan.code, store, objects)
         self.problem = ""
         return result
@@ -405,9 +394,13 @@ class VersionManager:
 
     # --- for operators ---
 
-    def describe(self) -> dict[str, Any]:
-        """The revision and the plugins of the current set."""
-        return {"revision": self.current.plugin_set.revision, "plugins": self.describe_plugins()}
+    def describe(self, store: Store | None) -> GroupPlugins:
+        """Describe the current plugin set. `store` is None while the group's state is loading."""
+        return GroupPlugins(
+            revision=self.current.plugin_set.revision,
+            plugins=convert(self.describe_plugins(), list[PluginRow]),
+            fixed_kinds=[] if store is None else self.fixed_kinds(store),
+        )
 
     def fixed_kinds(self, store: Store) -> list[str]:
         """The kinds that have fixed options and objects in this group."""
@@ -418,7 +411,7 @@ class VersionManager:
         """The rows of `cs-cluster plugin list`. If the plugins cannot be loaded, `state` says why."""
         requested = self._requested if self.problem and self._requested is not None else None
         plugin_set = requested or self.current.plugin_set
-        state = f"cannot be loaded: {self.problem}"[:MAX_FOLDER_CHARS] if self.problem else "attached"
+        state = f"cannot be loaded: {self.problem}"[:MAX_FOLDER_CHARS] if self.problem else ATTACHED
         return [_describe(plugin, state) for plugin in plugin_set.plugins]
 
 

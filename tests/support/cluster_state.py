@@ -4,6 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from connserver.cluster.admin_api.recovery import (
+    ArchiveOwner,
+    GroupArchive,
+)
 from connserver.cluster.messages import GroupPosition, NodeRecord
 from connserver.protocol.ids import even_groups
 from gossip.membership.cluster_state import ClusterState
@@ -38,3 +42,8 @@ def cluster_state(
         placement=from_rows("demo", "0" * 16, [NAMES]),
         waiting="",
     )
+
+
+def group_archive(*, era: int, view: int, op: int, is_foreign: bool = False) -> GroupArchive:
+    """Return a group's state in the archive."""
+    return GroupArchive(is_foreign, "", era, view, op, ArchiveOwner("", "", []))

@@ -15,11 +15,16 @@ from connserver.admin.history.plan import Plan
 from connserver.admin.history.reading import HistoryReader, open_history
 from connserver.admin.history.reversals import reversal_of
 from connserver.admin.polling import until
-from connserver.cluster.admin_api.objects import BeginUndo, ListUndos, ObjectReversal, UndoState
+from connserver.cluster.admin_api.objects import (
+    MAX_UNDO_OBJECTS,
+    BeginUndo,
+    ListUndos,
+    ObjectReversal,
+    UndoState,
+)
 from connserver.errors import ClusterError
 from connserver.protocol.records import asdict
 from partition.callbacks.causes import new_action
-from partition.group.administration.undos import MAX_OBJECTS
 
 DAY_S: Final = 86_400
 RESULT_TIMEOUT_S: Final = 60.0
@@ -37,7 +42,7 @@ def execute(admin: Admin, plan: Plan) -> UUID:
     if not plan.objects:
         raise ClusterError("there is nothing to undo")
     reversals = [asdict(reversal_of(each)) for each in sorted(plan.objects, key=lambda each: each.image.oid)]
-    if len(reversals) > MAX_OBJECTS or len(packb(reversals)) > MAX_REQUEST_BYTES:
+    if len(reversals) > MAX_UNDO_OBJECTS or len(packb(reversals)) > MAX_REQUEST_BYTES:
         raise ClusterError(f"{len(reversals)} objects are too many for one undo: undo a shorter time first")
     with open_history(admin) as history:
         _check_still_valid(history, plan)

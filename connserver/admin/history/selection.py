@@ -15,10 +15,9 @@ from connserver.admin.history.reading import Change, HistoryReader, open_history
 from connserver.admin.history.unfinished import unfinished_actions
 from connserver.admin.times import action_start, format_time
 from connserver.admin.users import find_user, login_name_of
-from connserver.cluster.admin_api.objects import ListUndos, UndoState
+from connserver.cluster.admin_api.objects import MAX_UNDO_ACTIONS, ListUndos, UndoState
 from connserver.errors import ClusterError
 from connserver.protocol.ids import named_id, parse_oid
-from partition.group.administration.undos import MAX_ACTIONS
 
 MAX_LISTED_OTHERS: Final = 20
 
@@ -31,10 +30,10 @@ def plan_user(admin: Admin, user: str, since: datetime, options: Options) -> Pla
         if history_start > since:
             notes.append(f"The history begins at {format_time(history_start)} UTC. Earlier actions stay.")
         oid = named_id("user", login_name_of(admin, user))
-        actions = history.actions_of(oid, max(history_start, since), MAX_ACTIONS + 1)
-        if len(actions) > MAX_ACTIONS:
+        actions = history.actions_of(oid, max(history_start, since), MAX_UNDO_ACTIONS + 1)
+        if len(actions) > MAX_UNDO_ACTIONS:
             raise ClusterError(
-                f"{user} has taken part in more than {MAX_ACTIONS} actions since then: undo a "
+                f"{user} has taken part in more than {MAX_UNDO_ACTIONS} actions since then: undo a "
                 "shorter time first"
             )
         if not actions and find_user(admin, user) is None:

@@ -5,45 +5,79 @@ A command is a subclass of `Request`. Its fields are the arguments, and its type
     class CloseRoom(Request[RoomClosed]):
         command = Command("worker.close", RunsOn.PRIMARY, mutates=True)
         group: int
-        room: str
+        room: RoomName
+
+The receiver checks each argument against its annotation, including the limits in `Meta`. The error says what
+the argument must be; `Meta(description=…)` replaces the generated wording.
 
 Requests and results travel as maps, and two releases exchange them during a rolling upgrade:
 
 * An argument that has its default value is not sent, because an earlier release may reject its name.
-* A result field has a default only if an earlier release does not send it, or if the key is optional. Every
-  other field is required, so mypy reports code that forgets to fill it. Unknown keys are ignored.
+* A result field that an earlier release does not send has a `fallback`, and only an optional key has an
+  ordinary default. mypy therefore reports a handler that forgets a field. Unknown keys are ignored.
 * States are strings, not enums, because a later release may add values.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import KW_ONLY, dataclass
 from enum import Enum, auto
-from typing import Any, ClassVar, Final, Generic, TypeAlias, TypeVar, dataclass_transform, get_args
+from typing import (
+    Annotated,
+    Any,
+    ClassVar,
+    Concatenate,
+    Final,
+    Generic,
+    ParamSpec,
+    Self,
+    TypeAlias,
+    TypeVar,
+    dataclass_transform,
+    get_args,
+)
 
-from msgspec import Struct, convert, field, to_builtins
+from msgspec import Meta, Struct, convert, field, to_builtins
 
+from connserver.limits import ADMIN_FORWARD_MS, ADMIN_ROWS, USER_NAME_CHARS
 from connserver.protocol.conversion import to_text
+from connserver.protocol.records import fallback, plain_text
 
-REPLY_TIMEOUT_S: Final = 6.0
-"""A gossip process replies within five seconds, also to requests that it has forwarded."""
+REPLY_MARGIN_S: Final = 1.0
+"""How much longer a client waits than the gossip process, so that it receives the more precise error."""
+REPLY_TIMEOUT_S: Final = ADMIN_FORWARD_MS / 1000 + REPLY_MARGIN_S
 
 GameValue: TypeAlias = Any
 """A value whose type the game defines, such as a field of an object."""
 GameFields: TypeAlias = dict[str, GameValue]
 
+ShortText: TypeAlias = Annotated[str, Meta(max_length=256)]
+RequiredText: TypeAlias = Annotated[str, Meta(min_length=1, max_length=256)]
+UserName: TypeAlias = Annotated[str, Meta(max_length=USER_NAME_CHARS)]
+Oid: TypeAlias = Annotated[str, Meta(max_length=256, description="an object id")]
+OidCursor: TypeAlias = Annotated[str, Meta(max_length=32)]
+"""The object id after which a page begins, or "" for the first page."""
+PageSize: TypeAlias = Annotated[int, Meta(ge=1, le=ADMIN_ROWS)]
+
 ResultT = TypeVar("ResultT", covariant=True)
 RowT = TypeVar("RowT")
+T = TypeVar("T")
+P = ParamSpec("P")
 
 
-@dataclass_transform(frozen_default=True, field_specifiers=(field,))
+@dataclass_transform(frozen_default=True, field_specifiers=(field, fallback))
 class AdminRecord(Struct, frozen=True):
     """The base class of requests and results, and of the records that operations return."""
 
 
+def _to_wire(value: object) -> Any:
+    return to_builtins(value, builtin_types=(bytes, bytearray, memoryview), enc_hook=plain_text)
+
+
 def to_document(record: Struct) -> dict[str, Any]:
     """Convert a record to the map that is sent to another process or printed by `--json`."""
-    document: dict[str, Any] = to_builtins(record, builtin_types=(bytes,))
+    document: dict[str, Any] = _to_wire(record)
     return document
 
 
@@ -74,6 +108,19 @@ class Command:
     _: KW_ONLY
     mutates: bool
     timeout_s: float = REPLY_TIMEOUT_S
+    flag: str = ""
+    """If two requests share a name, one of them is selected by sending this argument as true."""
+
+
+@dataclass(frozen=True, slots=True)
+class Handler(Generic[P]):
+    """A function that executes one type of request and returns its result as it is sent.
+
+    `Request.handled_by` creates it. `P` stands for the function's parameters after the request.
+    """
+
+    request_type: type[Request[object]]
+    run: Callable[Concatenate[Request[object], P], object]
 
 
 class Request(AdminRecord, Generic[ResultT], omit_defaults=True):
@@ -83,7 +130,22 @@ class Request(AdminRecord, Generic[ResultT], omit_defaults=True):
 
     def arguments(self) -> dict[str, Any]:
         """Return the arguments as they are sent."""
-        return to_document(self)
+        flag = self.command.flag
+        return to_document(self) | ({flag: True} if flag else {})
+
+    @classmethod
+    def handled_by(cls, function: Callable[Concatenate[Self, P], ResultT]) -> Handler[P]:
+        """Pair this request type with its handler. mypy checks the handler's request and result types."""
+
+        def run(request: Request[object], /, *args: P.args, **kwargs: P.kwargs) -> object:
+            assert isinstance(request, cls)
+            return request.encode_result(function(request, *args, **kwargs))
+
+        return Handler(cls, run)
+
+    def encode_result(self: Request[T], result: T) -> object:
+        """Convert a result to the form in which it is sent."""
+        return _to_wire(result)
 
     def parse_result(self, result: object) -> ResultT:
         """Convert a result as it was received. Raises ValueError if it does not have the declared type."""

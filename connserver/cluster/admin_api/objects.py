@@ -5,9 +5,9 @@
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Annotated, Final, TypeAlias
 
-from msgspec import convert, field
+from msgspec import Meta, convert, field
 
 from connserver.cluster.admin_api.base import (
     AdminRecord,
@@ -15,10 +15,23 @@ from connserver.cluster.admin_api.base import (
     Empty,
     GameFields,
     GameValue,
+    Oid,
+    OidCursor,
     Page,
+    PageSize,
     Request,
+    RequiredText,
     RunsOn,
+    ShortText,
+    UserName,
+    to_document,
 )
+from connserver.limits import KEY_CHARS, NAME_CHARS
+from connserver.protocol.records import fallback
+
+MethodName: TypeAlias = Annotated[str, Meta(max_length=NAME_CHARS)]
+ObjectName: TypeAlias = Annotated[str, Meta(max_length=KEY_CHARS)]
+FieldValues: TypeAlias = Annotated[GameFields, Meta(description="a map of field names to values")]
 
 # --- objects ---
 
@@ -39,7 +52,7 @@ class GetObject(Request[StoredObject]):
     """Read an object. Fails with `NotFound`."""
 
     command = Command("object.get", RunsOn.PRIMARY, mutates=False)
-    oid: str
+    oid: Oid
 
 
 class ObjectPage(Page[StoredObject]):
@@ -52,10 +65,10 @@ class ListObjects(Request[ObjectPage]):
     """List the objects of a kind ("": of all plugins). The gossip process asks one group after another."""
 
     command = Command("object.list", RunsOn.PRIMARY, mutates=False)
-    kind: str = ""
-    search: str = ""
-    after: str = ""
-    limit: int | None = None
+    kind: ShortText = ""
+    search: ShortText = ""
+    after: Oid = ""
+    limit: PageSize | None = None
     group: int | None = None
 
 
@@ -69,19 +82,19 @@ class PutObject(Request[ObjectWritten]):
     """Write fields of an object. Without `oid`, create one, in the partition of `near` if that is given."""
 
     command = Command("object.put", RunsOn.PRIMARY, mutates=True)
-    kind: str
-    fields: GameFields
-    oid: str = ""
-    near: str = ""
-    operator: str = ""
+    kind: RequiredText
+    fields: FieldValues
+    oid: Oid = ""
+    near: Oid = ""
+    operator: UserName = ""
 
 
 class DeleteObject(Request[Empty]):
     """Delete an object. Fails with `NotFound`."""
 
     command = Command("object.delete", RunsOn.PRIMARY, mutates=True)
-    oid: str
-    operator: str = ""
+    oid: Oid
+    operator: UserName = ""
 
 
 # --- internal methods ---
@@ -92,11 +105,11 @@ class CallMethod(Request[GameValue]):
 
     command = Command("worker.call", RunsOn.PRIMARY, mutates=True)
     group: int
-    oid: str
-    method: str
-    fields: GameFields
-    name: str = ""
-    operator: str = ""
+    oid: Oid
+    method: MethodName
+    fields: FieldValues
+    name: ObjectName = ""
+    operator: UserName = ""
 
 
 class MethodResult(AdminRecord):
@@ -108,17 +121,13 @@ class MethodResult(AdminRecord):
 class CallMethodIfExists(Request[MethodResult]):
     """Like `CallMethod`, but a missing object is not an error. Needs `Level.PRIVACY`."""
 
-    command = CallMethod.command
+    command = Command("worker.call", RunsOn.PRIMARY, mutates=True, flag="if_exists")
     group: int
-    oid: str
-    method: str
-    fields: GameFields
-    name: str = ""
-    operator: str = ""
-
-    def arguments(self) -> dict[str, Any]:
-        """Add the flag that selects this form."""
-        return {**super().arguments(), "if_exists": True}
+    oid: Oid
+    method: MethodName
+    fields: FieldValues
+    name: ObjectName = ""
+    operator: UserName = ""
 
 
 class MethodNames(AdminRecord):
@@ -132,7 +141,7 @@ class ListInternalMethods(Request[MethodNames]):
 
     command = Command("worker.internals", RunsOn.PRIMARY, mutates=False)
     group: int
-    ending: str = ""
+    ending: MethodName = ""
 
 
 # --- kinds ---
@@ -145,7 +154,7 @@ class DeclaredKind(AdminRecord):
 
     schema: int
     defaults: GameFields
-    undo: str = "reverse"
+    undo: str = fallback("reverse")
 
 
 class KindDetails(AdminRecord):
@@ -168,20 +177,28 @@ class DeclaredKinds(AdminRecord):
 
 
 class ListKinds(Request[DeclaredKinds]):
-    """Describe the kinds that a group's plugins declare."""
+    """Describe the kinds that a group's plugins declare. An earlier release ignores the flag."""
 
-    command = Command("worker.kinds", RunsOn.PRIMARY, mutates=False)
+    command = Command("worker.kinds", RunsOn.PRIMARY, mutates=False, flag="details")
     group: int
 
-    def arguments(self) -> dict[str, Any]:
-        """Always ask for the details; an earlier release ignores the flag."""
-        return {**super().arguments(), "details": True}
+    def encode_result(self, result: DeclaredKinds) -> object:
+        """On the wire, the details are one more entry of the map of kinds, under a reserved name."""
+        document = to_document(result)
+        return {**document["kinds"], _DETAILS_KEY: document["details"]}
 
     def parse_result(self, result: object) -> DeclaredKinds:
-        """On the wire, the details are one more entry of the map of kinds, under a reserved name."""
+        """Separate the details from the kinds."""
         kinds = convert(result, dict[str, object])
         details = kinds.pop(_DETAILS_KEY, None)
         return convert({"kinds": kinds, "details": details}, DeclaredKinds)
+
+
+class ListKindsWithoutDetails(Request[dict[str, DeclaredKind]]):
+    """The form of `ListKinds` that an earlier release sends, which would mistake the details for a kind."""
+
+    command = Command("worker.kinds", RunsOn.PRIMARY, mutates=False)
+    group: int
 
 
 # --- parked calls ---
@@ -209,7 +226,7 @@ class ListParkedCalls(Request[ParkedCallPage]):
 
     command = Command("worker.parked", RunsOn.PRIMARY, mutates=False)
     group: int
-    after: str = ""
+    after: OidCursor = ""
 
 
 class RetryCall(Request[Empty]):
@@ -217,10 +234,14 @@ class RetryCall(Request[Empty]):
 
     command = Command("worker.retry", RunsOn.PRIMARY, mutates=True)
     group: int
-    oid: str
+    oid: Oid
 
 
 # --- undo ---
+
+MAX_UNDO_ACTIONS: Final = 10_000
+MAX_UNDO_OBJECTS: Final = 1_000
+"""An undo travels between groups as one message, which limits its actions and objects."""
 
 
 class ObjectReversal(AdminRecord, omit_defaults=True):
@@ -244,14 +265,14 @@ class BeginUndo(Request[Empty]):
 
     command = Command("worker.undo", RunsOn.PRIMARY, mutates=True)
     group: int
-    action: bytes
+    action: Annotated[bytes, Meta(min_length=16, max_length=16)]
     """The id of the undo."""
     until: float
     """The Unix time until which the record of the undo is kept."""
-    actions: list[bytes]
+    actions: Annotated[list[bytes], Meta(max_length=MAX_UNDO_ACTIONS)]
     """The actions that it reverts."""
-    reversals: list[ObjectReversal]
-    operator: str = ""
+    reversals: Annotated[list[ObjectReversal], Meta(min_length=1, max_length=MAX_UNDO_OBJECTS)]
+    operator: UserName = ""
 
 
 class UndoState(AdminRecord):
@@ -274,7 +295,7 @@ class ListUndos(Request[UndoPage]):
 
     command = Command("worker.undos", RunsOn.PRIMARY, mutates=False)
     group: int
-    after: str = ""
+    after: OidCursor = ""
 
 
 class LogPosition(AdminRecord):

@@ -2,9 +2,29 @@
 
 from __future__ import annotations
 
-from msgspec import field
+from typing import Annotated, TypeAlias
 
-from connserver.cluster.admin_api.base import AdminRecord, Command, Empty, Page, Request, RunsOn
+from msgspec import Meta, field
+
+from connserver.cluster.admin_api.base import (
+    AdminRecord,
+    Command,
+    Empty,
+    Oid,
+    OidCursor,
+    Page,
+    PageSize,
+    Request,
+    RunsOn,
+    ShortText,
+    UserName,
+)
+from connserver.limits import ROOM_NAME_CHARS, USER_NAME_CHARS
+
+RequiredUserName: TypeAlias = Annotated[
+    str, Meta(min_length=1, max_length=USER_NAME_CHARS, description="the name of a user")
+]
+RoomName: TypeAlias = Annotated[str, Meta(max_length=ROOM_NAME_CHARS)]
 
 # --- users ---
 
@@ -31,10 +51,10 @@ class ListUsers(Request[UserPage]):
 
     command = Command("worker.users", RunsOn.PRIMARY, mutates=False)
     group: int
-    user: str = ""
-    search: str = ""
-    after: str = ""
-    limit: int | None = None
+    user: UserName = ""
+    search: ShortText = ""
+    after: OidCursor = ""
+    limit: PageSize | None = None
 
 
 class UserRoles(AdminRecord):
@@ -49,7 +69,7 @@ class ChangeRoles(Request[UserRoles]):
 
     command = Command("worker.roles", RunsOn.PRIMARY, mutates=True)
     group: int
-    user: str
+    user: RequiredUserName
     add: list[str] = field(default_factory=list)
     remove: list[str] = field(default_factory=list)
 
@@ -59,8 +79,8 @@ class EraseUser(Request[Empty]):
 
     command = Command("worker.erase", RunsOn.PRIMARY, mutates=True)
     group: int
-    user: str
-    operator: str = ""
+    user: RequiredUserName
+    operator: UserName = ""
 
 
 class Erasure(AdminRecord):
@@ -82,7 +102,7 @@ class ListErasures(Request[Erasures]):
 
     command = Command("worker.erasures", RunsOn.PRIMARY, mutates=False)
     group: int
-    user: str = ""
+    user: UserName = ""
 
 
 # --- sessions ---
@@ -109,9 +129,9 @@ class ListSessions(Request[SessionPage]):
 
     command = Command("worker.sessions", RunsOn.PRIMARY, mutates=False)
     group: int
-    search: str = ""
-    after: str = ""
-    limit: int | None = None
+    search: UserName = ""
+    after: OidCursor = ""
+    limit: PageSize | None = None
 
 
 class SessionsEnded(AdminRecord):
@@ -125,7 +145,7 @@ class KickUser(Request[SessionsEnded]):
 
     command = Command("worker.kick", RunsOn.PRIMARY, mutates=True)
     group: int
-    oid: str
+    oid: Oid
 
 
 # --- rooms ---
@@ -156,10 +176,10 @@ class ListRooms(Request[RoomPage]):
 
     command = Command("worker.rooms", RunsOn.PRIMARY, mutates=False)
     group: int
-    room: str = ""
-    search: str = ""
-    after: str = ""
-    limit: int | None = None
+    room: RoomName = ""
+    search: RoomName = ""
+    after: RoomName = ""
+    limit: PageSize | None = None
 
 
 class MemberPage(Page[str]):
@@ -173,10 +193,10 @@ class ListMembers(Request[MemberPage]):
 
     command = Command("worker.members", RunsOn.PRIMARY, mutates=False)
     group: int
-    room: str
+    room: RoomName
     spectators: bool = False
-    after: str = ""
-    limit: int | None = None
+    after: UserName = ""
+    limit: PageSize | None = None
 
 
 class RoomClosed(AdminRecord):
@@ -190,4 +210,4 @@ class CloseRoom(Request[RoomClosed]):
 
     command = Command("worker.close", RunsOn.PRIMARY, mutates=True)
     group: int
-    room: str
+    room: RoomName

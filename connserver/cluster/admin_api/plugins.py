@@ -2,15 +2,38 @@
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Annotated, Final, TypeAlias
 
-from msgspec import field
+from msgspec import Meta
 
-from connserver.cluster.admin_api.base import AdminRecord, Command, Empty, Request, RunsOn
-from connserver.limits import ADMIN_PLUGIN_MS
+from connserver.cluster.activity_page import WorkerCrash
+from connserver.cluster.admin_api.base import REPLY_MARGIN_S, AdminRecord, Command, Empty, Request, RunsOn
+from connserver.limits import ADMIN_PLUGIN_MS, PLUGIN_PACKED_BYTES
+from connserver.protocol.records import fallback
 
-CHANGE_TIMEOUT_S: Final = ADMIN_PLUGIN_MS / 1000 + 1.0
+CHANGE_TIMEOUT_S: Final = ADMIN_PLUGIN_MS / 1000 + REPLY_MARGIN_S
 """A change loads the plugin in a separate process first, so the gossip process waits longer for it."""
+MAX_FOLDER_CHARS: Final = 1_000
+MAX_CIPHERTEXT_BYTES: Final = 16_384
+"""Twice `connserver.plugin.secrets.MAX_SECRET_BYTES`, which leaves room for the overhead of encryption."""
+
+ATTACHED: Final = "attached"
+"""The `state` of a plugin that is loaded."""
+
+PluginAction: TypeAlias = Annotated[
+    str,
+    Meta(
+        pattern=r"\A(attach|detach|reload|rollback)\Z", description="one of attach, detach, reload, rollback"
+    ),
+]
+PluginName: TypeAlias = Annotated[str, Meta(max_length=32, description="the name of a plugin")]
+PluginPackage: TypeAlias = Annotated[
+    bytes,
+    Meta(max_length=PLUGIN_PACKED_BYTES, description=f"a package of at most {PLUGIN_PACKED_BYTES} bytes"),
+]
+PluginFolder: TypeAlias = Annotated[str, Meta(max_length=MAX_FOLDER_CHARS)]
+HandlerTimeoutMs: TypeAlias = Annotated[int, Meta(ge=10, le=60_000)]
+Revision: TypeAlias = Annotated[int, Meta(ge=0, le=1 << 53)]
 
 # --- listing plugins ---
 
@@ -54,7 +77,7 @@ class GroupPlugins(AdminRecord):
 
     revision: int
     plugins: list[PluginRow]
-    fixed_kinds: list[str] = field(default_factory=list)
+    fixed_kinds: list[str] = fallback([])
     """The kinds with fixed options of which the group has objects."""
 
 
@@ -97,9 +120,9 @@ class PluginPlan(AdminRecord):
     now: str
     digest: str
     invisible: list[InvisibleFieldRow]
-    shorter_kept_s: list[tuple[str, float, float]] = field(default_factory=list)
+    shorter_kept_s: list[tuple[str, float, float]] = fallback([])
     """Each room kind whose empty rooms are deleted sooner, with the old and the new time."""
-    resets: list[ResetFieldRow] = field(default_factory=list)
+    resets: list[ResetFieldRow] = fallback([])
 
 
 class CheckPluginChange(Request[PluginPlan]):
@@ -110,12 +133,12 @@ class CheckPluginChange(Request[PluginPlan]):
     )
     group: int
     node: str
-    action: str
-    name: str = ""
-    code: bytes = b""
-    folder: str = ""
-    timeout_ms: int | None = None
-    revision: int | None = None
+    action: PluginAction
+    name: PluginName = ""
+    code: PluginPackage = b""
+    folder: PluginFolder = ""
+    timeout_ms: HandlerTimeoutMs | None = None
+    revision: Revision | None = None
 
 
 class PluginChanged(PluginPlan, kw_only=True):
@@ -132,15 +155,15 @@ class ChangePlugin(Request[PluginChanged]):
 
     command = Command("worker.plugin.set", RunsOn.PRIMARY, mutates=True, timeout_s=CHANGE_TIMEOUT_S)
     group: int
-    action: str
-    name: str = ""
+    action: PluginAction
+    name: PluginName = ""
     """Empty for "attach", because the package contains the name."""
-    code: bytes = b""
+    code: PluginPackage = b""
     """The package, for "attach" and "reload"."""
-    folder: str = ""
+    folder: PluginFolder = ""
     """The folder that the package was read from."""
-    timeout_ms: int | None = None
-    revision: int | None = None
+    timeout_ms: HandlerTimeoutMs | None = None
+    revision: Revision | None = None
     """The revision that the change was checked against. The worker refuses it if there is a newer one."""
 
 
@@ -182,8 +205,7 @@ class ReportCrash(Request[CrashCounted]):
 
     command = Command("worker.died", RunsOn.PRIMARY, mutates=True)
     group: int
-    death: tuple[int, tuple[int, int, int], int]
-    """The fields of a `WorkerCrash`."""
+    death: WorkerCrash
 
 
 # --- secrets ---
@@ -195,7 +217,7 @@ class SetSecret(Request[Empty]):
     command = Command("worker.secret.set", RunsOn.PRIMARY, mutates=True)
     group: int
     name: str
-    ciphertext: bytes
+    ciphertext: Annotated[bytes, Meta(max_length=MAX_CIPHERTEXT_BYTES)]
     updated: float
 
 

@@ -6,9 +6,20 @@ the request.
 
 from __future__ import annotations
 
-from msgspec import convert
+from typing import Annotated, Final, TypeAlias
 
-from connserver.cluster.admin_api.base import AdminRecord, Command, Request, RunsOn
+from msgspec import Meta, convert
+
+from connserver.cluster.admin_api.base import (
+    AdminRecord,
+    Command,
+    Request,
+    RunsOn,
+)
+from connserver.protocol.records import Number
+
+REPLICA_CONFIG: Final = "an era, a number and one or three nodes"
+ReplicaConfig: TypeAlias = Annotated[tuple[Number, Number, list[str]], Meta(description=REPLICA_CONFIG)]
 
 
 class _ArchiveReply(AdminRecord, tag_field="state"):
@@ -128,9 +139,9 @@ class BeginEra(Request[EraBegun | Pending]):
     group: int
     node: str = ""
     archive: bool = False
-    above: tuple[int, int] | None = None
+    above: Annotated[tuple[Number, Number], Meta(description="an era and a view")] | None = None
     """The highest era and view known of any node, so that no number is used twice."""
-    roster: tuple[int, int, list[str]] | None = None
+    roster: ReplicaConfig | None = None
     """The era, number and nodes of the group's replica configuration, which a new process may not know."""
 
     def parse_result(self, result: object) -> EraBegun | Pending:

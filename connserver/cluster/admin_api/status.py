@@ -7,12 +7,16 @@ The full form extends each record of the summary.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any
 
-from msgspec import field
-
-from connserver.cluster.admin_api.base import AdminRecord, Command, Request, RunsOn
+from connserver.cluster.admin_api.base import (
+    AdminRecord,
+    Command,
+    Request,
+    RequiredText,
+    RunsOn,
+)
 from connserver.cluster.feature_levels import Level
+from connserver.protocol.records import fallback
 
 # --- status ---
 
@@ -30,13 +34,13 @@ class NodeStatus(NodeSummary):
 
     refusal: str
     """Why the node does not take part in the cluster, or ""."""
-    differs: bool = False
+    differs: bool = fallback(False)
     """Whether it runs with other settings than the node that answered."""
-    turn: str = ""
+    turn: str = fallback("")
     """Its state in a rolling restart for new settings."""
-    waits: str = ""
+    waits: str = fallback("")
     """What that restart is waiting for."""
-    version: str = ""
+    version: str = fallback("")
 
 
 class ProcessSummary(AdminRecord):
@@ -56,9 +60,9 @@ class ProcessStatus(ProcessSummary):
 
     reason: str
     """Why the process is not ready, or ""."""
-    last_end: str = ""
+    last_end: str = fallback("")
     """How its previous run ended, if it failed."""
-    reason_code: str = ""
+    reason_code: str = fallback("")
     """Identifies a `reason` that programs must recognize, such as `AwaitingSplit.code`."""
 
 
@@ -76,7 +80,7 @@ class GatewayStatus(GatewaySummary):
     name: str
     pid: int
     messages_per_s: float
-    version: str = ""
+    version: str = fallback("")
 
 
 class ReplicaStatus(AdminRecord):
@@ -106,7 +110,7 @@ class GroupSummary(AdminRecord):
     members: list[ReplicaStatus]
     commit: int
     archived: int
-    moving_to: list[str] = field(default_factory=list)
+    moving_to: list[str] = fallback([])
 
 
 class GroupStatus(GroupSummary, kw_only=True):
@@ -118,9 +122,9 @@ class GroupStatus(GroupSummary, kw_only=True):
     state: str
     reason: str
     """Why the group is not served, or ""."""
-    move: str = ""
+    move: str = fallback("")
     """What its move to other nodes is waiting for; "" if it is not moving."""
-    since: tuple[int, int] | None = None
+    since: tuple[int, int] | None = fallback(None)
     """The era and number of the replica configuration that placed it on `replicas`."""
 
 
@@ -144,7 +148,7 @@ class Alert(AdminRecord):
     severity: str
     text: str
     about: str
-    name: str = ""
+    name: str = fallback("")
 
 
 class StatusSummary(AdminRecord):
@@ -168,9 +172,9 @@ class Status(StatusSummary):
     groups: Sequence[GroupStatus]
     storage: StorageStatus
     answered_by: str
-    level: int = Level.FIRST.value
+    level: int = fallback(Level.FIRST.value)
     """The active feature level."""
-    even: bool = False
+    even: bool = fallback(False)
     """Whether groups are spread evenly across the nodes."""
 
 
@@ -183,11 +187,7 @@ class GetStatusSummary(Request[StatusSummary]):
 class GetStatus(Request[Status]):
     """Read the full status."""
 
-    command = GetStatusSummary.command
-
-    def arguments(self) -> dict[str, Any]:
-        """Add the flag that selects the full form."""
-        return {"verbose": True}
+    command = Command("status", RunsOn.GOSSIP, mutates=False, flag="verbose")
 
 
 # --- routes ---
@@ -207,7 +207,7 @@ class Route(AdminRecord):
     replicas: list[str]
     state: str
     reason: str
-    moving_to: list[str] = field(default_factory=list)
+    moving_to: list[str] = fallback([])
 
 
 class RoutingTable(AdminRecord):
@@ -249,7 +249,7 @@ class FindRoute(Request[TargetRoute]):
     """Find the primary of an object, partition, room or user."""
 
     command = Command("route", RunsOn.GOSSIP, mutates=False)
-    target: str
+    target: RequiredText
 
 
 # --- resource usage ---

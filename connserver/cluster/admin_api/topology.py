@@ -4,7 +4,15 @@ from __future__ import annotations
 
 from msgspec import field
 
-from connserver.cluster.admin_api.base import AdminRecord, Command, Empty, Request, RunsOn
+from connserver.cluster.admin_api.base import (
+    AdminRecord,
+    Command,
+    Empty,
+    Request,
+    RequiredText,
+    RunsOn,
+)
+from connserver.protocol.records import Number
 
 # --- handoffs and placement ---
 
@@ -22,7 +30,7 @@ class HandOff(Request[HandoffStarted]):
 
     command = Command("failover", RunsOn.REPLICA_GOSSIP, mutates=True)
     group: int
-    to: str | None = None
+    to: RequiredText | None = None
     node: str = ""
 
 
@@ -105,7 +113,7 @@ class ProposeSettings(Request[SettingsAccepted]):
 
     command = Command("settings.propose", RunsOn.GOSSIP, mutates=True)
     text: str
-    number: int
+    number: Number
 
 
 class ReportSettingsFile(Request[Empty]):

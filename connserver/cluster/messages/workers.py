@@ -12,7 +12,7 @@ from __future__ import annotations
 from typing import Annotated
 
 from connserver.cluster.messages.routes import Rows, StatusRow
-from connserver.protocol.records import Meta, Number, Row, field
+from connserver.protocol.records import Meta, Number, Row, fallback
 
 NO_STATE = -1
 """`applied` of a worker that has not loaded its group yet."""
@@ -71,7 +71,7 @@ class WorkerReport(Row, tag=32):
     """Sent by a worker once a second, for `status` and alerts.
 
     `is_loading` is true until the worker has loaded its state. `nodes.WorkerRecord` describes the other
-    fields.
+    fields, which the gossip process copies into that record by name.
     """
 
     group: int
@@ -79,17 +79,17 @@ class WorkerReport(Row, tag=32):
     archived: Number
     storage: str
     storage_error: str
-    is_loading: bool = False
-    plugins: Rows[StatusRow] = field(default_factory=list)
-    quarantined: Rows[StatusRow] = field(default_factory=list)
-    parked_calls: Number = 0
-    held_timers: Number = 0
-    failing: Rows[StatusRow] = field(default_factory=list)
-    damaged: Rows[StatusRow] = field(default_factory=list)
-    full_mb: Number = 0
-    slow: Rows[StatusRow] = field(default_factory=list)
-    filling_mb: Number = 0
-    groups: Rows[Number] = field(default_factory=list)
+    is_loading: bool = fallback(False)
+    plugins: Rows[StatusRow] = fallback([])
+    quarantined: Rows[StatusRow] = fallback([])
+    parked_calls: Number = fallback(0)
+    held_timers: Number = fallback(0)
+    failing: Rows[StatusRow] = fallback([])
+    damaged: Rows[StatusRow] = fallback([])
+    full_mb: Number = fallback(0)
+    slow: Rows[StatusRow] = fallback([])
+    filling_mb: Number = fallback(0)
+    groups: Rows[Number] = fallback([])
 
 
 # --- worker → gossip: the group's log -------------------------------------------------------------

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import ClassVar, Final
 
+from connserver.cluster.admin_api.plugins import SecretRow
 from connserver.plugin.secrets import SecretSource, SecretUnavailable
 from connserver.protocol.ids import object_id
 from connserver.protocol.records import Record
@@ -92,10 +93,10 @@ class PluginSecrets:
         self._write()
         return True
 
-    def describe(self) -> list[dict[str, str | float]]:
+    def describe(self) -> list[SecretRow]:
         """The secrets for an operator, without their values. `problem` reflects the key file as it is now."""
         return [
-            {"name": name, "updated": secret.updated, "problem": self._problem(name, secret)}
+            SecretRow(name=name, updated=secret.updated, problem=self._problem(name, secret))
             for name, secret in sorted(self._secrets.items())
         ]
 

@@ -7,13 +7,15 @@ taken from one object but not yet given to another is held in that message.
 from __future__ import annotations
 
 from itertools import islice
-from typing import Annotated, Any, ClassVar, Final
+from typing import Any, ClassVar, Final
 
-import msgspec
-
-from connserver.limits import USER_NAME_CHARS
+from connserver.cluster.admin_api.objects import (
+    BeginUndo,
+    UndoPage,
+    UndoState,
+)
 from connserver.protocol.ids import format_oid, partition_of
-from connserver.protocol.records import Meta, convert, replace
+from connserver.protocol.records import convert, replace
 from partition.callbacks.effects import Outcome, operator
 from partition.group.messaging.call_routing import CallRouter
 from partition.group.messaging.operations import Reversal, Undo, Undone
@@ -25,9 +27,6 @@ from partition.objects.undo_steps import Expectation, Step
 
 TAKE, GIVE, RETURN = range(3)
 """The phases of an `Undo`."""
-MAX_ACTIONS: Final = 10_000
-MAX_OBJECTS: Final = 1_000
-"""An undo is a single message, which limits its number of actions and objects."""
 PAGE: Final = 8
 """The number of undos in one admin response."""
 
@@ -47,20 +46,6 @@ class UndoRecord(StoredRecord):
     problem: str = ""
 
 
-class UndoRequest(msgspec.Struct):
-    """The arguments of the undo command.
-
-    `action` is the id of the undo itself, and `actions` are the ones to revert. For `until`, see
-    `UndoRecord`. `operator` names the requester, if known.
-    """
-
-    action: Annotated[bytes, Meta(min_length=16, max_length=16)]
-    until: float
-    actions: Annotated[list[bytes], Meta(max_length=MAX_ACTIONS)]
-    reversals: Annotated[list[Reversal], Meta(min_length=1, max_length=MAX_OBJECTS)]
-    operator: Annotated[str, Meta(max_length=USER_NAME_CHARS)] = ""
-
-
 class Undos:
     """Tracks the undos that started in this group, and executes the steps of any undo on its objects."""
 
@@ -74,11 +59,8 @@ class Undos:
         router.handle(Undo, self._on_undo)
         router.handle(Undone, self._on_undone)
 
-    def begin(self, arguments: dict[str, Any]) -> None:
-        """Start an undo whose first object is in this group. Idempotent; raises ValueError for bad
-        arguments.
-        """
-        request = convert(arguments, UndoRequest)
+    def begin(self, request: BeginUndo) -> None:
+        """Start an undo whose first object is in this group. Idempotent."""
         for oid, record in list(self._objects.all(UndoRecord)):
             if record.action == request.action:
                 return
@@ -86,24 +68,19 @@ class Undos:
                 self._objects.delete(oid, UndoRecord.KIND)
         record_oid = self._objects.allocate(partition_of(request.reversals[0].oid))
         self._objects.put(record_oid, UndoRecord(request.action, request.until, request.actions, "running"))
-        undo = Undo(request.action, record_oid, request.reversals, operator=request.operator)
+        reversals = convert(request.reversals, list[Reversal], from_attributes=True)
+        undo = Undo(request.action, record_oid, reversals, operator=request.operator)
         self._router.send(record_oid, undo)
 
-    def describe(self, after: int) -> tuple[list[dict[str, Any]], int]:
-        """Return a page of the undos that started here, and the cursor for the next page (0 at the end)."""
-        page = list(
-            islice(((oid, record) for oid, record in self._objects.all(UndoRecord) if oid > after), PAGE + 1)
-        )
+    def describe(self, after: int) -> UndoPage:
+        """Return a page of the undos that began in this group, with ids above `after`."""
+        following = ((oid, undo) for oid, undo in self._objects.all(UndoRecord) if oid > after)
+        undos = list(islice(following, PAGE + 1))
         rows = [
-            {
-                "action": record.action,
-                "actions": record.actions,
-                "state": record.state,
-                "problem": record.problem,
-            }
-            for _, record in page[:PAGE]
+            UndoState(action=undo.action, actions=undo.actions, state=undo.state, problem=undo.problem)
+            for _, undo in undos[:PAGE]
         ]
-        return rows, page[PAGE - 1][0] if len(page) > PAGE else 0
+        return UndoPage(rows, next=format_oid(undos[PAGE - 1][0]) if len(undos) > PAGE else "")
 
     def _on_undo(self, undo: Undo) -> None:
         """Execute the steps on local objects, and forward the rest."""

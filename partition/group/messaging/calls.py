@@ -13,6 +13,7 @@ from typing import Any, ClassVar
 
 import msgspec
 
+from connserver.cluster.admin_api.objects import ParkedCall
 from connserver.errors import ClientError
 from connserver.plugin import Result
 from connserver.plugin.http import Envelope
@@ -195,17 +196,17 @@ class Calls:
         self.parked -= 1
         self._on_return(Return(oid, record.parked.value, record.parked.error, record.parked.is_body))
 
-    def describe_parked(self) -> list[dict[str, Any]]:
+    def describe_parked(self) -> list[ParkedCall]:
         """The parked continuations for an operator, in the order of ids."""
         return [
-            {
-                "call": format_oid(oid),
-                "object": format_oid(record.origin),
-                "then": record.then,
-                "user": record.caller.name,
-                "incident": record.parked.incident or "",
-                "reason": record.parked.reason,
-            }
+            ParkedCall(
+                call=format_oid(oid),
+                object=format_oid(record.origin),
+                then=record.then,
+                user=record.caller.name,
+                incident=record.parked.incident or "",
+                reason=record.parked.reason,
+            )
             for oid, record in self._objects.all(Continuation)
             if record.parked is not None
         ]

@@ -14,6 +14,7 @@ from math import inf
 
 from msgspec.structs import replace
 
+from connserver.cluster.admin_api.players import RoomRow
 from connserver.limits import ROOM_HISTORY
 from connserver.protocol.ids import format_oid, named_id, partition_of
 from connserver.protocol.model import Message, pack
@@ -64,17 +65,17 @@ class RoomRegistry:
         """The names of the rooms."""
         return sorted(self._rooms)
 
-    def describe(self, name: str) -> Message:
+    def describe(self, name: str) -> RoomRow:
         """Describe a room for an operator."""
         room = self._rooms[name]
-        return {
-            "room": name,
-            "members": len(room.users),
-            "spectators": len({viewer.user for viewer in room.spectators.values()}),
-            "seq": room.history.last,
-            "kept": len(room.history),
-            "object": format_oid(room.object) if room.kind else "",
-        }
+        return RoomRow(
+            room=name,
+            members=len(room.users),
+            spectators=len({viewer.user for viewer in room.spectators.values()}),
+            seq=room.history.last,
+            kept=len(room.history),
+            object=format_oid(room.object) if room.kind else "",
+        )
 
     def load(self) -> None:
         """Load rooms and viewers from the group's objects."""

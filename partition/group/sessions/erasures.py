@@ -17,8 +17,9 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Collection, Sequence
 from math import inf
-from typing import Any, ClassVar, Final
+from typing import ClassVar, Final
 
+from connserver.cluster.admin_api import players
 from connserver.errors import ClientError
 from connserver.protocol.ids import PARTITIONS, format_oid, named_id, object_id, partition_of
 from connserver.protocol.records import field, replace
@@ -114,10 +115,10 @@ class Erasures:
             return None
         return ClientError("unauthorized", f"{name} is being deleted", code="erasing", retry_after_ms=1000)
 
-    def describe(self, name: str) -> list[dict[str, Any]]:
+    def describe(self, name: str) -> list[players.Erasure]:
         """The unfinished erasures of a user, or of all users, for an operator."""
         return [
-            {"user": record.name, "phase": record.phase, "problem": self._problems.get(oid, "")}
+            players.Erasure(user=record.name, phase=record.phase, problem=self._problems.get(oid, ""))
             for oid, record in self._records.items()
             if name in ("", record.name)
         ]

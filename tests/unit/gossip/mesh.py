@@ -11,6 +11,13 @@ from functools import partial
 from random import Random
 from typing import Any
 
+from connserver.cluster.admin_api.recovery import (
+    ArchiveFailed,
+    ArchiveTaken,
+    GroupArchive,
+    Pending,
+    WorldArchive,
+)
 from connserver.cluster.codec import decode, encode
 from connserver.cluster.messages import (
     AdminReply,
@@ -53,6 +60,7 @@ from gossip.workers.replication import (
     WatchProcesses,
 )
 from tests.support import alert_coverage
+from tests.support.cluster_state import group_archive
 from tests.unit.gossip.mesh_host import Host, HostLogs
 from tests.unit.gossip.model_worker import ModelWorker
 
@@ -77,21 +85,21 @@ class Mesh:
         self.log_timing = replica_state.ReplicaTiming()
         self._sent: deque[tuple[str, Any, str, Any]] = deque()
         self._boots = self._steps = 0
-        self.archive: dict[str, Any] = {"state": "known", "era": 1, "view": 0, "op": 0}
+        self.archive: GroupArchive | Pending | ArchiveFailed = group_archive(era=1, view=0, op=0)
         """The state of the archive, as `ArchiveEras.state` returns it."""
         self.taken: list[tuple[str | None, list[int]]] = []
         """Takeovers of the archive."""
 
-    def state(self, group: int) -> dict[str, Any]:
+    def state(self, group: int) -> GroupArchive | Pending | ArchiveFailed:
         """The archive's part in `recover`."""
-        return {"is_foreign": False} | self.archive
+        return self.archive
 
-    def world(self) -> dict[str, Any]:
-        return {"state": "known", "cut": [], "complete_at": "", "behind_s": 0.0}
+    def world(self) -> WorldArchive:
+        return WorldArchive([], "", 0.0, 1)
 
-    def take_over(self, owner: str | None, empty: list[int], back: bool = False) -> dict[str, Any]:
+    def take_over(self, owner: str | None, empty: list[int], back: bool = False) -> ArchiveTaken:
         self.taken.append((owner, empty))
-        return {"state": "taken"}
+        return ArchiveTaken()
 
     # --- processes --------------------------------------------------------------------------------
 

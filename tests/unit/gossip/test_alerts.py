@@ -7,10 +7,10 @@ from pathlib import Path
 import pytest
 
 from connserver.cluster.messages import ProcessRecord, ProcessTable
-from connserver.runtime.free_space import DISK_FULL
 from connserver.supervisor import shortages
 from gossip.alerts.detection import BEHIND_ENTRIES
 from gossip.alerts.registry import AFTER_S, ActiveAlerts, Alert
+from gossip.workers.replication import LogProblem
 from tests.unit.gossip.mesh import Mesh
 
 
@@ -73,8 +73,8 @@ def test_a_shortage_of_a_host_is_one_alert_for_all_its_nodes(mesh: Mesh) -> None
 def test_a_full_disk_is_one_alert_in_the_place_of_the_warning(mesh: Mesh) -> None:
     rows = [ProcessRecord("n2", "supervisor", "supervisor", 1, "ready", 0, "", "")]
     for problems, expected in (
-        ([f"{DISK_FULL} /log"], ["node-log"]),
-        (["a segment is missing"], ["disk-low", "node-log"]),
+        ([LogProblem("no room", is_disk_full=True)], ["node-log"]),
+        ([LogProblem("a segment is missing")], ["disk-low", "node-log"]),
         ([], ["disk-low"]),
     ):
         mesh.hosts["n2"].machine.disk_problems = problems

@@ -6,9 +6,17 @@ import asyncio
 import time
 from collections.abc import Callable
 from functools import partial
+from typing import Any
 
 import pytest
 
+from connserver.cluster.admin_api.recovery import (
+    ArchiveFailed,
+    ArchiveOwner,
+    ArchiveTaken,
+    GroupArchive,
+    Pending,
+)
 from connserver.cluster.messages import GroupPosition
 from connserver.errors import StorageError
 from connserver.storage.eras import ArchivedGroup
@@ -162,25 +170,24 @@ def test_a_group_that_failed_is_tried_again_though_another_succeeds(
 def test_the_state_of_the_archive_is_returned_once_it_is_read(database: Database) -> None:
     database.failures = 1
 
-    async def story() -> list[dict[str, object]]:
+    async def story() -> list[Any]:
         shell = ArchiveEras(asyncio.get_running_loop(), lambda: ACCESS)
         states = [shell.state(4), shell.state(4)]
-        await until(lambda: shell.state(4)["state"] != "asked")
+        await until(lambda: shell.state(4) != Pending())
         states.append(shell.state(4))
         shell._states[4].at -= 2 * archive_eras.CACHE_S
         states.append(shell.state(4))
-        await until(lambda: shell.state(4)["state"] != "asked")
+        await until(lambda: shell.state(4) != Pending())
         states.append(shell.state(4))
         shell.close()
         return states
 
-    owner = {"owner": {"cluster_id": ACCESS.cluster_id, "last_write": "", "addresses": ()}}
     assert asyncio.run(story()) == [
-        {"state": "asked"},
-        {"state": "asked"},
-        {"state": "failed", "error": "PostgreSQL cannot be reached"},
-        {"state": "asked"},
-        {"state": "known", "era": 1, "view": 5, "op": 74, "is_foreign": False, "living": ""} | owner,
+        Pending(),
+        Pending(),
+        ArchiveFailed("PostgreSQL cannot be reached"),
+        Pending(),
+        GroupArchive(False, "", era=1, view=5, op=74, owner=ArchiveOwner(ACCESS.cluster_id, "", [])),
     ]
     assert len(database.asked) == 2
 
@@ -210,24 +217,24 @@ def test_the_archive_is_taken_over_once_for_each_request(
 
     monkeypatch.setattr(archive_eras, "take_over", take)
 
-    async def story() -> list[dict[str, object]]:
+    async def story() -> list[Any]:
         shell = ArchiveEras(asyncio.get_running_loop(), lambda: ACCESS)
-        await until(lambda: shell.state(0)["state"] != "asked")
+        await until(lambda: shell.state(0) != Pending())
         answers = [shell.state(0)]
 
         def is_over(owner: str | None) -> bool:
             answer = shell.take_over(owner, [1])
-            if answer["state"] != "asked":
+            if answer != Pending():
                 answers.append(answer)
-            return answer["state"] != "asked"
+            return answer != Pending()
 
         for owner in ("b" * 16, None):
             await until(partial(is_over, owner))
-        assert shell.state(0) == {"state": "asked"}, "what was read before is void"
+        assert shell.state(0) == Pending(), "what was read before is void"
         shell.close()
         return answers
 
     first, *answers = asyncio.run(story())
-    assert first["is_foreign"] and "it is connected from 10.0.0.7" in str(first["living"])
+    assert first.is_foreign and "it is connected from 10.0.0.7" in first.living
     assert taken == [("b" * 16, [1]), (None, [1])]
-    assert answers == [{"state": "taken"}, {"state": "failed", "error": "it has changed hands"}]
+    assert answers == [ArchiveTaken(), ArchiveFailed("it has changed hands")]

@@ -143,7 +143,7 @@ class Shop:
 
     def parked(self) -> list[int]:
         groups = self.world._cluster.groups
-        calls = [parse_oid(row["call"]) for group in groups for row in group.calls.describe_parked()]
+        calls = [parse_oid(row.call) for group in groups for row in group.calls.describe_parked()]
         assert len(calls) == sum(group.calls.parked for group in groups)
         return calls
 

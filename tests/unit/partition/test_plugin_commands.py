@@ -7,12 +7,13 @@ from collections.abc import Callable
 from pathlib import Path
 from unittest.mock import Mock
 
+from connserver.cluster.admin_api.plugins import ChangePlugin, CheckPluginChange
 from connserver.cluster.messages import AdminReply, AdminRequest, Image
 from connserver.config import load_cluster
 from connserver.errors import ClusterError
 from connserver.plugin.package import pack
 from partition.objects.store import Store
-from partition.plugin_commands import PLUGIN_CHECK, PLUGIN_SET, PluginCommands
+from partition.plugin_commands import PluginCommands
 from partition.testing import TestWorld
 from partition.versions.version_manager import VersionManager, new_version_manager
 from tests.support.plugin_folders import plugin_folder
@@ -72,9 +73,10 @@ class Primary:
         versions.load_from(store)
         return versions
 
-    def reload(self, code: str, command: str = PLUGIN_SET) -> AdminReply:
+    def reload(self, code: str, command: str = ChangePlugin.command.name) -> AdminReply:
         folder = plugin_folder(self.folder / "next", "hockey", code, version="2.0")
         arguments = {"action": "reload", "name": "hockey", "code": pack(folder).data, "folder": str(folder)}
+        arguments |= {"group": 0} if command == ChangePlugin.command.name else {"group": 0, "node": "n1"}
         return asyncio.run(self._execute(AdminRequest(1, command, arguments)))
 
     async def _execute(self, request: AdminRequest) -> AdminReply:
@@ -141,5 +143,7 @@ def test_a_reload_is_refused_whole_if_a_waiting_input_creates_an_unreadable_obje
 
 
 def test_the_dry_run_reports_a_field_whose_values_do_not_fit(tmp_path: Path) -> None:
-    reply = Primary(tmp_path).reload(FIRST_VERSION.replace("dict[str, int]", "dict[str, str]"), PLUGIN_CHECK)
+    reply = Primary(tmp_path).reload(
+        FIRST_VERSION.replace("dict[str, int]", "dict[str, str]"), CheckPluginChange.command.name
+    )
     assert [(reset["kind"], reset["field"]) for reset in reply.result["resets"]] == [("rink", "pucks")]

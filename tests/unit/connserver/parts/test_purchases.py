@@ -106,7 +106,7 @@ def test_a_failed_delivery_succeeds_once_on_retry(game: dict[str, Any]) -> None:
     assert redeem(ann)["id"] == "t1"
     calls = world._cluster.groups[ann.group].calls
     (parked,) = calls.describe_parked()
-    calls.retry(int(parked["call"], 16))
+    calls.retry(int(parked.call, 16))
     assert world.fields(ann)["coins"] == 100
 
 

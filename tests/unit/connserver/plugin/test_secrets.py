@@ -133,12 +133,12 @@ def test_the_list_follows_the_key_file_while_plugins_keep_their_values(tmp_path:
         secrets.set("A", EncryptedSecret(encrypt(file, "A", value), 1.0))
         assert read("A") == value
     replace_secret_file(file, ["y" * 40])
-    assert "cannot be decrypted" in str(secrets.describe()[0]["problem"]) and read("A") == "second"
+    assert "cannot be decrypted" in str(secrets.describe()[0].problem) and read("A") == "second"
     read_after_restart = secrets.source()
     with pytest.raises(SecretUnavailable):
         read_after_restart("A")
     replace_secret_file(file, ["y" * 40, "x" * 40])
-    assert not secrets.describe()[0]["problem"] and read_after_restart("A") == "second"
+    assert not secrets.describe()[0].problem and read_after_restart("A") == "second"
 
 
 def test_no_key_file_is_created_where_it_would_do_harm(tmp_path: Path) -> None:

@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from tests.support.cluster_state import group_archive
 from tests.unit.gossip.mesh import Mesh
 
 GROUP = 0
@@ -101,7 +102,7 @@ class TestRecovery:
     def test_a_group_that_had_moved_is_recovered_where_it_was(self, mesh: Mesh) -> None:
         """All disks are lost, and n1 knows only the first placement. n2 and n3 would never answer it."""
         lose_disks(mesh, *mesh.names)
-        mesh.archive = {"state": "known", "era": 1, "view": 0, "op": 2}
+        mesh.archive = group_archive(era=1, view=0, op=2)
         roster = [1, 1, ["n1"]]
         later(mesh, "n2", "recover.begin", group=GROUP, node="n1", archive=True, above=[1, 0], roster=roster)
         mesh.run(3.0)
@@ -110,7 +111,7 @@ class TestRecovery:
 
     def test_lost_disks_are_recovered_from_the_archive(self, mesh: Mesh) -> None:
         lose_disks(mesh, *mesh.names)
-        mesh.archive = {"state": "known", "era": 1, "view": 0, "op": 2}
+        mesh.archive = group_archive(era=1, view=0, op=2)
         assert (
             later(mesh, "n2", "recover.begin", group=GROUP, node="n1", archive=True, above=[1, 0])["era"] == 2
         )

@@ -7,13 +7,22 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
+from connserver.cluster.admin_api.base import to_document
+from connserver.cluster.admin_api.recovery import (
+    ArchiveFailed,
+    ArchiveTaken,
+    GroupArchive,
+    Pending,
+    WorldArchive,
+)
+from connserver.cluster.admin_api.server import Handlers, parse_request
 from connserver.cluster.messages import GroupPosition
 from connserver.errors import ClusterError
 from connserver.protocol.ids import GroupId
-from gossip.admin.replica_commands import replica_commands
+from gossip.admin.replica_commands import ReplicaCommands
 from gossip.consensus.protocol import ConfigId, Status
 from gossip.consensus.replica import ReplicaStatus
-from tests.support.cluster_state import NAMES, cluster_state, row
+from tests.support.cluster_state import NAMES, cluster_state, group_archive, row
 
 REPLICA = ReplicaStatus(
     group=GroupId(0),
@@ -38,20 +47,22 @@ class Story:
     def __init__(self) -> None:
         self.replica: ReplicaStatus | None = REPLICA
         self.rows: dict[str, GroupPosition] = {name: row() for name in NAMES}
-        self.archive: dict[str, Any] = {"state": "known", "era": 1, "view": 3, "op": 8}
+        self.archive: GroupArchive | Pending | ArchiveFailed = group_archive(era=1, view=3, op=8)
         self.done: list[tuple[Any, ...]] = []
         self.refusal = ""
-        self._commands = replica_commands("n1", lambda: cluster_state(self.rows), self, self)
+        self._commands = Handlers(
+            *ReplicaCommands("n1", lambda: cluster_state(self.rows), self, self).handlers()
+        )
 
-    def state(self, group: int) -> dict[str, Any]:
-        return self.archive if self.archive["state"] == "asked" else {"is_foreign": False} | self.archive
+    def state(self, group: int) -> GroupArchive | Pending | ArchiveFailed:
+        return self.archive
 
-    def world(self) -> dict[str, Any]:
-        return {"state": "known", "cut": [], "complete_at": "", "behind_s": 0.0}
+    def world(self) -> WorldArchive:
+        return WorldArchive([], "", 0.0, 1)
 
-    def take_over(self, owner: str | None, empty: list[int], back: bool = False) -> dict[str, Any]:
+    def take_over(self, owner: str | None, empty: list[int], back: bool = False) -> ArchiveTaken:
         self.done.append(("take_over", owner, empty, back))
-        return {"state": "taken"}
+        return ArchiveTaken()
 
     def status(self, group: int) -> ReplicaStatus | None:
         return self.replica
@@ -70,8 +81,7 @@ class Story:
         return self.refusal
 
     def order(self, command: str, **arguments: Any) -> Any:
-        _, carry_out = self._commands[command]
-        return carry_out(0, arguments, 0.0)
+        return self._commands.run(parse_request(command, arguments, group=0), 0.0)
 
     def lose(self, *names: str) -> None:
         self.rows |= {name: row("recovering") for name in names}
@@ -91,7 +101,7 @@ def test_a_handoff_to_any_or_to_a_given_node(story: Story) -> None:
 def test_an_impossible_handoff_is_refused(story: Story) -> None:
     with pytest.raises(ClusterError, match="n1 is primary of group 0 already"):
         story.order("failover", to="n1")
-    with pytest.raises(ValueError, match="`to` must be a text"):
+    with pytest.raises(ValueError, match="`to` must be a string of 1 to 256"):
         story.order("failover", to=3)
     story.refusal = "n9 is not another replica"
     with pytest.raises(ClusterError, match="n9 is not another replica"):
@@ -115,7 +125,7 @@ def test_look_returns_the_state_of_the_replica_and_the_archive(story: Story) -> 
         "commit": 10,
         "base": 2,
         "problem": "",
-        "archive": {"state": "known", "is_foreign": False, "era": 1, "view": 3, "op": 8},
+        "archive": to_document(story.archive),
     }
 
 
@@ -152,7 +162,7 @@ def test_a_node_is_told_where_the_group_is(story: Story) -> None:
 
 def test_a_new_era_from_a_log_does_not_need_the_archive(story: Story) -> None:
     story.lose("n2", "n3")
-    story.archive = {"state": "failed", "error": "no connection"}
+    story.archive = ArchiveFailed("no connection")
     assert story.order("recover.begin")["era"] == 2
     with pytest.raises(ClusterError, match="cannot be read: no connection"):
         story.order("recover.begin", archive=True)
@@ -161,16 +171,16 @@ def test_a_new_era_from_a_log_does_not_need_the_archive(story: Story) -> None:
 def test_a_new_era_from_the_archive_when_no_log_is_left(story: Story) -> None:
     story.lose(*NAMES)
     story.replica = replace(REPLICA, status=Status.RECOVERING, head=0, commit=0, base=0)
-    story.archive = {"state": "asked"}
+    story.archive = Pending()
     assert story.order("recover.begin", archive=True) == {"state": "asked"}
     assert story.order("recover.begin") == {"state": "asked"}, "a log is compared with it, too"
-    story.archive = {"state": "known", "era": 1, "view": 3, "op": 70}
+    story.archive = group_archive(era=1, view=3, op=70)
     assert story.order("recover.begin", archive=True)["era"] == 2
     assert story.done == [("begin_era", 0, 70)]
 
 
 def test_a_new_era_from_an_archive_that_is_ahead_of_the_log(story: Story) -> None:
-    story.archive = {"state": "known", "era": 1, "view": 3, "op": 99}
+    story.archive = group_archive(era=1, view=3, op=99)
     with pytest.raises(ClusterError, match="nothing to recover"):
         story.order("recover.begin")
     assert story.order("recover.begin", archive=True)["era"] == 2
@@ -179,11 +189,11 @@ def test_a_new_era_from_an_archive_that_is_ahead_of_the_log(story: Story) -> Non
 
 def test_no_number_of_an_era_is_used_twice(story: Story) -> None:
     story.lose(*NAMES)
-    story.archive = {"state": "known", "era": 4, "view": 0, "op": 99}
+    story.archive = group_archive(era=4, view=0, op=99)
     with pytest.raises(ClusterError, match=r"era 4\) does not fit the log of n1"):
         story.order("recover.begin")
     assert story.order("recover.begin", archive=True)["era"] == 5
-    story.replica, story.archive = REPLICA, {"state": "failed", "error": "down"}
+    story.replica, story.archive = REPLICA, ArchiveFailed("down")
     assert story.order("recover.begin", above=[7, 2])["era"] == 8
     with pytest.raises(ValueError, match="`above`"):
         story.order("recover.begin", above=[-1, 0])
@@ -196,7 +206,7 @@ def test_an_era_continues_with_a_log_only_if_it_contains_the_archive(
     story: Story, view: int, op: int, fits: bool
 ) -> None:
     story.lose("n2", "n3")
-    story.archive = {"state": "known", "era": 1, "view": view, "op": op}
+    story.archive = group_archive(era=1, view=view, op=op)
     if fits:
         assert story.order("recover.begin")["era"] == 2
     else:
@@ -206,7 +216,7 @@ def test_an_era_continues_with_a_log_only_if_it_contains_the_archive(
 
 def test_the_archive_of_another_cluster_is_taken_over_first(story: Story) -> None:
     story.lose("n2", "n3")
-    story.archive |= {"is_foreign": True}
+    story.archive = group_archive(era=1, view=3, op=8, is_foreign=True)
     assert story.order("recover.begin") == {"state": "asked"}
     assert story.order("recover.take", owner="b" * 16, empty=[0]) == {"state": "taken"}
     assert story.order("recover.take", owner=None, empty=[], back=True) == {"state": "taken"}

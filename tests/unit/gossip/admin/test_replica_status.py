@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from connserver.cluster.admin_api.base import to_document
 from connserver.cluster.messages import GroupPosition, RouteEntry
 from gossip.admin.replica_status import group_commit, members, positions, why
 from tests.support.cluster_state import NAMES, cluster_state, row
@@ -16,12 +17,12 @@ def entry(state: str = "ready", reason: str = "") -> RouteEntry:
 def test_each_replica_has_its_row_in_the_order_of_the_placement() -> None:
     rows = {"n3": row(head=8, commit=6), "n1": row(head=12, commit=10), "n2": row(head=11, commit=9)}
     shown = members(cluster_state(rows), entry())
-    assert [(member["node"], member["lag"], member["commit"]) for member in shown] == [
+    assert [(member.node, member.lag, member.commit) for member in shown] == [
         ("n1", 0, 10),
         ("n2", 0, 9),
         ("n3", 2, 6),
     ]
-    assert shown[0] == {
+    assert to_document(shown[0]) == {
         "node": "n1",
         "status": "normal",
         "commit": 10,
@@ -38,8 +39,8 @@ def test_replicas_of_dead_nodes_have_no_numbers() -> None:
     seen = cluster_state(rows, {"n2": "dead"}, old=["n3"])
     assert list(positions(seen, entry())) == ["n1"]
     unknown = members(seen, entry())[1:]
-    assert [member["status"] for member in unknown] == ["unknown", "unknown"]
-    assert {member["lag"] for member in unknown} == {None} and not any(m["ready"] for m in unknown)
+    assert [member.status for member in unknown] == ["unknown", "unknown"]
+    assert {member.lag for member in unknown} == {None} and not any(m.ready for m in unknown)
 
 
 def test_the_commit_is_that_of_the_newest_era() -> None:

@@ -6,6 +6,9 @@ from typing import Any
 
 import pytest
 
+from connserver.cluster.admin_api.base import Empty
+from connserver.cluster.admin_api.server import Handlers
+from connserver.cluster.admin_api.topology import HandOff, HandoffStarted, ReportSettingsFile
 from connserver.cluster.messages import RouteEntry
 from connserver.errors import ClusterError
 from connserver.limits import ADMIN_PENDING
@@ -31,23 +34,22 @@ class Story:
         self.routes = [entry(group) for group in range(GROUPS)]
         self.now = 0.0
 
-        def echo(arguments: Any, now: float) -> Any:
-            if arguments.get("fail"):
-                raise ClusterError("it failed")
-            return {"now": now}
-
-        commands = {"echo": (frozenset({"fail"}), echo)}
-        self.ordered: list[tuple[int, dict[str, Any]]] = []
-        replica_commands = {"hand": (frozenset({"to"}), self._hand)}
-        self.machine = AdminRequests(
-            lambda: even_groups(GROUPS), lambda: self.routes, commands, "n1", replica_commands
+        self.handoffs: list[tuple[int, str | None]] = []
+        handlers = Handlers(
+            ReportSettingsFile.handled_by(self._read_file), HandOff.handled_by(self._hand_off)
         )
+        self.machine = AdminRequests("n1", lambda: even_groups(GROUPS), lambda: self.routes, handlers)
 
-    def _hand(self, group: int, arguments: Any, now: float) -> Any:
-        if arguments.get("to") == "nobody":
+    def _read_file(self, request: ReportSettingsFile, now: float) -> Empty:
+        if not request.text:
+            raise ClusterError("it failed")
+        return Empty()
+
+    def _hand_off(self, request: HandOff, now: float) -> HandoffStarted:
+        if request.to == "nobody":
             raise ClusterError("there is nobody")
-        self.ordered.append((group, dict(arguments)))
-        return {"done": group}
+        self.handoffs.append((request.group, request.to))
+        return HandoffStarted(request.group, "n1", 1)
 
     def ask(self, command: str, **arguments: Any) -> AdminOutcome:
         outcome = self.machine.request(ORIGIN, command, arguments, self.now)
@@ -74,27 +76,34 @@ def story() -> Story:
 
 
 def test_a_local_command_is_answered_at_once(story: Story) -> None:
-    assert story.ask("echo") == AdminAnswer(ORIGIN, {"now": 0.0}, "")
-    assert story.error("echo", fail=True) == "it failed"
+    assert story.ask("settings.file", text="x") == AdminAnswer(ORIGIN, {}, "")
+    assert story.error("settings.file", text="") == "it failed"
 
 
 def test_an_unknown_command_lists_the_known_ones(story: Story) -> None:
     error = story.error("statsu")
-    assert error == (
-        "unknown command 'statsu'; known: echo, hand, object.delete, object.get, object.list, object.put, "
-        "replica.…, worker.…"
+    assert error.startswith("unknown command 'statsu'; known: failover, ") and ", status, " in error
+
+
+def test_a_worker_command_of_a_later_release_is_forwarded(story: Story) -> None:
+    asked = story.forwarded("worker.future", group=1, option=5)
+    assert (asked.node, asked.command.name, asked.arguments) == (
+        "n2",
+        "worker.future",
+        {"group": 1, "option": 5},
     )
+    assert story.forwarded("replica.future", group=1, node="n3").node == "n3"
 
 
 @pytest.mark.parametrize(
     ("command", "arguments", "words"),
     [
-        ("echo", {"x": 1}, "unknown argument 'x'; this command takes fail"),
-        ("object.get", {}, "`oid` must be a text"),
-        ("object.get", {"oid": 5}, "`oid` must be a text"),
+        ("settings.file", {"x": 1}, "unknown argument 'x'; this command takes text"),
+        ("object.get", {}, "`oid` must be an object id"),
+        ("object.get", {"oid": 5}, "`oid` must be an object id"),
         ("object.get", {"oid": "hello"}, "is not an object id"),
         ("object.get", {"oid": "7:1", "kind": "x"}, "unknown argument 'kind'"),
-        ("object.put", {"oid": "", "kind": "", "fields": {}}, "`kind` must be a text"),
+        ("object.put", {"oid": "", "kind": "", "fields": {}}, "`kind` must be a string"),
         ("object.put", {"oid": "", "kind": "thing", "fields": []}, "`fields` must be a map"),
         ("object.put", {"oid": "", "kind": "thing", "fields": {1: 2}}, "`fields` must be a map"),
         ("object.put", {"oid": "", "kind": "thing", "fields": {}, "near": "x"}, "is not an object id"),
@@ -102,16 +111,16 @@ def test_an_unknown_command_lists_the_known_ones(story: Story) -> None:
         ("object.list", {"limit": 1001}, "from 1 to 1000"),
         ("object.list", {"limit": True}, "from 1 to 1000"),
         ("object.list", {"group": 4}, "from 0 to 3"),
-        ("object.list", {"group": "1"}, "from 0 to 3"),
+        ("object.list", {"group": "1"}, "`group` must be an integer"),
         ("object.list", {"kind": "x" * 300}, "`kind`"),
         ("worker.kick", {}, "from 0 to 3"),
         ("worker.kick", {"group": -1}, "from 0 to 3"),
         ("worker.kick", {"group": True}, "from 0 to 3"),
-        ("hand", {}, "from 0 to 3"),
-        ("hand", {"group": 4}, "from 0 to 3"),
-        ("hand", {"group": 0, "from": "n1"}, "unknown argument 'from'"),
-        ("hand", {"group": 0, "node": "n9"}, "node 'n9' has no replica of group 0; its nodes are n1"),
-        ("hand", {"group": 0, "node": ["n1"]}, "has no replica of group 0"),
+        ("failover", {}, "from 0 to 3"),
+        ("failover", {"group": 4}, "from 0 to 3"),
+        ("failover", {"group": 0, "from": "n1"}, "unknown argument 'from'"),
+        ("failover", {"group": 0, "node": "n9"}, "node 'n9' has no replica of group 0; its nodes are n1"),
+        ("failover", {"group": 0, "node": ["n1"]}, "`node` must be a string"),
     ],
 )
 def test_arguments_are_checked(story: Story, command: str, arguments: dict[str, Any], words: str) -> None:
@@ -120,8 +129,8 @@ def test_arguments_are_checked(story: Story, command: str, arguments: dict[str, 
 
 def test_a_request_for_an_object_goes_to_its_primary(story: Story) -> None:
     asked = story.forwarded("object.get", oid="65535:9")
-    assert (asked.node, asked.group, asked.command) == ("n1", 3, "object.get")
-    assert asked.arguments == {"oid": "ffff000000000009"}
+    assert (asked.node, asked.group, asked.command.name) == ("n1", 3, "object.get")
+    assert asked.arguments == {"oid": "65535:9"}
     assert story.answer(asked, {"kind": "thing"}) == [AdminAnswer(ORIGIN, {"kind": "thing"}, "")]
     assert story.answer(asked, "twice") == []
 
@@ -173,7 +182,7 @@ def test_a_new_object_is_placed_near_another_or_in_a_ready_group(story: Story) -
 
 def test_an_object_with_an_id_is_put_into_its_group(story: Story) -> None:
     asked = story.forwarded("object.put", oid="65535:1", kind="t", fields={"a": 1})
-    assert (asked.group, asked.arguments["oid"]) == (3, "ffff000000000001")
+    assert (asked.group, asked.arguments["oid"]) == (3, "65535:1")
 
 
 def test_a_group_that_is_not_served_says_why(story: Story) -> None:
@@ -210,21 +219,21 @@ def test_the_number_of_pending_requests_is_limited(story: Story) -> None:
 
 def test_a_forwarded_request_is_limited_and_checked_too(story: Story) -> None:
     origin = Origin(3, peer="n2")
-    asked = story.machine.relay(origin, "n1", 0, "object.get", {"oid": "x"}, 0.0)
+    asked = story.machine.relay(origin, 0, "object.get", {"oid": "x"}, 0.0)
     assert isinstance(asked, ToWorker) and asked.arguments == {"oid": "x"}
-    assert story.machine.relay(origin, "n1", 9, "x", {}, 0.0) == AdminAnswer(
+    assert story.machine.relay(origin, 9, "x", {}, 0.0) == AdminAnswer(
         origin, None, "there is no partition group 9"
     )
     assert story.machine.answered(asked.number, "n1", 0, 1, "", 0.0) == [AdminAnswer(origin, 1, "")]
 
 
-def rows(*oids: int) -> list[dict[str, str]]:
-    return [{"oid": f"{oid:016x}"} for oid in oids]
+def rows(*oids: int) -> list[dict[str, Any]]:
+    return [{"oid": f"{oid:016x}", "kind": "t", "schema": 1, "fields": {}} for oid in oids]
 
 
 def test_a_list_contains_all_groups(story: Story) -> None:
     asked = story.forwarded("object.list", kind="t", limit=10)
-    assert (asked.group, asked.arguments) == (0, {"kind": "t", "after": "", "limit": 10})
+    assert (asked.group, asked.arguments) == (0, {"kind": "t", "limit": 10})
     (asked,) = story.answer(asked, {"objects": rows(1, 2), "next": None})  # type: ignore[assignment]
     assert (asked.group, asked.arguments["limit"]) == (1, 8)
     (asked,) = story.answer(asked, {"objects": [], "next": ""})  # type: ignore[assignment]
@@ -289,40 +298,47 @@ def test_a_list_over_a_group_that_is_not_served_says_so(story: Story) -> None:
 
 
 def test_a_command_for_this_node_is_executed_at_once(story: Story) -> None:
-    assert story.ask("hand", group=0) == AdminAnswer(ORIGIN, {"done": 0}, "")
-    assert story.ask("hand", group=1, node="n1", to="n3") == AdminAnswer(ORIGIN, {"done": 1}, "")
-    assert story.ordered == [(0, {}), (1, {"to": "n3"})]
-    assert story.error("hand", group=0, to="nobody") == "there is nobody"
+    assert story.ask("failover", group=0) == AdminAnswer(ORIGIN, {"group": 0, "from": "n1", "view": 1}, "")
+    assert story.ask("failover", group=1, node="n1", to="n3") == AdminAnswer(
+        ORIGIN, {"group": 1, "from": "n1", "view": 1}, ""
+    )
+    assert story.handoffs == [(0, None), (1, "n3")]
+    assert story.error("failover", group=0, to="nobody") == "there is nobody"
 
 
 def test_a_command_goes_to_the_primary_or_to_a_given_node(story: Story) -> None:
-    asked = story.forwarded("hand", group=1, to="n3")
-    assert (asked.node, asked.group, asked.command, asked.arguments) == ("n2", 1, "hand", {"to": "n3"})
-    assert story.forwarded("hand", group=0, node="n3").node == "n3"
-    assert story.ordered == []
+    asked = story.forwarded("failover", group=1, to="n3")
+    assert (asked.node, asked.group, asked.command.name, asked.arguments) == (
+        "n2",
+        1,
+        "failover",
+        {"group": 1, "to": "n3"},
+    )
+    assert story.forwarded("failover", group=0, node="n3").node == "n3"
+    assert story.handoffs == []
     assert story.answer(asked, {"done": 1}) == [AdminAnswer(ORIGIN, {"done": 1}, "")]
 
 
 def test_a_command_needs_a_primary_but_the_group_need_not_be_served(story: Story) -> None:
     story.routes[1] = entry(1, "unavailable")
-    assert story.forwarded("hand", group=1).node == "n2"
+    assert story.forwarded("failover", group=1).node == "n2"
     story.routes[1] = RouteEntry(1, 0, 0, 1, 0, 0, "", "", [], "starting", "there is no placement yet")
-    assert story.error("hand", group=1) == "group 1 has no primary yet: there is no placement yet"
+    assert story.error("failover", group=1) == "group 1 has no primary yet: there is no placement yet"
 
 
 def test_a_forwarded_command_is_executed_here_and_not_by_a_worker(story: Story) -> None:
     origin = Origin(3, peer="n2")
-    assert story.machine.relay(origin, "n1", 2, "hand", {"to": "n3"}, 0.0) == AdminAnswer(
-        origin, {"done": 2}, ""
+    assert story.machine.relay(origin, 2, "failover", {"to": "n3"}, 0.0) == AdminAnswer(
+        origin, {"group": 2, "from": "n1", "view": 1}, ""
     )
-    assert story.ordered == [(2, {"to": "n3"})]
-    refused = story.machine.relay(origin, "n1", 2, "hand", {"to": "nobody"}, 0.0)
+    assert story.handoffs == [(2, "n3")]
+    refused = story.machine.relay(origin, 2, "failover", {"to": "nobody"}, 0.0)
     assert refused == AdminAnswer(origin, None, "there is nobody")
-    assert story.machine.relay(origin, "n1", 9, "hand", {}, 0.0).error  # type: ignore[union-attr]
+    assert story.machine.relay(origin, 9, "failover", {}, 0.0).error  # type: ignore[union-attr]
 
 
 def test_a_command_without_an_answer_names_the_gossip_process(story: Story) -> None:
-    story.forwarded("hand", group=1)
+    story.forwarded("failover", group=1)
     (answer,) = story.machine.tick(5.0)
     assert isinstance(answer, AdminAnswer)
     assert "the gossip process of n2 did not answer" in answer.error and "log of g-n2" in answer.error

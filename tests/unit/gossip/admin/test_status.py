@@ -10,7 +10,18 @@ import pytest
 from connserver.cluster.messages import AlertRecord, GatewayReport, ProcessRecord, ProcessTable
 from connserver.limits import REPORTER_SILENT_MS
 from gossip.admin.status import merged_alerts, timestamp
+from gossip.workers.replication import LogProblem
 from tests.unit.gossip.mesh import WALL_MS, Mesh
+
+PLUGIN_ROW = {
+    "name": "chat",
+    "version": "1",
+    "digest": "d",
+    "state": "attached",
+    "previous": "",
+    "previous_digest": "",
+    "folder": "chat",
+}
 
 
 @pytest.fixture
@@ -23,7 +34,7 @@ def mesh() -> Mesh:
     for index, name in enumerate(mesh.names):
         for group in range(mesh.groups):
             identity = b"worker:%d:%d" % (group, 10_000 * (index + 1) + group)
-            mesh.report(name, identity, 20, 17, plugins=[{"name": "chat", "version": "1"}])
+            mesh.report(name, identity, 20, 17, plugins=[PLUGIN_ROW])
     table = [
         ProcessRecord(name, role, f"{prefix}-{name}{suffix}", 50, "ready", 1, "ipc://x", "")
         for name in mesh.names
@@ -211,7 +222,7 @@ def test_route_finds_objects_partitions_rooms_and_users(mesh: Mesh) -> None:
     assert mesh.result("n1", "route", target="20480")["oid"] == ""
     assert len(mesh.result("n1", "route", target="room:lobby")["oid"]) == 16
     assert "is not a target" in mesh.error("n1", "route", target="lobby")
-    assert "`target` must be a text" in mesh.error("n1", "route")
+    assert "`target` must be a string" in mesh.error("n1", "route")
 
 
 def test_routes_is_the_whole_table(mesh: Mesh) -> None:
@@ -223,7 +234,7 @@ def test_routes_is_the_whole_table(mesh: Mesh) -> None:
 def test_plugins_are_listed_per_worker(mesh: Mesh) -> None:
     rows = mesh.result("n1", "plugin.list")["plugins"]
     assert len(rows) == 12
-    assert rows[0] == {"name": "chat", "version": "1", "node": "n1", "group": 0, "primary": True}
+    assert rows[0] == {**PLUGIN_ROW, "node": "n1", "group": 0, "primary": True}
     assert sum(row["primary"] for row in rows) == 4
 
 
@@ -242,7 +253,7 @@ def test_a_clock_that_is_set_late_sets_the_times_of_alerts_right() -> None:
     mesh = Mesh()
     mesh.hosts["n2"].clock_off_ms = -WALL_MS
     mesh.start()
-    mesh.hosts["n2"].machine.disk_problems = ["a segment is missing"]
+    mesh.hosts["n2"].machine.disk_problems = [LogProblem("a segment is missing")]
     mesh.run(1.0)
     mesh.kill("n3")
     mesh.run(10.0)
@@ -263,7 +274,7 @@ def test_an_alert_reported_twice_is_shown_once() -> None:
         AlertRecord(3000, "critical", "a", "node:n1"),
     ]
     shown = merged_alerts(rows)
-    assert [(row["text"], row["since"]) for row in shown] == [
+    assert [(row.text, row.since) for row in shown] == [
         ("a", "1970-01-01T00:00:03Z"),
         ("b", "1970-01-01T00:00:02Z"),
     ]

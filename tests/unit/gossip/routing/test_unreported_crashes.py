@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from connserver.cluster.activity_page import CRASHED, WorkerCrash
+from connserver.cluster.activity_page import WorkerCrash
+from connserver.cluster.admin_api.plugins import ReportCrash
 from connserver.cluster.messages import AdminReply, AdminRequest
 from connserver.protocol.records import convert
 from gossip.routing.unreported_crashes import REPEAT_S
@@ -28,7 +29,7 @@ def reports_to(mesh: Mesh, name: str) -> list[AdminRequest]:
     """The reports that the worker of the group on this node has received since the last call."""
     got = mesh.hosts[name].inbox.pop(mesh.worker(name, GROUP).identity, [])
     found = [one for one in got if isinstance(one, AdminRequest)]
-    assert {one.command for one in found} <= {CRASHED}
+    assert {one.command for one in found} <= {ReportCrash.command.name}
     assert all(convert(one.arguments["death"], WorkerCrash).source == CRASH.source for one in found)
     return found
 

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
 from connserver.cluster.messages import NO_STATE, Attach, ProcessRecord, WorkerRecord, WorkerReport
 from connserver.limits import WORKER_RECORD_BYTES
-from connserver.protocol.records import replace
+from connserver.protocol.records import asdict, replace
 from gossip.workers.worker_processes import Urgency, WorkerProcess, WorkerProcesses
 
 
@@ -168,3 +169,14 @@ def test_rows_that_would_make_the_record_too_large_are_left_out(node: Node) -> N
     assert (node.only_record.state, node.only_record.plugins) == ("loading", [{"name": "chat"}])
     node.report(0, plugins=[{"name": "chat"}, {"name": "x" * WORKER_RECORD_BYTES}], parked_calls=3)
     assert (node.only_record.plugins, node.only_record.parked_calls) == ([], 3)
+
+
+def test_every_field_of_a_report_reaches_the_record() -> None:
+    samples = {int: 7, str: "x", list: [{"name": "x"}]}
+    defaults = asdict(WorkerReport(0, 0, 0, "", ""))
+    del defaults["group"], defaults["is_loading"]
+    values = {name: samples[type(default)] for name, default in defaults.items()} | {"groups": [0, 100]}
+    worker = WorkerProcess(b"", Mock(), WorkerRecord(0, 100, "", 0, "loading", 0, 0, "", "", []))
+    worker.report(WorkerReport(0, **values))
+    added_by_gossip = {"group": 0, "pid": 100, "endpoint": "", "grant": 0, "state": "ready"}
+    assert asdict(worker.record) == values | added_by_gossip

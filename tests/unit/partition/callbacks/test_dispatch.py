@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 from connserver import ClientError, Context, Object, Plugin, Refused, Result
+from connserver.cluster.admin_api.base import to_document
 from connserver.cluster.messages import Image
 from connserver.errors import PluginLoadError
 from connserver.limits import ID_RANGE
@@ -392,7 +393,7 @@ def test_an_object_without_its_plugin_cannot_be_changed(stage: Stage) -> None:
 
 def test_an_operator_reads_and_changes_objects(stage: Stage) -> None:
     run = stage.run
-    assert run.admin_get(ANN) == {
+    assert to_document(run.admin_get(ANN)) == {
         "oid": format_oid(ANN),
         "kind": "player",
         "schema": 1,
@@ -407,10 +408,10 @@ def test_an_operator_reads_and_changes_objects(stage: Stage) -> None:
     fixed = run.admin_put(object_id(HERE, 77), "thing", {})
     assert fixed.error is None
     page = run.admin_list("thing", 0, 1)
-    assert page["next"] == format_oid(object_id(HERE, 77)) and len(page["objects"]) == 1  # type: ignore[arg-type]
+    assert page.next == format_oid(object_id(HERE, 77)) and len(page.rows) == 1
     rest = run.admin_list("", object_id(HERE, 77), 100)
-    kinds = [row["kind"] for row in rest["objects"]]  # type: ignore[union-attr,index,call-overload]
-    assert kinds == ["thing", "player"] and rest["next"] is None
+    kinds = [row.kind for row in rest.rows]
+    assert kinds == ["thing", "player"] and rest.next == ""
     assert run.admin_delete(oid).images[0].data is None
     stage.store.check_invariants()
 

@@ -133,7 +133,7 @@ def test_rooms_and_members_come_in_order(monkeypatch: pytest.MonkeyPatch) -> Non
     home = next(group for group in (0, 1) if "attic" in world.members[group].rooms.names())
     assert ask(world, home, "worker.members", room="attic") == {"members": ["alice"], "next": "alice"}
     assert ask(world, home, "worker.members", room="attic", after="alice") == {"members": ["bob"], "next": ""}
-    with pytest.raises(ValueError, match="`room` must be a text of at most"):
+    with pytest.raises(ValueError, match="`room` must be a string of at most"):
         ask(world, home, "worker.members", room=7)
 
 

@@ -5,7 +5,8 @@ from typing import Any
 
 import pytest
 
-from connserver.cluster.activity_page import CRASHED, NoteReader
+from connserver.cluster.activity_page import NoteReader
+from connserver.cluster.admin_api.plugins import ReportCrash
 from connserver.cluster.codec import encode
 from connserver.cluster.messages import (
     OVERLOADED,
@@ -613,7 +614,7 @@ def test_a_call_of_another_group_that_was_running_in_two_crashes_is_not_run(
 
 def test_reported_crashes_are_counted_in_an_entry(primary: PrimaryHarness) -> None:
     def tell(*row: Any) -> AdminReply:
-        request = AdminRequest(1, CRASHED, {"group": 0, "death": row})
+        request = AdminRequest(1, ReportCrash.command.name, {"group": 0, "death": row})
         operate_in_turn(primary.worker, primary.quarantine, request, lambda: 1000.0)
         primary.commit()
         if primary.log.barriers:
@@ -625,7 +626,7 @@ def test_reported_crashes_are_counted_in_an_entry(primary: PrimaryHarness) -> No
     asked = primary.call("count.new") + 1
     assert tell(0, (70, 1, asked), 901).result == tell(0, (70, 1, asked), 902).result == {"counted": True}
     assert tell(0, (70, 1, asked), 901).result == {"counted": False}
-    assert "length 3" in tell(0, (70, 1), 901).error
+    assert "`death` must be a valid WorkerCrash" in tell(0, (70, 1), 901).error
     kept = Suspects(primary.group.store).get(70, 1, asked)
     assert kept is not None and (kept.deaths, kept.op) == (2, primary.worker.queue.commit)
     objects = len(primary.group.store)

@@ -138,10 +138,10 @@ def test_a_missing_or_changed_then_is_parked_and_can_be_retried(
     answer = come_back(shards)
     assert answer["error"] in ("unknown_method", "bad_argument")
     (row,) = parked(shards)
-    assert row["then"] == "game.settle" and row["reason"]
+    assert row.then == "game.settle" and row.reason
     assert shards.call(1, "game.gold")["gold"] == 7
     use(shards, game("2.1"), bank())
-    shards.members[0].retry_call(int(row["call"], 16))
+    shards.members[0].retry_call(int(row.call, 16))
     shards.settle()
     assert parked(shards) == [] and shards.call(1, "game.gold")["gold"] == 7
 

@@ -13,6 +13,8 @@ from typing import Any
 import msgpack
 import pytest
 
+from connserver.cluster.admin_api.base import to_document
+from connserver.cluster.admin_api.server import parse_request
 from connserver.cluster.messages import Image
 from connserver.config import ClusterConfig, load_cluster
 from connserver.errors import TRY_AGAIN, PluginLoadError, Retryable
@@ -39,6 +41,10 @@ def config(tmp_path: Path) -> ClusterConfig:
     return load_cluster(file)
 
 
+def parse_change(arguments: dict[str, Any]) -> PluginChange:
+    return PluginChange.of(parse_request("worker.plugin.set", arguments, group=0))
+
+
 class World:
     """A group's state and the version manager of its primary."""
 
@@ -59,9 +65,11 @@ class World:
         """Carry out a change like a primary."""
         if folder is not None:
             more |= {"code": pack(folder).data, "folder": str(folder)}
-        order = PluginChange.of({"action": action, "name": name, **more})
+        order = parse_change({"action": action, "name": name, **more})
         plan = self.manager.plan(order, self.manager.plan_input(self.store))
-        return self.manager.switch(plan, self.manager.prepare(plan), self.store, self.system_objects)
+        return to_document(
+            self.manager.switch(plan, self.manager.prepare(plan), self.store, self.system_objects)
+        )
 
     def refused(self, action: str, name: str = "", folder: Path | None = None, **more: Any) -> str:
         """The error of a change; checks that nothing has changed."""
@@ -346,7 +354,7 @@ def test_a_change_checked_against_an_older_revision_is_refused(world: World, tmp
 )
 def test_arguments_of_a_change_are_checked(arguments: dict[str, Any], reason: str) -> None:
     with pytest.raises(ValueError, match=reason):
-        PluginChange.of(arguments)
+        parse_change(arguments)
 
 
 def test_an_edited_copy_is_replaced(world: World, tmp_path: Path) -> None:
@@ -359,7 +367,7 @@ def test_an_edited_copy_is_replaced(world: World, tmp_path: Path) -> None:
 def test_a_reload_names_stored_fields_that_become_invisible(world: World, tmp_path: Path) -> None:
     renamed = pets(1).replace("noise: int", "volume: int")
     newer = plugin_folder(tmp_path / "pets", "pets", renamed, version="2.0")
-    plan = PluginChange.of({"action": "reload", "name": "pets", "code": pack(newer).data, "folder": "x"})
+    plan = parse_change({"action": "reload", "name": "pets", "code": pack(newer).data, "folder": "x"})
     assert (
         world.manager.plan(plan, world.manager.plan_input(world.store)).invisible == ()
     )  # nothing is stored
@@ -407,7 +415,7 @@ def test_a_backup_that_follows_a_change_keeps_the_code_of_the_next_one(
     world.change("attach", folder=toys)
     backup.load(*backup.stored_plugin_set(world.store))
     world.change("detach", "toys")
-    again = PluginChange.of({"action": "attach", "code": pack(toys).data, "folder": str(toys)})
+    again = parse_change({"action": "attach", "code": pack(toys).data, "folder": str(toys)})
 
     reached = threading.Event()
     monkeypatch.setattr(backup, "_lock", ReportingLock(reached))
@@ -430,7 +438,7 @@ def test_a_backup_that_follows_a_change_keeps_the_code_of_the_next_one(
     monkeypatch.setattr(copies, "_manifest", manifest)
     plan = backup.plan(again, backup.plan_input(world.store))
     following.join(60)
-    assert plan.describe()["now"] == "1.0"
+    assert plan.describe().now == "1.0"
 
 
 def test_sensitive_fields_stay_hidden_after_their_plugin_is_detached(world: World, tmp_path: Path) -> None:
@@ -459,7 +467,7 @@ def test_a_change_names_room_kinds_whose_empty_rooms_it_deletes_sooner(world: Wo
         )
 
     assert reload(", kept_s=float('inf')")["shorter_kept_s"] == []
-    assert reload("")["shorter_kept_s"] == [["barn", float("inf"), 600.0]]
+    assert reload("")["shorter_kept_s"] == [("barn", float("inf"), 600.0)]
     assert world.change("rollback", "pets")["shorter_kept_s"] == []
 
 

@@ -6,6 +6,7 @@ from typing import Any
 import pytest
 
 from connserver import ClientError, Context, Member, Object, Plugin, Refused, Reply, RoomObject, sensitive
+from connserver.cluster.admin_api import players
 from connserver.cluster.feature_levels import Level
 from partition.group.rooms import room_registry
 from partition.testing import TestWorld
@@ -166,7 +167,7 @@ def test_the_history_is_purged_in_batches_until_that_succeeds():
     assert (first.name, second.name) == ("ann", "bob")
 
     erasures.purged(purges.pop(), {first.record}, "PostgreSQL is down")
-    assert erasures.describe("") == [{"user": "bob", "phase": "history", "problem": "PostgreSQL is down"}]
+    assert erasures.describe("") == [players.Erasure("bob", "history", "PostgreSQL is down")]
     world.advance(30)
     assert purges == [[second]]
 

@@ -80,7 +80,7 @@ def test_a_guests_roles_are_deleted_with_the_guest(world: Shards) -> None:
     [
         ({"add": ["two words"]}, "'two words' cannot be a role: write at most 64 letters"),
         ({"add": ["guest"]}, "the role guest is reserved for the cluster"),
-        ({"add": "porter"}, "a list of at most 32 names"),
+        ({"add": "porter"}, "`add` must be a list"),
         ({"add": ["baker"], "remove": ["baker"]}, "baker: a role cannot be both added and removed"),
         ({"remove": ["baker"]}, f"no operator gave {ALICE} the role baker, only: porter"),
         (
