@@ -1,7 +1,7 @@
-"""Carries out the operators' commands that change or list the plugins of a group.
+"""Executes the admin commands that list, check or change the plugins of a group.
 
-The group goes on meanwhile: plugins are tried and loaded in threads and a separate process, and only the
-switch happens in the event loop, between two calls. The command is answered when the switch has committed.
+The group keeps serving meanwhile: plugins are tested in a separate process and loaded in a thread, and only
+the switch happens in the event loop, between two calls. A change is answered when the switch has committed.
 """
 
 from __future__ import annotations
@@ -33,8 +33,8 @@ from partition.versions.version_manager import PlannedChange, PluginChange, Vers
 PLUGIN_REQUESTS: Final = (ListGroupPlugins, CheckPluginChange, ChangePlugin)
 PLUGIN_COMMANDS: Final = frozenset(request.command.name for request in PLUGIN_REQUESTS)
 
-INDEX_OBJECTS = 256
-"""Objects that are read for new indexes in one turn: a few milliseconds of work."""
+INDEX_BATCH_OBJECTS = 256
+"""The number of objects that are indexed in one turn, which takes a few milliseconds."""
 
 log = telemetry.get_logger(__name__)
 
@@ -42,9 +42,10 @@ log = telemetry.get_logger(__name__)
 class PluginCommands:
     """The plugin commands of one worker.
 
-    `backup()`: the worker's state, None while it is loaded. `active()`: the primary, None on a backup.
-    `refused(why)`: this worker cannot load the plugins that its group has chosen. `changed()`: the plugins
-    have changed, so a new report is due.
+    * `backup()` returns the worker's state, or None while it is loading.
+    * `active()` returns the primary, or None on a backup.
+    * `refused(reason)` is called if this worker cannot load its group's plugin set.
+    * `changed()` is called when the plugins have changed, so that a new report is sent.
     """
 
     def __init__(
@@ -145,8 +146,10 @@ class PluginCommands:
                 backup.store.drop_unused_indexes()
 
     async def _read_indexes(self, kinds: Kinds) -> None:
-        """Make the new indexes while the worker goes on, so that the first lookup need not."""
-        while (backup := self._backup()) is not None and backup.store.read_indexes(kinds, INDEX_OBJECTS):
+        """Build new indexes in small steps, so that the first lookup does not block the worker."""
+        while (backup := self._backup()) is not None and backup.store.read_indexes(
+            kinds, INDEX_BATCH_OBJECTS
+        ):
             await asyncio.sleep(0)
 
     async def _plan(self, change: PluginChange, *, only_check: bool) -> PlannedChange:

@@ -1,4 +1,4 @@
-"""Answers administrators' requests about the cluster from what this process knows. Pure.
+"""Answers the admin commands that describe the cluster, from what this process knows. No I/O.
 
 Invariant: routes, alerts and answers are computed from the same cluster state, so they never contradict each
 other.
@@ -22,33 +22,33 @@ from gossip.routing.table import prepared as prepared_routes
 from gossip.routing.table import table
 
 CLOCK_STEP_MS = 1_000
-"""Smaller steps of the wall clock are ignored, because new times of alerts need a new node record."""
-ALERTS_S = 1.0
-"""Time between two updates of the alerts while no request asks for them. They cost more than routes."""
+"""Smaller steps of the wall clock are ignored, because new alert times require a new node record."""
+ALERT_INTERVAL_S = 1.0
+"""The interval at which alerts are updated unless a request asks for them. They cost more than routes."""
 
 
 class AdminAnswers:
-    """The newest cluster state with its routes and alerts. `wall_ms()`: the Unix time, which may jump."""
+    """The latest cluster state with its routes and alerts. `wall_ms()` is Unix time, which may jump."""
 
     def __init__(self, cluster: ClusterState, *, wall_ms: Callable[[], int], now: float) -> None:
         self.cluster = cluster
         self.routes = Routes(cluster.digest, cluster.node, 1, table(cluster))
         self._own_alerts, self._cluster_alerts = ActiveAlerts(), ActiveAlerts()
-        self._is_new = True
+        self._is_cluster_changed = True
         self._alerts_at = -inf
         self._wall_ms = wall_ms
         self._zero_ms = wall_ms() - round(now * 1000)
 
     def update_own_alerts(self, alerts: Iterable[Alert], now: float) -> tuple[list[Alert], list[Alert]]:
-        """Replace the alerts that only this node can raise. Returns the new ones and those that are over."""
+        """Replace the alerts that only this node can raise. Returns the new and the resolved ones."""
         return self._own_alerts.update(alerts, now)
 
     def own_alert_records(self, now: float) -> list[AlertRecord]:
-        """The alerts of this node, for its record."""
+        """Return this node's alerts, for its node record."""
         return self._own_alerts.records(self._wall(now), now)
 
     def follow_clock(self, now: float) -> bool:
-        """Returns whether the machine's clock was set, so that the times of alerts are different."""
+        """Adopt a step of the wall clock. Returns whether there was one, which changes alert times."""
         zero_ms = self._wall_ms() - round(now * 1000)
         if abs(zero_ms - self._zero_ms) < CLOCK_STEP_MS:
             return False
@@ -58,7 +58,7 @@ class AdminAnswers:
     def update(self, cluster: ClusterState) -> bool:
         """Replace the cluster state. Returns whether the routing table has changed."""
         self.cluster = cluster
-        self._is_new = True
+        self._is_cluster_changed = True
         entries, prepared = table(cluster), prepared_routes(cluster)
         if (entries, prepared) == (self.routes.entries, self.routes.prepared):
             return False
@@ -66,15 +66,15 @@ class AdminAnswers:
         return True
 
     def update_alerts(self, now: float) -> None:
-        """Update the alerts that follow from the cluster state, if ALERTS_S have passed."""
-        if now - self._alerts_at >= ALERTS_S:
+        """Update the alerts that follow from the cluster state, at most once per ALERT_INTERVAL_S."""
+        if now - self._alerts_at >= ALERT_INTERVAL_S:
             self._update_alerts(now)
 
     def _update_alerts(self, now: float) -> None:
         self._alerts_at = now
-        if not self._is_new and not self._cluster_alerts.is_waiting:
+        if not self._is_cluster_changed and not self._cluster_alerts.is_waiting:
             return
-        self._is_new = False
+        self._is_cluster_changed = False
         self._cluster_alerts.update(cluster_alerts(self.cluster, self.routes.entries), now)
 
     def alerts(self, now: float) -> list[AlertStatus]:
@@ -100,12 +100,12 @@ class AdminAnswers:
         return status.status(self.cluster, self.routes.entries, self._all_alerts(now))
 
     def _all_alerts(self, now: float) -> list[AlertRecord]:
-        found = self.own_alert_records(now) + self._cluster_alerts.records(self._wall(now), now)
+        alerts = self.own_alert_records(now) + self._cluster_alerts.records(self._wall(now), now)
         for name, state in self.cluster.states.items():
             record = self.cluster.current(name) if state in LIVING else None
             if record and name != self.cluster.node:
-                found += record.alerts
-        return found
+                alerts += record.alerts
+        return alerts
 
     def _wall(self, now: float) -> int:
         return self._zero_ms + round(now * 1000)

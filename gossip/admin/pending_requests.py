@@ -1,7 +1,7 @@
-"""Requests of administrators that were sent to another process and are not answered yet.
+"""Admin requests that were forwarded to another process and await its answer.
 
-Invariant: each request gets exactly one answer, also if the other process crashes or hangs. The number of
-pending requests is limited. An answer is accepted only from the process that was asked. Pure; times in
+Invariant: each request gets exactly one answer, even if the other process crashes or hangs. The number of
+pending requests is limited. An answer is accepted only from the process that was asked. No I/O; times are in
 monotonic seconds.
 """
 
@@ -24,9 +24,9 @@ from gossip.admin.object_listing import ObjectListing
 
 
 class Origin(Struct, frozen=True):
-    """Where a request came from, and its number there.
+    """The sender of a request, and the number that it gave the request.
 
-    `peer`: another gossip process; `identity`: a local process; neither: this process itself.
+    The sender is the gossip process `peer`, the local process `identity`, or, with neither, this process.
     """
 
     number: int
@@ -35,7 +35,7 @@ class Origin(Struct, frozen=True):
 
 
 class AdminAnswer(Struct, frozen=True):
-    """Send this answer to the origin. If `error` is empty, `result` is the answer. `code`: see AdminReply."""
+    """An answer to send to `origin`. `result`, `error` and `code` are as in `AdminReply`."""
 
     origin: Origin
     result: object
@@ -49,9 +49,9 @@ class AdminAnswer(Struct, frozen=True):
 
 
 class ToWorker(Struct, frozen=True):
-    """Send this request to the worker of `group` on `node`.
+    """A request to send to the worker of `group` on `node`.
 
-    Replica commands go to the gossip process of another node, which executes them itself.
+    A `RunsOn.REPLICA_GOSSIP` command is executed by that node's gossip process instead.
     """
 
     number: int
@@ -62,7 +62,11 @@ class ToWorker(Struct, frozen=True):
 
 
 class PendingRequest(Struct, frozen=True):
-    """`is_replica_command`: it was sent to a gossip process. `listing`: the answer is a part of this."""
+    """A forwarded request.
+
+    `is_replica_command` is true if a gossip process executes it. `listing` is the page that its answer
+    belongs to.
+    """
 
     origin: Origin
     node: str
@@ -81,7 +85,7 @@ class PendingRequest(Struct, frozen=True):
 
     @property
     def log(self) -> str:
-        """The name of that process, whose log may say more."""
+        """The name under which `cs-cluster logs` shows the receiver."""
         return f"g-{self.node}" if self.is_replica_command else f"w-{self.node}-{self.group}"
 
 
@@ -103,7 +107,7 @@ class PendingRequests:
         *,
         listing: ObjectListing | None = None,
     ) -> ToWorker:
-        """Remember a request; returns what to send. ClusterError if too many are pending."""
+        """Record a request and return what to send. Raises `Retryable` if too many are pending."""
         if len(self._pending) >= ADMIN_PENDING:
             raise Retryable(f"{ADMIN_PENDING} requests to workers are pending: {TRY_AGAIN}")
         self._number += 1
@@ -123,31 +127,35 @@ class PendingRequests:
         return self._pending.pop(number)
 
     def failed(self, number: int, error: ClusterError) -> list[AdminAnswer]:
-        """A request could not be sent, or will not be answered."""
+        """Fail a request that could not be sent or will not be answered."""
         request = self._pending.pop(number, None)
         return [AdminAnswer.failure(request.origin, error)] if request else []
 
     def worker_exited(self, node: str, group: int) -> list[AdminAnswer]:
-        """A worker has exited, and will not answer."""
-        numbers = [number for number, row in self._pending.items() if (row.node, row.group) == (node, group)]
+        """Fail the requests of a worker that has exited."""
+        numbers = [
+            number
+            for number, request in self._pending.items()
+            if (request.node, request.group) == (node, group)
+        ]
         error = OutcomeUnknown(
             f"the worker of group {group} on {node} exited before it answered; {OUTCOME_UNKNOWN_CHECK_FIRST}"
         )
         return [answer for number in numbers for answer in self.failed(number, error)]
 
     def tick(self, now: float) -> list[AdminAnswer]:
-        """Answer requests whose time limit has passed with an error."""
+        """Fail the requests that have timed out."""
         answers: list[AdminAnswer] = []
-        for number, row in list(self._pending.items()):
-            if now >= row.deadline:
+        for number, request in list(self._pending.items()):
+            if now >= request.deadline:
                 error = OutcomeUnknown(
-                    f"{row.receiver} did not answer within {row.timeout_s:g} s; {OUTCOME_UNKNOWN}. "
-                    f"It may be busy or hang: see the log of {row.log}"
+                    f"{request.receiver} did not answer within {request.timeout_s:g} s; {OUTCOME_UNKNOWN}. "
+                    f"It may be busy or hang: see the log of {request.log}"
                 )
                 answers += self.failed(number, error)
         return answers
 
     def check_invariants(self) -> None:
-        """What holds after every event; called by the tests."""
+        """Assert what must hold after every event; called by the tests."""
         assert len(self._pending) <= ADMIN_PENDING
         assert all(number <= self._number for number in self._pending)

@@ -1,8 +1,7 @@
-"""Commands that the gossip process of a node executes for one of its replicas: handoff and `recover`. One
-says what the node needs.
+"""The admin commands that a gossip process executes for one of its replicas: handoff, usage and recovery.
 
 Invariant: a new era begins only if this node knows of no majority that still has the log, because entries
-that only the other replicas have are lost with it.
+that only the other replicas have would be lost.
 """
 
 from __future__ import annotations
@@ -38,41 +37,40 @@ from gossip.routing.table import table
 
 
 class Log(Protocol):
-    """What these commands need of this node's replicas."""
+    """The operations that these commands need from this node's replicas."""
 
     def status(self, group: int) -> ReplicaStatus | None:
-        """The state of this node's replica of a group; None if it has none."""
+        """Return the state of this node's replica of a group, or None if it has none."""
 
     def resign(self, group: int, target: str | None) -> str:
         """Begin a handoff. Returns why that is impossible, or ""."""
 
     def usage(self) -> NodeUsage:
-        """How large the node's log is, and how much room its disk and memory have."""
+        """Return the size of the node's log, and its free disk space and memory."""
 
     def learn_config(self, group: int, since: ConfigId, nodes: ReplicaNodes) -> None:
-        """A group has been on these nodes since this configuration."""
+        """Record that a group has been on `nodes` since the configuration `since`."""
 
     def begin_era(self, group: int, base: int | None, above: tuple[int, int]) -> str:
-        """Begin an era and a view greater than `above`, with this node's log or after op `base` of the
-        archive.
+        """Begin an era and view greater than `above`, from this node's log or from op `base` of the archive.
 
         Returns why that is impossible, or "".
         """
 
 
 class Archive(Protocol):
-    """What these commands need of PostgreSQL; see `ArchiveEras`."""
+    """The operations that these commands need from PostgreSQL; see `ArchiveEras`."""
 
     def state(self, group: int) -> GroupArchive | Pending | ArchiveFailed:
-        """The state of a group in the archive."""
+        """Return the state of a group in the archive."""
 
     def world(self) -> WorldArchive | Pending | ArchiveFailed:
-        """From which worlds the whole cluster can continue."""
+        """Return the archived states from which the whole cluster can continue."""
 
     def take_over(
         self, owner: str | None, empty: list[int], back: bool = False
     ) -> ArchiveTaken | Pending | ArchiveFailed:
-        """Take the archive from the cluster `owner`, and empty groups in it."""
+        """Take the archive over from the cluster `owner`, and clear the groups `empty` in it."""
 
 
 class ReplicaCommands:

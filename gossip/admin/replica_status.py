@@ -1,6 +1,7 @@
-"""The replicas of a group, and why it is not served, for `status`. Pure.
+"""Describes the replicas of a group for `status`, and why the group is not served. No I/O.
 
-Replicas on dead nodes are shown without numbers. Numbers of different nodes are up to GOSSIP_RECORD_MS apart.
+Replicas on dead nodes are shown without numbers. The numbers of different nodes may have been sampled up to
+GOSSIP_RECORD_MS apart.
 """
 
 from __future__ import annotations
@@ -15,29 +16,25 @@ RECOVERING = "recovering"
 
 
 def positions(cluster: ClusterState, entry: RouteEntry) -> dict[str, GroupPosition]:
-    """The positions of a group's replicas, by node, as far as living nodes have reported them."""
-    found = {}
+    """Return the positions of a group's replicas by node, as far as live nodes have reported them."""
+    by_node = {}
     for name in entry.replicas:
         record = cluster.current(name) if cluster.states.get(name) in LIVING else None
         for row in record.positions if record else ():
             if row.group == entry.group:
-                found[name] = row
-    return found
+                by_node[name] = row
+    return by_node
 
 
 def members(cluster: ClusterState, entry: RouteEntry) -> list[ReplicaStatus]:
-    """One row per replica in the order of the placement.
-
-    `status` is "unknown", and numbers are None, if the node is not alive. `lag`: how many committed ops the
-    replica does not have. `ready`: its worker could take over.
-    """
+    """Return the status of each replica, in placement order."""
     rows = positions(cluster, entry)
     commit = group_commit(rows)
     return [_member(name, rows.get(name), commit) for name in entry.replicas]
 
 
 def group_commit(rows: dict[str, GroupPosition]) -> int:
-    """The highest committed op that any replica of the newest era knows."""
+    """Return the highest committed op that any replica of the newest era knows."""
     era = max((row.era for row in rows.values()), default=0)
     return max((row.commit for row in rows.values() if row.era == era), default=0)
 
@@ -67,7 +64,7 @@ def _member(name: str, row: GroupPosition | None, commit: int) -> ReplicaStatus:
 
 
 def why(cluster: ClusterState, entry: RouteEntry) -> str:
-    """Why a group is not served, or ""."""
+    """Return the reason why a group is not served, or ""."""
     if entry.state == READY:
         return ""
     rows = positions(cluster, entry)

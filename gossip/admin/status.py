@@ -38,7 +38,7 @@ from gossip.membership.cluster_state import LIVING, ClusterState
 from gossip.routing.table import find, move_condition
 
 STORAGE_RANKS = {"unknown": 0, "ok": 1, "lagging": 2, "down": 3}
-"""The states of storage in `status`. The worst one is shown."""
+"""The storage states of `status`, by severity. The worst one is shown."""
 STORAGE_STATES = {
     "": "unknown",
     "unknown": "unknown",
@@ -48,7 +48,7 @@ STORAGE_STATES = {
     "lagging": "lagging",
     "deposed": "lagging",
 }
-"""The reported states of workers and supervisors as those of `status`; any other one is "down"."""
+"""Maps the states that workers and supervisors report to those of `status`. Any other is "down"."""
 
 
 def status(cluster: ClusterState, routes: Sequence[RouteEntry], alerts: Iterable[AlertRecord]) -> Status:
@@ -138,7 +138,7 @@ def _rank(alert: AlertRecord) -> tuple[bool, int, bool, str]:
 
 
 def timestamp(unix_ms: int) -> str:
-    """ISO 8601 in UTC, to the second. An impossible time becomes the start of 1970."""
+    """Format a time as ISO 8601 in UTC, to the second. An invalid time becomes the Unix epoch."""
     try:
         return datetime.fromtimestamp(unix_ms / 1000, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
     except (OverflowError, OSError, ValueError):

@@ -1,4 +1,4 @@
-"""Finds the processes for which an upgrade cannot be finished yet. No I/O."""
+"""Checks that depend on the feature level: whether an upgrade can finish, and whether it has. No I/O."""
 
 from __future__ import annotations
 
@@ -10,19 +10,19 @@ from gossip.membership.cluster_state import ClusterState
 
 
 def refuse_older(cluster: ClusterState, level: int) -> None:
-    """ClusterError if a node or gateway may not know this level, also if it is down."""
-    found = list(_older(cluster, level))
-    if found:
+    """Raise ClusterError if any node or gateway, even one that is down, may not support `level`."""
+    older = list(_older(cluster, level))
+    if older:
         raise ClusterError(
-            f"the upgrade cannot be finished yet: {'; '.join(found)}. Run `cs-cluster upgrade` with the new "
+            f"the upgrade cannot be finished yet: {'; '.join(older)}. Run `cs-cluster upgrade` with the new "
             "version on each of these machines"
         )
 
 
 def refuse_unfinished(level: int, needed: Level = Level.RECONFIGURATION) -> None:
-    """ClusterError if the nodes of groups cannot change yet, because an earlier version may still run.
+    """Raise ClusterError if the active `level` is below `needed`, so that an earlier release may still run.
 
-    `needed`: with `Level.SPLIT`, the same for the division of groups.
+    `needed` is `Level.RECONFIGURATION` for moving groups between nodes, and `Level.SPLIT` for splitting them.
     """
     if level < needed:
         what = "groups can be divided" if needed == Level.SPLIT else "the nodes that have groups can change"

@@ -27,11 +27,11 @@ from partition.objects.undo_links import Conflict
 from partition.objects.undo_steps import Step
 
 SEARCH_COST: Final = 10_000
-"""See TextSearch; it takes some milliseconds."""
+"""The work that one page of a search may take (see `TextSearch`): a few milliseconds."""
 
 
 def get(store: Store, plugins: PluginTable, oid: int) -> StoredObject:
-    """An object with all its stored fields, of which sensitive ones are masked; ClientError `not_found`."""
+    """Return an object with its stored fields, the sensitive ones masked. Raises ClientError `not_found`."""
     image = store.image(oid)
     if image is None:
         raise ClientError("not_found", f"there is no object {format_oid(oid)}")
@@ -53,7 +53,7 @@ def _describe(image: Image, masking: Masking) -> StoredObject:
 
 
 def _fields(image: Image) -> tuple[dict[str, Any], bool]:
-    """The stored fields, and whether there are none because the object is damaged."""
+    """Return an object's stored fields, and whether it is damaged, in which case there are none."""
     try:
         return read_fields(image), False
     except DamagedObject:
@@ -61,7 +61,7 @@ def _fields(image: Image) -> tuple[dict[str, Any], bool]:
 
 
 def name_of(store: Store, oid: int) -> str | None:
-    """The name of a plugin's object, "" if it has none or is damaged; None if there is no such object."""
+    """Return the name of a plugin's object: "" if it is unnamed or damaged, None if it does not exist."""
     image = store.image(oid)
     if image is None or image.kind.startswith(SYSTEM):
         return None
@@ -71,23 +71,25 @@ def name_of(store: Store, oid: int) -> str | None:
 def list_objects(
     store: Store, plugins: PluginTable, kind: str, after: int, limit: int, search: TextSearch | None = None
 ) -> ObjectPage:
-    """Objects of a kind ("": of all plugins) with ids above `after`; `next`: where the next page begins, if
-    more follow. A search ends early after SEARCH_COST, so that calls of players need not wait."""
+    """Return a page of the objects of a kind ("": of all plugins) with ids above `after`.
+
+    A search ends its page early after SEARCH_COST, so that it does not delay players' calls.
+    """
     limit = max(1, min(limit, ADMIN_ROWS))
     masking = Masking.of(plugins.kinds)
-    found: list[Image] = []
+    matches: list[Image] = []
     if search is None:
-        found = store.page(kind, after, limit + 1)
-        last = found[limit - 1].oid if len(found) > limit else None
+        matches = store.page(kind, after, limit + 1)
+        last = matches[limit - 1].oid if len(matches) > limit else None
     else:
         for images in store.portions(kind, after):
-            found += search.among(images, masking)
-            last = found[limit - 1].oid if len(found) > limit else images[-1].oid
-            if len(found) > limit or search.cost >= SEARCH_COST:
+            matches += search.among(images, masking)
+            last = matches[limit - 1].oid if len(matches) > limit else images[-1].oid
+            if len(matches) > limit or search.cost >= SEARCH_COST:
                 break
         else:
             last = None
-    rows = [_describe(image, masking) for image in found[:limit]]
+    rows = [_describe(image, masking) for image in matches[:limit]]
     return ObjectPage(rows, next="" if last is None else format_oid(last))
 
 
@@ -119,23 +121,23 @@ def put(
     if oid is None and near is None:
         reason = "near: missing; name an object in whose partition the new one is created"
         return Outcome(error=ClientError("bad_argument", reason))
-    place = near if oid is None else oid
-    assert place is not None
-    transaction = Transaction(store, plugins.kinds, partition_of(place))
+    location = near if oid is None else oid
+    assert location is not None
+    transaction = Transaction(store, plugins.kinds, partition_of(location))
 
     def change() -> object:
         masked = {name for name in _sensitive_fields(kind) if fields.get(name) == MASK}
         values = field_values(kind, {name: value for name, value in fields.items() if name not in masked})
-        found = transaction.get(oid) if oid is not None else None
-        if found is None and kind_name in plugins.rooms:
+        target = transaction.get(oid) if oid is not None else None
+        if target is None and kind_name in plugins.rooms:
             raise ValueError(f"the object of a room is created when a user joins {kind_name}")
-        if found is None:
+        if target is None:
             return transaction.create(kind, values, oid)
-        if type(found) is not kind.cls:
-            raise ValueError(f"object {format_oid(found.oid)} is not of kind {kind_name}")
+        if type(target) is not kind.cls:
+            raise ValueError(f"object {format_oid(target.oid)} is not of kind {kind_name}")
         for name, value in values.items():
-            setattr(found, name, value)
-        return found
+            setattr(target, name, value)
+        return target
 
     return _execute(transaction, change)
 
@@ -149,7 +151,7 @@ def reverse(
     name: str,
     step: Step,
 ) -> Outcome:
-    """Carry out one step of an undo; see `partition.objects.undo_steps`."""
+    """Execute one step of an undo; see `partition.objects.undo_steps`."""
     kind, image = plugins.kinds.by_name.get(kind_name), store.image(oid)
     if kind is None or kind.schema != schema or (image is not None and image.schema != schema):
         return Outcome(error=ClientError("refused", "is stored by another version of its plugin now"))
@@ -157,7 +159,7 @@ def reverse(
 
     def change() -> object:
         if kind_name in plugins.rooms and (step.after is None or step.before is None):
-            return None  # the object of a room is there as long as the room
+            return None  # a room's object exists exactly as long as the room
         present = None if image is None else {**kind.defaults(), **read_fields(image)}
         try:
             fields = step.apply(present, _sensitive_fields(kind))
@@ -168,15 +170,17 @@ def reverse(
         if fields is None:
             transaction.delete(oid)
             return None
-        found = transaction.get(oid)
-        if found is None:
+        target = transaction.get(oid)
+        if target is None:
             return transaction.create(kind, field_values(kind, without_name(fields)), oid, name)
         changed = {
-            one: value for one, value in fields.items() if present is None or value != present.get(one)
+            field_name: value
+            for field_name, value in fields.items()
+            if present is None or value != present.get(field_name)
         }
-        for one, value in field_values(kind, changed).items():
-            setattr(found, one, value)
-        return found
+        for field_name, value in field_values(kind, changed).items():
+            setattr(target, field_name, value)
+        return target
 
     return _execute(transaction, change)
 
@@ -186,12 +190,13 @@ def _sensitive_fields(kind: Kind) -> frozenset[str]:
 
 
 def without_name(fields: Mapping[str, Any]) -> dict[str, Any]:
-    """The fields of a plugin in the stored form of an object."""
+    """Return the stored fields of an object without its name."""
     return {name: value for name, value in fields.items() if name != NAME}
 
 
 def field_values(kind: Kind, fields: Mapping[str, Any]) -> dict[str, Any]:
-    """Convert the values of a message to those of the kind's fields; ValueError for an unknown field.
+    """Convert values from a message to the types of the kind's fields. Raises ValueError for an unknown
+    field.
 
     The transaction checks the values when it ends.
     """
@@ -205,13 +210,14 @@ def field_values(kind: Kind, fields: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def delete(store: Store, plugins: PluginTable, oid: int) -> Outcome:
-    """Delete an object of a plugin, or any that is damaged; the outcome's error is `not_found` if there is
-    none."""
+    """Delete a plugin's object, or any damaged object. The outcome has the error `not_found` if there is
+    none.
+    """
     image = store.image(oid)
     if image is not None and store.is_damaged(oid):
-        gone = Image(oid, image.kind, image.schema, None)
-        store.put(gone)
-        return Outcome(images=[gone])
+        tombstone = Image(oid, image.kind, image.schema, None)
+        store.put(tombstone)
+        return Outcome(images=[tombstone])
     transaction = Transaction(store, plugins.kinds, partition_of(oid))
 
     def change() -> object:
