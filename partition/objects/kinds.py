@@ -46,8 +46,6 @@ TIME = "cs.time"
 NAME = "cs.name"
 """The key of an object's name in its stored form; no field can have this name."""
 
-DETAILS = "cs.details"
-"""In the answer to `worker.kinds`, the key of the entry that does not describe a kind."""
 
 REQUIRED: Any = object()
 """Marks a field without a default."""
