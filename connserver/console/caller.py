@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from typing import TYPE_CHECKING, Any, Final
 
 from connserver.admin.client import Admin
 from connserver.admin.operator_log import OperatorLog
@@ -17,8 +17,6 @@ from connserver.console.undo_plans import UndoPlans
 
 if TYPE_CHECKING:
     from connserver.config import ClusterConfig, Locations
-
-Answer: TypeAlias = Mapping[str, Any]
 
 STATUS_TIMEOUT_S: Final = 2.0
 """Short, so that a hung gossip process delays the page only briefly. The next poll may reach another one."""
@@ -53,6 +51,6 @@ class Caller:
         with Admin(self.console.config, self.console.locations, self.operator, lazy=True) as cluster:
             yield cluster
 
-    def start(self, operation: str, work: Callable[[Job], Any]) -> Answer:
+    def start(self, operation: str, work: Callable[[Job], Any]) -> dict[str, int]:
         """Start a background job in this operator's name."""
         return self.console.jobs.start(operation, self.operator, work)

@@ -11,10 +11,9 @@ from typing import Any, Final, get_type_hints
 
 import msgspec
 
-from connserver.admin.operations import Effect, Operation, all_operations, operator_parameters
+from connserver.admin.operations import Effect, Limit, Operation, all_operations, operator_parameters
 from connserver.admin.roles import OPERATOR, VIEWER
 from connserver.admin.undo import prepare_undo, run_undo
-from connserver.console import cluster_operations as on_cluster
 from connserver.console.caller import Caller
 from connserver.console.drilling import start_drill
 
@@ -81,6 +80,18 @@ def _local(name: str, role: str, function: Callable[..., object], *, harms: bool
     return ConsoleOperation(name, role, harms, function, function)
 
 
+def _status(caller: Caller) -> object:
+    return caller.console.status.get()
+
+
+def _live(caller: Caller) -> object:
+    return {"status": caller.console.status.get(), "jobs": caller.console.jobs.documents()}
+
+
+def _operator_history(caller: Caller, limit: Limit = 100) -> object:
+    return {"operations": caller.console.log.newest(limit)}
+
+
 def _plan_undo(caller: Caller, /, **arguments: Any) -> object:
     with caller.cluster() as admin:
         return caller.console.undo_plans.add(prepare_undo.function(admin, **arguments))
@@ -94,9 +105,9 @@ def _run_undo(caller: Caller, plan: int) -> object:
 _LOCAL: Final = (
     replace(console_operation(prepare_undo), run=_plan_undo),
     replace(console_operation(run_undo), function=_run_undo, run=_run_undo),
-    _local("status", VIEWER, on_cluster.status),
-    _local("live", VIEWER, on_cluster.live),
-    _local("operator.history", VIEWER, on_cluster.operator_history),
+    _local("status", VIEWER, _status),
+    _local("live", VIEWER, _live),
+    _local("operator.history", VIEWER, _operator_history),
     _local("drill", OPERATOR, start_drill, harms=True),
 )
 _SHARED: Final = [console_operation(operation) for operation in all_operations() if operation.in_console]
