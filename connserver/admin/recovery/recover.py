@@ -115,9 +115,10 @@ def _take_archive(admin: Admin, plan: RecoveryPlan) -> None:
         empty=plan.replaced_groups,
         back=plan.rewind.rewinds,
     )
-    reply: ArchiveTaken | ArchiveFailed | None = await_query(lambda: admin.call(request), TAKEOVER_TIMEOUT_S)
+    reply = await_query(lambda: admin.call(request), TAKEOVER_TIMEOUT_S)
     if not isinstance(reply, ArchiveTaken):
-        raise ClusterError(f"nothing was changed: {reply.error if reply else 'PostgreSQL is too slow'}")
+        error = reply.error if isinstance(reply, ArchiveFailed) else "PostgreSQL is too slow"
+        raise ClusterError(f"nothing was changed: {error}")
 
 
 def _begin_eras(admin: Admin, sources: Sequence[RecoverySource]) -> Recovered:
@@ -160,8 +161,8 @@ def _begin_era(admin: Admin, source: RecoverySource) -> EraBegun:
         # A node that has lost its disk may know only an earlier replica configuration.
         roster=None if group.since is None else (*group.since, group.replicas),
     )
-    reply: EraBegun | None = await_query(lambda: admin.call(request), ARCHIVE_TIMEOUT_S)
-    if reply is None:
+    reply = await_query(lambda: admin.call(request), ARCHIVE_TIMEOUT_S)
+    if not isinstance(reply, EraBegun):
         raise ClusterError(
             f"{source.node} could not read the archive of group {source.group} within "
             f"{ARCHIVE_TIMEOUT_S:g} s; see the storage line of `cs-cluster status`, and try again"

@@ -70,8 +70,8 @@ def _describe(calls: IncompleteCalls) -> str:
 
 def _inspect_archive(admin: Admin, source: RecoverySource) -> WorldArchive:
     request = InspectArchive(group=source.group, node=source.node)
-    reply: WorldArchive | ArchiveFailed | None = await_query(lambda: admin.call(request), INSPECT_TIMEOUT_S)
+    reply = await_query(lambda: admin.call(request), INSPECT_TIMEOUT_S)
     if not isinstance(reply, WorldArchive):
-        error = reply.error if reply else "PostgreSQL is too slow"
+        error = reply.error if isinstance(reply, ArchiveFailed) else "PostgreSQL is too slow"
         raise ClusterError(f"nothing was changed: the calls between groups cannot be read: {error}")
     return reply

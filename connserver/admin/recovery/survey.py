@@ -34,14 +34,14 @@ OWNER_EXIT_TIMEOUT_S: Final = 3.0
 ReplyT = TypeVar("ReplyT")
 
 
-def await_query(send: Callable[[], ReplyT | Pending], timeout_s: float) -> ReplyT | None:
-    """Repeat a request while its node queries PostgreSQL in the background. Return None on timeout."""
+def await_query(send: Callable[[], ReplyT], timeout_s: float) -> ReplyT:
+    """Repeat a request while its node queries PostgreSQL. The reply is `Pending` only after a timeout."""
 
     def final_reply() -> ReplyT | None:
         reply = send()
         return None if isinstance(reply, Pending) else reply
 
-    return until(final_reply, timeout_s)
+    return until(final_reply, timeout_s) or send()
 
 
 class Survey:
@@ -137,17 +137,19 @@ class Survey:
 
     def _archive_state(self, group: int, node: str, log: ReplicaLog) -> Archive:
         reply = self._read_archive(group, node) if isinstance(log.archive, Pending) else log.archive
-        if reply is None:
+        if isinstance(reply, Pending):
             return Archive(error=f"{node} could not read it within {ARCHIVE_TIMEOUT_S:g} s")
         if isinstance(reply, ArchiveFailed):
             return Archive(error=reply.error)
         return Archive(reply.era, reply.view, reply.op, is_foreign=reply.is_foreign)
 
-    def _read_archive(self, group: int, node: str) -> GroupArchive | ArchiveFailed | None:
+    def _read_archive(self, group: int, node: str) -> GroupArchive | ArchiveFailed | Pending:
         request = InspectReplica(group=group, node=node)
         return await_query(lambda: self._admin.call(request).archive, ARCHIVE_TIMEOUT_S)
 
     def _has_owner_exited(self, group: int, node: str) -> bool:
         archive = self._read_archive(group, node)
         # A failed query does not stop the recovery here: the takeover checks again in its transaction.
-        return isinstance(archive, ArchiveFailed) or (archive is not None and not archive.living)
+        return isinstance(archive, ArchiveFailed) or (
+            isinstance(archive, GroupArchive) and not archive.living
+        )
