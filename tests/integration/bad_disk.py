@@ -70,7 +70,7 @@ Alerts = list[dict[str, Any]]
 
 
 class Lying(NamedTuple):
-    """The place of a record: its segment, byte, length, group and kind (see gossip/wal/encoding.py)."""
+    """The location of a record: its segment, offset, length, group and kind (see gossip/wal/encoding.py)."""
 
     path: Path
     at: int
@@ -95,17 +95,17 @@ class BadDisks:
         patch.setattr(gossip_cluster, "CHILD", shim + gossip_cluster.CHILD)
 
     def fail(self, node: str, number: int) -> None:
-        """Let writes to the log of this node fail with this errno."""
+        """Make writes to this node's log fail with this errno."""
         beside = self.wrong / "beside"
         beside.write_text(str(number))
         beside.rename(self.wrong / f"{node}.write")
 
     def mend(self, node: str) -> None:
-        """End this fault."""
+        """Clear the fault."""
         (self.wrong / f"{node}.write").unlink()
 
     def use_tmpfs(self, node: str) -> None:
-        """Put the log of this node on a small disk in memory, which exists as long as its process."""
+        """Put this node's log on a small tmpfs, which lasts as long as the node's process."""
         (self.wrong / f"{node}.tmpfs").touch()
 
     def folder(self, node: str) -> Path:
@@ -175,7 +175,7 @@ def fill(folder: Path) -> Path:
 
 
 def seen_by(child: Child, folder: Path) -> Path:
-    """The path of a folder for this process, which can be in another mount namespace."""
+    """The path at which the test can reach a folder of a process that may be in another mount namespace."""
     return Path(f"/proc/{child.process.pid}/root{folder}")
 
 

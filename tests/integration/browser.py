@@ -20,7 +20,7 @@ PAGE_S = 90.0
 
 
 class Browser:
-    """A Chromium with its own profile, which is removed at the end. `flags`: more than the usual ones."""
+    """A Chromium with a temporary profile. `flags` are added to the default command line."""
 
     def __init__(self, profile: Path, url: str, *flags: str) -> None:
         assert CHROMIUM is not None

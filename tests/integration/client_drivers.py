@@ -1,6 +1,6 @@
-"""Drivers that carry out the steps of client_scenarios.toml with the Python client and with connserver.js.
+"""Drivers that execute the steps of client_scenarios.toml with the Python client and with connserver.js.
 
-Both return the same plain values, so that one set of assertions is enough.
+Both return the same plain values, so they share one set of assertions.
 """
 
 from __future__ import annotations
@@ -33,12 +33,12 @@ PAGE = (
 
 
 class Driver(Protocol):
-    """Carries out a step, and returns {"ok": value} or {"error": …}."""
+    """Executes a step and returns {"ok": value} or {"error": …}."""
 
     scheme: str
 
     async def do(self, step: Step) -> Step:
-        """Carry out one step."""
+        """Execute one step."""
 
 
 class InPython:

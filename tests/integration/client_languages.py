@@ -23,7 +23,7 @@ START_S = 120.0
 
 
 def play(cluster: Cluster, command: Sequence[str], prefix: str) -> None:
-    """Start this driver, and run everything with it. `prefix`: of its users and rooms."""
+    """Start a driver and run all scenarios with it. `prefix` is prepended to its user and room names."""
 
     async def story() -> None:
         async with javascript() as driver:
@@ -37,7 +37,9 @@ def play(cluster: Cluster, command: Sequence[str], prefix: str) -> None:
 
 
 def check_inputs(command: Sequence[str]) -> None:
-    """Start this driver, and run the stories of inputs, which need no cluster. It warns on standard error."""
+    """Start a driver and run the input scenarios, which need no cluster. The driver prints warnings to
+    standard error.
+    """
 
     async def story() -> str:
         async with javascript() as driver:
@@ -55,7 +57,7 @@ def check_inputs(command: Sequence[str]) -> None:
 
 
 async def play_with(cluster: Cluster, driver: InJavaScript, prefix: str) -> None:
-    """Run everything with a driver that connects by itself, for example from a browser."""
+    """Run all scenarios with a driver that connects by itself, for example from a browser."""
     await asyncio.wait_for(asyncio.shield(driver.connected), START_S)
     await all_scenarios(driver, RENEWAL)
     for number, scenario in enumerate(SCENARIOS):

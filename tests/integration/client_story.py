@@ -28,9 +28,9 @@ STEP_S = 90.0
 
 
 class Door:
-    """A proxy to a gateway that can be closed, or hold back what the gateway sends.
+    """A proxy to a gateway that can be closed, or can hold back the gateway's output.
 
-    `most`: of the bytes that a client receives on a connection; then it breaks.
+    A connection breaks after the client has received `most` bytes on it.
     """
 
     def __init__(self, gateway: tuple[str, int]) -> None:
@@ -107,7 +107,7 @@ async def _copy(source: asyncio.StreamReader, target: asyncio.StreamWriter, door
 
 @dataclass
 class Story:
-    """One scenario with one driver. `prefix` makes its users and rooms different from those of others."""
+    """One run of a scenario with one driver. `prefix` makes its user and room names unique."""
 
     cluster: Cluster
     driver: Driver

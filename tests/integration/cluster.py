@@ -62,18 +62,18 @@ T = TypeVar("T")
 
 
 def is_ready(row: dict[str, Any]) -> bool:
-    """Whether a process in `status` is ready, and still runs: `status` shows an end a little later."""
+    """Whether a process in `status` is ready and still running. `status` reports an exit with some delay."""
     with contextlib.suppress(psutil.NoSuchProcess):
         return row["state"] == "ready" and psutil.Process(row["pid"]).status() != psutil.STATUS_ZOMBIE
     return False
 
 
 def wait_for(what: str, look: Callable[[], T | None], timeout_s: float = 10.0) -> T:
-    """Wait until `look` returns a true value, and return it; AssertionError with `what` if that takes too
-    long.
+    """Poll `look` until it returns a true value, and return that. Raise AssertionError with `what` on
+    timeout.
 
-    `timeout_s` is far above the usual time, because a machine can be SLOWEST times slower for a while. At
-    least three quarters of the time are left to what is waited for.
+    `timeout_s` is far above the usual time, because a machine can temporarily be SLOWEST times slower.
+    Polling uses at most a quarter of the time.
     """
     timeout_s *= SLOWEST
     until = time.monotonic() + timeout_s
@@ -89,7 +89,7 @@ def wait_for(what: str, look: Callable[[], T | None], timeout_s: float = 10.0) -
 
 @dataclass(frozen=True)
 class Mark:
-    """Identifies a process also if its pid is used again."""
+    """Identifies a process even if its pid is reused."""
 
     pid: int
     created: float
@@ -190,7 +190,7 @@ class Cluster:
         return status
 
     def kill(self) -> None:
-        """End what is left, if anything is."""
+        """Kill any remaining processes."""
         if self.process is not None:
             below = self.below()
             if self.process.poll() is None:
@@ -202,7 +202,7 @@ class Cluster:
             wait_for("the end of all processes", lambda: not any(mark.alive() for mark in below))
 
     def below(self) -> list[Mark]:
-        """All running processes that the supervisor has started, also indirectly."""
+        """All running descendants of the supervisor."""
         found = []
         with contextlib.suppress(psutil.NoSuchProcess):
             assert self.process is not None
@@ -238,14 +238,14 @@ class Cluster:
         )
 
     def ask(self, *arguments: str) -> Any:
-        """The --json output of a command."""
+        """Run a command with --json and return its parsed output."""
         done = self.cli(*arguments, "--json")
         assert done.returncode == 0, done.stderr
         return json.loads(done.stdout)
 
     @contextlib.contextmanager
     def admin(self) -> Iterator[Admin]:
-        """A client for the commands of operators."""
+        """A client for the admin API."""
         config = load_cluster(self.file, flags=Overrides(state_dir=self.folder / "state"))
         with Admin(config, Locations(config)) as admin:
             yield admin
@@ -332,9 +332,9 @@ def new_cluster(
     gateways: int = 1,
     database: bool = True,
 ) -> Iterator[Cluster]:
-    """A cluster that is not started yet; it is stopped and removed at the end.
+    """Yield a cluster that is not started yet, then stop and remove it.
 
-    `database`: with the files of an empty PostgreSQL, which the first start otherwise makes.
+    With `database`, it gets the files of an empty PostgreSQL, which the first start would otherwise create.
     """
     # Not pytest's own folder: that is private, and root's PostgreSQL runs under another account.
     folder = Path(tempfile.mkdtemp(prefix="cs-test-"))

@@ -1,7 +1,7 @@
-"""Many clients that use counters and rooms while a test does something else, and check each reply.
+"""Background load: many clients that use counters and rooms during a test, and check each reply.
 
-Each client keeps several calls open. A disconnect, an error, a repeated or missing value, and an event in the
-wrong order are recorded as faults. The clients run in a thread with its own event loop.
+Each client keeps several calls in flight. Disconnects, errors, duplicate or missing values and out-of-order
+events are recorded as faults. The clients run in a thread with its own event loop.
 """
 
 from __future__ import annotations

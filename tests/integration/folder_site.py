@@ -1,4 +1,4 @@
-"""A web server for the files of a folder, whose pages report to the test."""
+"""A static web server for a folder, whose pages can post reports to the test."""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
-"""Started by `forked`, not imported: imports the server and its command line, and forks on request.
+"""The parent process of `forked`: it imports the server and the CLI, and forks on request. Run as a script.
 
-A request on the socket is a JSON list: code, arguments, folder and environment of the new process. With it
-come file descriptors: a pipe for the answers, the standard input, output and errors, and those whose numbers
-are added to the arguments. The answers are the pid, and later the exit status.
+A request on the socket is a JSON list of the new process's code, arguments, working directory and
+environment. It carries file descriptors: a pipe for the replies, the three standard streams, and any whose
+numbers are appended to the arguments. The replies are the pid and, later, the exit status.
 """
 
 import gc
@@ -30,7 +30,7 @@ IMPORTED = (
 def run(
     code: str, arguments: list[str], folder: str, environment: dict[str, str], descriptors: list[int]
 ) -> None:
-    """Run the code in this process, which ends with it."""
+    """Run the code in this process, then exit."""
     for number in range(3):
         os.dup2(descriptors[number], number)
         os.close(descriptors[number])
@@ -57,9 +57,9 @@ def run(
 
 
 def prepare_fork_server() -> None:
-    """Fork the process that `up` will use as its fork server, while this one has no event loop or thread.
+    """Fork the process that `up` will use as its fork server, before this one has an event loop or thread.
 
-    It also has imported everything. If that one is killed, `up` starts the next as usual.
+    The child inherits all imports. If it is killed, `up` starts a replacement as usual.
     """
     mine, its = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     pid = os.fork()
@@ -87,7 +87,9 @@ def prepare_fork_server() -> None:
 
 
 def become_fork_server(arguments: list[str], numbers: list[int], received: list[int]) -> None:
-    """`numbers`: those of the passed descriptors in the arguments; here they have others."""
+    """Run as the fork server. `numbers` are the descriptor numbers in the arguments, which differ from the
+    numbers that the passed descriptors have in this process.
+    """
     os.setsid()
     for number, descriptor in enumerate((received[0], received[1], received[1])):
         os.dup2(descriptor, number)
@@ -108,9 +110,9 @@ def become_fork_server(arguments: list[str], numbers: list[int], received: list[
 
 
 def keep(request: bytes, answer: int, descriptors: list[int]) -> None:
-    """Start the process and wait for its end, because the test cannot: it is not its parent.
+    """Start the process and wait for it on behalf of the test, which is not its parent.
 
-    Each process ends with its parent, also if the tests are killed.
+    Each process exits with its parent, even if the test run is killed.
     """
     prctl(PR_SET_PDEATHSIG, signal.SIGTERM)
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)

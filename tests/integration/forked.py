@@ -1,6 +1,6 @@
-"""Runs code in processes that have imported the server already, which takes most of the time of a start.
+"""Runs code in processes forked from one that has already imported the server.
 
-They are forked from a process that has imported it, like the processes of a cluster.
+Imports take most of the startup time. The processes of a cluster are started in the same way.
 """
 
 from __future__ import annotations
@@ -24,7 +24,9 @@ COMMAND = "from connserver.cli import main; main()"
 
 @cache
 def _origin() -> tuple[socket.socket, subprocess.Popen[bytes]]:
-    """Start the process from which the others are forked. It ends with this one, which closes the socket."""
+    """Start the parent of all forked processes. It exits when this process does, because its socket
+    closes.
+    """
     mine, its = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     with its:
         command = [sys.executable, "-P", str(ORIGIN), str(its.fileno())]
@@ -95,7 +97,7 @@ def start_command(arguments: Sequence[str], environment: Mapping[str, str], erro
 def run_command(
     arguments: Sequence[str], environment: Mapping[str, str], given: str = "", timeout_s: float = 90.0
 ) -> subprocess.CompletedProcess[str]:
-    """Run `cs-cluster` with these arguments to its end."""
+    """Run `cs-cluster` with these arguments and wait for it to exit."""
     with (
         tempfile.TemporaryFile("w+") as typed,
         tempfile.TemporaryFile("w+") as printed,

@@ -165,7 +165,7 @@ class Client:
 
 
 def until(true: Callable[[], object], what: str) -> None:
-    """Wait until a condition is true that another process causes."""
+    """Wait for a condition that another process makes true."""
     end = time.monotonic() + PATIENCE_S
     while not true():
         assert time.monotonic() < end, f"{what} did not happen"

@@ -97,7 +97,7 @@ class Child:
 
 
 class Voice(ABC):
-    """Sends and receives messages like a process on the same machine as a gossip process."""
+    """A local client of a gossip process, which sends and receives messages."""
 
     @abstractmethod
     def send(self, payload: bytes) -> None:
@@ -224,7 +224,8 @@ class BlockingPipe:
 
 
 class Worker(Voice):
-    """A simulated worker: a real process, a note with rising progress, and a pipe to the gossip process.
+    """A simulated worker: a real process, an activity page with a rising progress counter, and a pipe to the
+    gossip process.
 
     Received messages go through a model of a worker, which restarts when it must.
     """
@@ -253,7 +254,7 @@ class Worker(Voice):
         return role
 
     def take(self, message: Any) -> None:
-        """Let the model answer."""
+        """Pass a message to the model, which replies to it."""
         for answer in self.model.receive(message, time.monotonic()):
             self.say(answer)
 
@@ -264,7 +265,7 @@ class Worker(Voice):
         return message
 
     def learn(self, count: int) -> list[bytes]:
-        """Wait until the worker has so many committed entries; returns them."""
+        """Wait until the worker has this many committed entries, and return them."""
         until = time.monotonic() + DEADLINE_S
         while len(self.model.entries) < count:
             self._one(until)
@@ -277,7 +278,7 @@ class Worker(Voice):
         self.pipe.close()
 
     def close(self) -> None:
-        """Make sure that nothing stays."""
+        """Release the worker's process and resources."""
         if self.process.poll() is None:
             self.process.kill()
             self.process.wait(DEADLINE_S)
@@ -287,7 +288,7 @@ class Worker(Voice):
 
 
 class Heart:
-    """A thread that raises the progress of running workers, as their event loops would."""
+    """A thread that advances the progress counters of running workers, as their event loops would."""
 
     def __init__(self, workers: list[Worker]) -> None:
         self._workers = workers

@@ -1,7 +1,7 @@
-"""Players who count everything while a cluster changes: coins that they pass on, and messages in rooms.
+"""Players who pass coins and send room messages while a cluster changes, and account for all of them.
 
-No call may fail, so what `connserver.client` does not repeat by itself is noticed. Nothing may be lost, be
-there twice or arrive in another order.
+No call may fail, which exposes any error that `connserver.client` does not retry by itself. Nothing may be
+lost, duplicated or reordered.
 """
 
 from __future__ import annotations
@@ -74,9 +74,9 @@ def write_bank(folder: Path) -> Path:
 
 
 class Players:
-    """Everyone gives away all coins, again and again; in each room, one user speaks and another one listens.
+    """Users who keep giving away all their coins. In each room, one user sends and another one listens.
 
-    `pause_s`: between two calls of a user.
+    `pause_s` is the delay between two calls of a user.
     """
 
     def __init__(self, addresses: Sequence[str], pause_s: float) -> None:
@@ -93,7 +93,7 @@ class Players:
 
     @contextlib.contextmanager
     def playing(self) -> Iterator[None]:
-        """They play in a thread, and count at the end. An error of a client is raised here."""
+        """Run the players in a thread, and check the totals at the end. Re-raises any client's error."""
         with ThreadPoolExecutor(1) as pool:
             self._playing = pool.submit(lambda: asyncio.run(self._play()))
             try:
@@ -105,7 +105,7 @@ class Players:
         self.check()
 
     def go_on(self) -> None:
-        """Wait until every one of them was served again."""
+        """Wait until every player has been served again."""
         before = [*self.given, *self.said.values()]
 
         def served() -> bool:
@@ -161,7 +161,7 @@ class Players:
             assert heard == self.said[name]
 
     def check(self) -> None:
-        """Everyone has the coins that were received, and gave each once."""
+        """Check that each player holds the coins received, and gave each coin away only once."""
         asyncio.run(self._check())
 
     async def _check(self) -> None:

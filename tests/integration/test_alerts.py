@@ -1,4 +1,4 @@
-"""Alerts caused for real. One cluster has all causes at once, and each test waits for the alert of one.
+"""Alerts raised by real faults. One cluster has all the faults at once, and each test waits for one alert.
 
 Other tests raise the remaining alerts; `tests/support/alert_coverage.py` checks that none is left out.
 """
@@ -71,7 +71,7 @@ def ring(ctx: Context, me: Object) -> None:
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    """A cluster with everything that `test_each_cause_is_an_alert` expects."""
+    """A cluster with everything that `test_each_fault_raises_its_alert` expects."""
     place = tmp_path_factory.mktemp("plugins")
     broken = place / "broken"
     code = {"alarm": ALARM.format(broken=str(broken)), "bell": BELL}
@@ -112,7 +112,7 @@ def connected(cluster: Cluster) -> psycopg.Connection:
 
 
 def damage_an_object(cluster: Cluster) -> None:
-    """Damage it in PostgreSQL, and start the cluster again with what is there."""
+    """Corrupt an object in PostgreSQL, and restart the cluster from the database."""
     with login(cluster.gateways[0], "ann") as voice:
         voice.good("alarm.sleep")
     wait_for("an archived object", lambda: cluster.archived("sleeper"), 20)
@@ -160,11 +160,11 @@ def alerts(cluster: Cluster) -> set[str]:
         "timers-overdue",
     ],
 )
-def test_each_cause_is_an_alert(cluster: Cluster, name: str) -> None:
+def test_each_fault_raises_its_alert(cluster: Cluster, name: str) -> None:
     wait_for(name, lambda: name in alerts(cluster), 20)
 
 
-def test_metrics_say_what_each_alert_is_about(cluster: Cluster) -> None:
+def test_alert_metrics_identify_their_subject(cluster: Cluster) -> None:
     address = cluster.environment["CS_METRICS_LISTEN"]
     with urllib.request.urlopen(f"http://{address}/metrics", timeout=60) as response:
         families = text_string_to_metric_families(response.read().decode())
@@ -173,7 +173,7 @@ def test_metrics_say_what_each_alert_is_about(cluster: Cluster) -> None:
     assert any(expected.items() <= sample.labels.items() for sample in found)
 
 
-def test_a_worker_that_fills_up_is_an_alert_before_it_refuses_calls(cluster: Cluster) -> None:
+def test_worker_memory_alert_precedes_refused_calls(cluster: Cluster) -> None:
     def fill(mb: int, name: str) -> bool:
         voice.call("alarm.fill", mb=mb)
         return name in alerts(cluster)
@@ -190,7 +190,7 @@ def test_a_worker_that_fills_up_is_an_alert_before_it_refuses_calls(cluster: Clu
         (["supervisor"], {"node-unsupervised"}),
     ],
 )
-def test_silent_processes_are_alerts_until_they_continue(
+def test_unresponsive_processes_raise_alerts_until_they_resume(
     cluster: Cluster, silent: list[str], expected: set[str]
 ) -> None:
     pids = [cluster.pid(name) for name in silent]

@@ -135,7 +135,7 @@ def test_objects_with_the_lowest_and_highest_ids_are_written_and_loaded(postgres
         assert connection.execute("SELECT count(*) FROM objects WHERE data = 'new'").fetchone() == (len(ids),)
 
 
-def test_rows_of_many_statements_commit_together(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_rows_of_multiple_statements_commit_atomically(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sql, "ARCHIVE_STATEMENT_ROWS", 10)
     archiver, _ = bench.archiver()
     archiver.promote(1)
@@ -289,7 +289,7 @@ class CommitEater:
         self.folder.cleanup()
 
 
-def test_a_commit_whose_reply_was_lost_is_repeated_without_effect(bench: Bench) -> None:
+def test_retrying_a_commit_whose_reply_was_lost_is_idempotent(bench: Bench) -> None:
     eater = CommitEater(bench.dsn, meals=3)
     direct, bench.dsn = bench.dsn, eater.dsn
     archiver, said = bench.archiver()
@@ -334,7 +334,7 @@ def test_a_restored_backup_is_detected_and_updated(bench: Bench) -> None:
 
 
 def test_a_snapshot_is_consistent(bench: Bench) -> None:
-    """Also if the group is written while it is being read."""
+    """The snapshot stays consistent even if the group is written while it is being read."""
     archiver, said = bench.archiver()
     archiver.promote(1)
     ids = [object_id(partition, local) for partition in (32767, 32768) for local in range(1500)]
@@ -374,7 +374,7 @@ def test_a_new_primary_continues_the_archive_where_the_last_one_stopped(bench: B
     assert bench.stored() == (5, 2, {op: image(op, b"%d" % op) for op in range(2, 6)})
 
 
-def test_entries_that_do_not_fit_are_requested_again(bench: Bench) -> None:
+def test_entries_that_do_not_continue_the_archive_are_requested_again(bench: Bench) -> None:
     archiver, said = bench.archiver(dirty_bytes=2000)
     for op in range(1, 21):
         archiver.add(op, [image(op)])
@@ -399,7 +399,7 @@ def test_an_object_of_another_group_stops_the_archiver_with_an_error(postgres: s
     assert bench.stored(1) == (0, 0, {})
 
 
-def test_sessions_have_timeouts_and_the_right_isolation(bench: Bench) -> None:
+def test_database_sessions_set_timeouts_and_the_isolation_level(bench: Bench) -> None:
     name = conninfo_to_dict(bench.dsn)["dbname"]
     with psycopg.connect(bench.dsn, autocommit=True) as connection:
         connection.execute(f"ALTER DATABASE {name} SET synchronous_commit = off")
@@ -418,7 +418,7 @@ def test_sessions_have_timeouts_and_the_right_isolation(bench: Bench) -> None:
         }
 
 
-def test_errors_of_loading_name_the_cause(bench: Bench) -> None:
+def test_load_errors_name_the_cause(bench: Bench) -> None:
     with pytest.raises(StorageError, match="no partition group 7"), open_snapshot(access(bench.dsn), 7):
         pass
     missing = make_conninfo(bench.dsn, host=str(Path("/nonexistent")))

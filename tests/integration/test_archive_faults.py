@@ -1,5 +1,4 @@
-"""The archiver while PostgreSQL is killed, stopped or suspended: nothing waits for it, and nothing is
-lost."""
+"""The archiver while PostgreSQL is killed, stopped or suspended: nothing blocks, and nothing is lost."""
 
 from __future__ import annotations
 
@@ -72,9 +71,10 @@ def dsn(server: EmbeddedPostgres, monkeypatch: pytest.MonkeyPatch) -> str:
 
 
 class Stream:
-    """Adds one operation after the other like a worker.
+    """Adds operations one by one, like a worker.
 
-    `add` takes the archiver's lock, so it never waits for PostgreSQL if the archiver does not do so with it.
+    `add` takes the archiver's lock, so it would block if the archiver waited for PostgreSQL while holding the
+    lock.
     """
 
     def __init__(self, dsn: str, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -141,7 +141,7 @@ def stream(dsn: str, monkeypatch: pytest.MonkeyPatch) -> Iterator[Stream]:
     stream.archiver.stop(0)
 
 
-def test_a_killed_server_is_used_again(server: EmbeddedPostgres, stream: Stream) -> None:
+def test_archiving_resumes_after_the_server_is_killed(server: EmbeddedPostgres, stream: Stream) -> None:
     stream.until(Flushed, 20)
     assert server.pid is not None
     os.kill(server.pid, signal.SIGKILL)
@@ -159,7 +159,7 @@ def test_a_killed_server_is_used_again(server: EmbeddedPostgres, stream: Stream)
     stream.check()
 
 
-def test_a_stopped_server_is_used_again(server: EmbeddedPostgres, stream: Stream) -> None:
+def test_archiving_resumes_after_the_server_is_stopped(server: EmbeddedPostgres, stream: Stream) -> None:
     for _ in range(2):
         stream.until(Flushed, stream.op + 20)
         server.stop()
@@ -171,7 +171,7 @@ def test_a_stopped_server_is_used_again(server: EmbeddedPostgres, stream: Stream
     stream.check()
 
 
-def test_a_suspended_server_is_used_again(server: EmbeddedPostgres, stream: Stream) -> None:
+def test_archiving_resumes_after_the_server_is_suspended(server: EmbeddedPostgres, stream: Stream) -> None:
     stream.until(Flushed, 20)
     assert server.pid is not None
     postmaster = psutil.Process(server.pid)
@@ -192,7 +192,9 @@ def test_a_suspended_server_is_used_again(server: EmbeddedPostgres, stream: Stre
     stream.check()
 
 
-def test_a_killed_and_a_suspended_database_session(server: EmbeddedPostgres, stream: Stream) -> None:
+def test_archiving_resumes_after_its_session_is_killed_or_suspended(
+    server: EmbeddedPostgres, stream: Stream
+) -> None:
     stream.until(Flushed, 20)
     session = stream.archiver._connection
     assert session is not None

@@ -22,7 +22,7 @@ PLAYERS = "SELECT count(*) FROM objects WHERE kind = 'cs.session'"
 
 
 def test_an_idle_cluster_disconnects_and_wakes_all_groups_when_one_changes(postgres: str) -> None:
-    """Else `objects` would stay as it was, because a round needs all groups."""
+    """Otherwise `objects` would never be updated, because a round needs all groups."""
     more = f"[auth]\nallow_anonymous = true\n[storage]\ndsn = {json.dumps(postgres)}\nidle_s = 1\n"
     with (
         new_cluster(nodes=1, groups=GROUPS, plugins=[], more=more, database=False) as cluster,

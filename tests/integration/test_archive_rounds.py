@@ -110,7 +110,7 @@ def test_no_round_begins_while_nothing_changes(groups: Groups) -> None:
     assert [groups.advance() for _ in range(3)] == [0, 0, 0]
 
 
-def test_a_group_that_stays_behind_is_named(groups: Groups) -> None:
+def test_a_lagging_group_is_reported(groups: Groups) -> None:
     groups.write(0, 1, groups.thing(0, 1, "a"))
     for round_ in (1, 2):
         groups.enter(round_)
@@ -122,7 +122,7 @@ def test_a_group_that_stays_behind_is_named(groups: Groups) -> None:
     assert lacks.endswith("only as of 2026-01-02 03:04:05 UTC, because group 2 is not archived further")
 
 
-def test_a_group_that_was_written_as_a_whole_skips_earlier_rounds(groups: Groups) -> None:
+def test_a_fully_rewritten_group_skips_earlier_rounds(groups: Groups) -> None:
     groups.write(0, 1, groups.thing(0, 1, "old"), groups.thing(0, 2, "gone"), groups.thing(0, 3, "same"))
     groups.write(1, 1, groups.thing(1, 1, "there"))
     for round_ in (1, 2):
@@ -144,8 +144,8 @@ def test_a_group_that_was_written_as_a_whole_skips_earlier_rounds(groups: Groups
     assert groups.world() == {"new", "same", "later"}
 
 
-def test_all_groups_go_back_to_a_common_moment(groups: Groups) -> None:
-    """Group 0 sends a call to group 1, which has carried it out; only group 1 is archived up to there."""
+def test_all_groups_roll_back_to_a_consistent_cut(groups: Groups) -> None:
+    """Group 0 sends a call to group 1, which executes it. Only group 1 is archived up to that point."""
     first = [even_groups(GROUPS).partitions(group)[0] for group in range(GROUPS)]
     cursor = Image(object_id(first[1], 0x2_0000), CURSOR, 1, msgpack.packb({"source": 0, "number": 1}))
     outbox = Image(object_id(first[0], 0x1_0001), OUTBOX, 1, msgpack.packb({"target": 1, "last": 1}))
@@ -168,7 +168,7 @@ def test_all_groups_go_back_to_a_common_moment(groups: Groups) -> None:
     again.close()
 
 
-def test_calls_that_are_half_done_are_found() -> None:
+def test_partially_executed_calls_are_detected() -> None:
     oid = [object_id(even_groups(GROUPS).partitions(group)[0], 7) for group in range(GROUPS)]
     kept = [
         (OUTBOX, oid[0], {"target": 1, "last": 5}),
@@ -192,7 +192,7 @@ def test_calls_that_are_half_done_are_found() -> None:
     assert found(8) == [(0, 1, 3, "cause")]
 
 
-def test_a_divided_group_leaves_its_last_partitions_to_a_new_one(postgres: str) -> None:
+def test_a_split_moves_the_last_partitions_to_the_new_group(postgres: str) -> None:
     ensure_schema(postgres, "demo", 1)
     connection = access(postgres).connect("test", sql.WRITE_BOUNDS)
     low, high = object_id(5, 1), object_id(60_000, 1)

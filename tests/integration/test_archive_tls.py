@@ -1,4 +1,4 @@
-"""A PostgreSQL that is reached with TLS, as managed ones are: a relay in front of it ends the encryption."""
+"""Connecting to PostgreSQL over TLS, as managed databases require. A relay terminates TLS in front of it."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def serve(listener: socket.socket, context: ssl.SSLContext, path: str) -> None:
 
 
 def relay(client: ssl.SSLSocket, server: socket.socket) -> None:
-    """Pass everything on until one end closes the connection."""
+    """Forward data until either end closes the connection."""
     while True:
         ready = [client] if client.pending() else select.select([client, server], [], [])[0]
         for source in ready:
@@ -54,7 +54,7 @@ def relay(client: ssl.SSLSocket, server: socket.socket) -> None:
 
 @pytest.fixture
 def managed(postgres: str, tmp_path: Path) -> Iterator[str]:
-    """The DSN of the server behind the relay. The authority that has signed its certificate is `cert`."""
+    """The DSN of the server behind the relay. `cert` is the CA that signed its certificate."""
     made = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=x"
     named = "-addext subjectAltName=IP:127.0.0.1 -keyout key -out cert"
     subprocess.run([*made.split(), *named.split()], check=True, capture_output=True, cwd=tmp_path)
@@ -70,10 +70,12 @@ def managed(postgres: str, tmp_path: Path) -> Iterator[str]:
         thread.join()
 
 
-def test_the_authorities_of_the_machine_are_trusted(
+def test_system_certificate_authorities_are_trusted(
     managed: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Which they are, says the OpenSSL of Python. That of psycopg looks in a folder that does not exist."""
+    """Python's OpenSSL locates them, because the one bundled with psycopg searches a folder that does not
+    exist.
+    """
     for name in ("SSL_CERT_FILE", "SSL_CERT_DIR"):
         monkeypatch.setenv(name, "")  # so that it is restored
         monkeypatch.delenv(name)

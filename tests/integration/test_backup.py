@@ -1,4 +1,4 @@
-"""`cs-cluster backup` while players trade, and `up --from`: under another name, with other groups."""
+"""`cs-cluster backup` under load, and `up --from` with a different cluster name and number of groups."""
 
 from __future__ import annotations
 
@@ -105,7 +105,7 @@ def coins(cluster: Cluster) -> Counter[str]:
 
 
 def about(cluster: Cluster) -> dict[str, Any]:
-    """What does not change while the players trade, object by object."""
+    """The parts of each object that trading does not change."""
     return {
         "things": cluster.ask("object", "list", "--kind", "thing")["objects"],
         "roles": cluster.ask("user", "role", "player1")["roles"],
@@ -113,7 +113,7 @@ def about(cluster: Cluster) -> dict[str, Any]:
     }
 
 
-def test_a_world_continues_elsewhere(tmp_path: Path) -> None:
+def test_a_backup_starts_a_different_cluster(tmp_path: Path) -> None:
     file = tmp_path / "world.backup"
     with (
         new_cluster(nodes=1, groups=3, plugins=[]) as first,
@@ -192,7 +192,7 @@ def new_world(dsn: str) -> Iterator[tuple[Cluster, ClusterConfig]]:
         yield cluster, load_cluster(cluster.file, flags=Overrides(state_dir=cluster.folder / "state"))
 
 
-def test_files_that_are_refused(postgres: str, backup: Path, tmp_path: Path) -> None:
+def test_invalid_backup_files_are_refused(postgres: str, backup: Path, tmp_path: Path) -> None:
     text, cut, bad, other, newer = (tmp_path / name for name in ("text", "cut", "bad", "other", "newer"))
     text.write_text("a backup")
     cut.write_bytes(backup.read_bytes()[:50_000])
@@ -225,7 +225,7 @@ def test_files_that_are_refused(postgres: str, backup: Path, tmp_path: Path) -> 
         assert not (cluster.folder / "state" / "test" / MARKER_FILE).exists()
 
 
-def test_an_interrupted_start_can_be_repeated(
+def test_an_interrupted_start_can_be_retried(
     postgres: str, backup: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def objects() -> list[tuple[int]]:
@@ -263,7 +263,7 @@ def test_restore_loads_the_world_as_it_was(postgres: str, backup: Path) -> None:
 
 
 @pytest.mark.parametrize("schema", ["0001", "0002"])
-def test_a_backup_of_an_earlier_version(postgres: str, tmp_path: Path, schema: str) -> None:
+def test_a_backup_of_an_earlier_version_is_restored(postgres: str, tmp_path: Path, schema: str) -> None:
     file = tmp_path / "world.dump"
     with psycopg.connect(postgres) as connection:
         apply_migrations(connection, upto=schema)
@@ -290,7 +290,7 @@ def back_up(config: ClusterConfig, target: Path | str) -> WrittenBackup:
         return write_backup(admin, str(target), progress=TerminalProgress())
 
 
-def test_only_an_earlier_backup_is_overwritten(
+def test_backup_overwrites_only_backup_files(
     postgres: str, backup: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     foreign, link, pipe = tmp_path / "shop.dump", tmp_path / "link", tmp_path / "pipe"
@@ -374,7 +374,7 @@ def test_tables_of_other_applications_are_left_alone(
     assert len(foreign_rows(postgres, "storage")) == len(foreign_rows(postgres, "public")) == 5
 
 
-def test_a_schema_earlier_in_the_search_path_hides_nothing_and_gets_no_tables(postgres: str) -> None:
+def test_an_earlier_schema_in_the_search_path_neither_shadows_nor_receives_tables(postgres: str) -> None:
     with psycopg.connect(postgres) as connection:
         apply_migrations(connection, upto="0002")
         create_version_table(connection, "0002")
@@ -389,7 +389,7 @@ def test_a_schema_earlier_in_the_search_path_hides_nothing_and_gets_no_tables(po
     assert len(foreign_rows(postgres, "app")) == 5
 
 
-def test_a_table_that_the_clusters_version_lacks_is_not_dropped(postgres: str) -> None:
+def test_a_table_unknown_to_the_cluster_version_is_not_dropped(postgres: str) -> None:
     add_foreign_tables(postgres, "public", ("history",))
     with psycopg.connect(postgres) as connection:
         apply_migrations(connection, upto="0003")
@@ -398,7 +398,7 @@ def test_a_table_that_the_clusters_version_lacks_is_not_dropped(postgres: str) -
     assert foreign_rows(postgres, "public", ("history",)) == [("theirs",)]
 
 
-def test_of_several_worlds_in_a_dump_the_configured_one_is_read(postgres: str, tmp_path: Path) -> None:
+def test_the_configured_world_is_read_from_a_dump_with_several(postgres: str, tmp_path: Path) -> None:
     for name in ("live", "staging"):
         with psycopg.connect(postgres) as connection:
             connection.execute(f"CREATE SCHEMA {name}")
@@ -409,7 +409,7 @@ def test_of_several_worlds_in_a_dump_the_configured_one_is_read(postgres: str, t
         BackupFile.open(file, programs(tmp_path), "test")
 
 
-def test_a_refused_backup_keeps_the_note_of_an_interrupted_start(
+def test_a_refused_backup_keeps_the_marker_of_an_interrupted_start(
     postgres: str, backup: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with new_world(postgres) as (_, config):

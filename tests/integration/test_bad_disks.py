@@ -93,7 +93,7 @@ def others(demo: Cluster, *nodes: str) -> list[str]:
 
 
 def back(demo: Cluster, node: str) -> Worker:
-    """Start a node again with its workers; returns that of the group."""
+    """Restart a node with its workers, and return the worker of the given group."""
     demo.start(node)
     return demo.attach_all(node)[node, G]
 
@@ -137,7 +137,7 @@ def test_a_damaged_record_is_reported_and_its_group_recovers_from_both_peers(dis
 
 
 def told(node: str, words: tuple[str, ...], status: Any) -> bool:
-    """Whether one alert about a node's log contains all these words. An alert of its previous run can still
+    """Whether an alert about a node's log contains all these words. An alert from its previous run may still
     exist.
     """
     return any(all(word in text for word in words) for text in about_log(status, node))
@@ -165,7 +165,7 @@ def move(demo: Cluster, worker: Worker, to: str) -> None:
 
 
 @pytest.mark.skipif(not may_mount(), reason="only root may mount a small disk")
-def test_a_node_with_a_full_disk_hands_over_and_returns_when_there_is_space(disks: BadDisks) -> None:
+def test_a_node_with_a_full_disk_hands_off_and_rejoins_when_space_is_freed(disks: BadDisks) -> None:
     demo = disks.cluster
     for name in demo.names:
         disks.use_tmpfs(name)
@@ -320,7 +320,7 @@ def sentence(line: str) -> str:
 
 
 def peers_know_more(demo: Cluster, node: str) -> None:
-    """Replace a node's folder by an older one than its last runs, which the other nodes know."""
+    """Replace a node's folder with a copy from before its last runs, which the other nodes remember."""
     folder = NodeFolder(demo.locations.node_dir(node))
     folder.keep_incarnation(1)
     folder.close()
@@ -403,9 +403,9 @@ def next_era(demo: Cluster, *nodes: str) -> Worker:
 
 @pytest.mark.parametrize("mode", ["power", "process"])
 def test_a_power_failure_of_all_nodes_loses_nothing_with_durability_power(disks: BadDisks, mode: str) -> None:
-    """Entries are lost in the other mode, which shows that the simulated failure works."""
+    """The other mode does lose entries, which shows that the simulated power failure works."""
     demo = disks.cluster
-    # a view change syncs in either mode, on those that vote in it: none for a busy machine's sake
+    # a view change syncs the voters' logs in either mode, so a busy machine must not cause one
     file = demo.write("mode.toml", 3, f'durability = "{mode}"')
     begin(demo, file)
     expected = [b"%d" % number * 100 for number in range(20)]

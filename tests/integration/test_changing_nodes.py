@@ -1,9 +1,9 @@
-"""A year of one world, while its players count everything.
+"""The membership changes of a long-lived cluster, under a load that checks every result.
 
-From one machine to three, a fourth, one that dies and is replaced under another name, the next release, a
-divided group, and back to three and to one.
+The cluster grows from one machine to three and then four, replaces a dead node under a new name, upgrades to
+the next release, splits a group, and shrinks to three machines and then one.
 
-Each node has a supervisor, a folder and a network namespace, as on machines of their own.
+Each node has its own supervisor, folder and network namespace, as if on a separate machine.
 """
 
 from __future__ import annotations
@@ -61,7 +61,7 @@ gateways = ["{host}:{port}"]
 
 
 class Machines:
-    """The machines of a cluster that begins on the first one. Commands run there."""
+    """The machines of a cluster. The cluster starts on the first one, where all commands run."""
 
     def __init__(self, folder: Path, dsn: str, network: Network) -> None:
         self.nodes: dict[str, Node] = {}
@@ -76,7 +76,7 @@ class Machines:
 
     @property
     def gateways(self) -> list[str]:
-        """The addresses of all gateways that there will be."""
+        """The addresses of all gateways, including those of nodes that are added later."""
         return [f"{self._network.address(name)}:{GATEWAY_PORT}" for name in NAMES]
 
     def _file(self, name: str) -> Path:
@@ -105,7 +105,7 @@ class Machines:
         self.start(name)
 
     def replace(self, old: str, new: str) -> None:
-        """Let a new machine take over what another one has."""
+        """Replace a node with a new machine, which takes over its replicas."""
         self.run("node", "replace", old, new, self._network.address(new), "--yes", "--detach")
         self.start(new)
 
@@ -116,7 +116,7 @@ class Machines:
         wait_for(f"the end of {name}", lambda: not node.processes(), 30)
 
     def wait_for_places(self, *names: str, groups: int = GROUPS) -> None:
-        """Wait until these nodes have all groups, and all copies are ready to take over."""
+        """Wait until these nodes hold all groups, and all replicas are ready to take over."""
 
         def moved() -> bool:
             with contextlib.suppress(ConnServerError), self.nodes["n1"].admin() as admin:
@@ -145,7 +145,7 @@ def machines(postgres: str) -> Iterator[Machines]:
 
 
 @pytest.mark.timeout(1_200)
-def test_a_year_of_changes_while_players_count_everything(machines: Machines, tmp_path: Path) -> None:
+def test_membership_changes_under_load_lose_nothing(machines: Machines, tmp_path: Path) -> None:
     machines.start("n1")
     players = Players(machines.gateways, PAUSE_S)
     with players.playing():

@@ -95,7 +95,7 @@ def single() -> Iterator[Cluster]:
 
 
 class TestBench:
-    def test_a_load_is_measured(self, single: Cluster) -> None:
+    def test_bench_measures_a_load(self, single: Cluster) -> None:
         load = ("--seconds", "1", "--clients", "8", "--members", "4", "--rate", "100")
         measured = single.ask("bench", *load, "--load", "rooms", "--load", "logins")["loads"]
         assert [row["load"] for row in measured] == ["rooms", "logins"]
@@ -103,7 +103,7 @@ class TestBench:
             assert row["clients"] == 8 and not row["errors"], row
             assert row["messages"] and row["latency_ms"]["p50"] and row["cpu_us"]["worker"], row
 
-    def test_an_interrupted_one_ends_in_order(self, single: Cluster) -> None:
+    def test_an_interrupted_bench_exits_cleanly(self, single: Cluster) -> None:
         def sessions() -> set[str]:
             return {row["session"] for row in single.ask("session", "list")["sessions"]}
 
@@ -147,7 +147,7 @@ class TestHelp:
 
 
 class TestCheck:
-    def test_every_fault_is_named_with_its_line(self, tmp_path: Path) -> None:
+    def test_every_error_is_reported_with_its_line(self, tmp_path: Path) -> None:
         (tmp_path / "cluster.toml").write_text(FAULTS)
         done = run("check", "cluster.toml", folder=tmp_path)
         assert done.returncode == 1
@@ -156,21 +156,21 @@ class TestCheck:
         ]
         assert "partition_groups" in done.stdout
 
-    def test_the_same_as_json(self, tmp_path: Path) -> None:
+    def test_errors_are_reported_as_json(self, tmp_path: Path) -> None:
         (tmp_path / "cluster.toml").write_text(FAULTS)
         faults = json.loads(run("check", "--json", folder=tmp_path).stdout)["faults"]
         assert [(Path(fault["file"]).name, fault["line"]) for fault in faults] == [
             ("cluster.toml", number) for number in (2, 3, 6, 8)
         ]
 
-    def test_up_reports_them_and_starts_nothing(self, tmp_path: Path) -> None:
+    def test_up_reports_errors_and_starts_nothing(self, tmp_path: Path) -> None:
         (tmp_path / "cluster.toml").write_text(FAULTS)
         done = run("--state-dir", str(tmp_path / "state"), "up", "cluster.toml", folder=tmp_path)
         assert done.returncode == 1
         assert "cluster.toml:2: " in done.stderr and "cluster.toml:8: " in done.stderr
         assert not (tmp_path / "state").exists()
 
-    def test_a_good_file_has_none(self, tmp_path: Path) -> None:
+    def test_a_valid_file_has_no_errors(self, tmp_path: Path) -> None:
         (tmp_path / "cluster.toml").write_text('[[nodes]]\nname = "n1"\n')
         done = run("check", folder=tmp_path)
         assert (done.returncode, done.stderr) == (0, "")
@@ -183,7 +183,7 @@ class TestWithoutACluster:
         assert done.returncode == 1
         assert "--cluster" in done.stderr and "CS_CLUSTER" in done.stderr
 
-    def test_the_variable_selects_the_cluster(self, tmp_path: Path) -> None:
+    def test_the_environment_variable_selects_the_cluster(self, tmp_path: Path) -> None:
         file = tmp_path / "other.toml"
         file.write_text('[cluster]\nname = "other"\n[[nodes]]\nname = "n1"\n')
         done = run("--state-dir", str(tmp_path), "status", CS_CLUSTER=str(file))
@@ -231,7 +231,7 @@ class TestTalking:
         assert done.returncode == 1
         assert "unknown_method" in done.stdout
 
-    def test_any_encoding_reads_as_json(self, single: Cluster) -> None:
+    def test_any_encoding_can_be_printed_as_json(self, single: Cluster) -> None:
         assert single.ask("send", "msg:ping") == {"msg": "ping", "status": "0"}
 
     def test_a_client_reads_lines_and_prints_all_replies(self, single: Cluster) -> None:

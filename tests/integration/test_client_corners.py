@@ -1,4 +1,4 @@
-"""The JavaScript client with a fake WebSocket, whose connections end at difficult moments."""
+"""Edge cases of the JavaScript client, with a fake WebSocket that disconnects at awkward moments."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ NODE = shutil.which("node")
 
 @pytest.mark.skipif(NODE is None, reason="no node in PATH")
 @pytest.mark.parametrize("stories", ["client_corners.mjs", "client_memberships.mjs"])
-def test_the_client_recovers_from_connections_that_end_in_the_middle(stories: str, tmp_path: Path) -> None:
+def test_the_client_recovers_from_interrupted_connections(stories: str, tmp_path: Path) -> None:
     assert NODE is not None
     shutil.copy(LIBRARY, tmp_path / "connserver.mjs")
     shutil.copy(HERE / stories, tmp_path)

@@ -1,7 +1,7 @@
 """Inputs, padding and compact updates on the wire, between a client library and a scripted gateway.
 
-The `STORIES` work with any driver that has the steps `input`, which gives the input's number, `netcode`,
-which gives the room's `ack`, `tick_hz` and `send_hz`, and `now`, which gives the client's `now` and `rtt`.
+The `STORIES` work with any driver that has three steps: `input` returns the input's number, `netcode` the
+room's `ack`, `tick_hz` and `send_hz`, and `now` the client's `now` and `rtt`.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ pytestmark = pytest.mark.integration
 
 
 @pytest.mark.parametrize("story", STORIES)
-def test_python(story: Any, caplog: pytest.LogCaptureFixture) -> None:
+def test_python_client(story: Any, caplog: pytest.LogCaptureFixture) -> None:
     asyncio.run(story(InPython("ws://")))
     warnings = [record.message for record in caplog.records if record.name == "connserver.client"]
     assert warnings == [f"room {ROOM}: {text}" for text in REJECTED if story is rejections_are_warnings]

@@ -1,4 +1,4 @@
-"""Rooms with a state: the client libraries get recorded messages from a gateway that the test plays."""
+"""Room state sync in the client libraries, with recorded messages from a scripted gateway."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ ONE_READER = {
 }
 
 
-def test_python() -> None:
+def test_python_client() -> None:
     with patch("connserver.client.shares.time") as clock:
         asyncio.run(all_scenarios(InPython("ws://", clock=clock), ONE_READER, RENEWAL))
 
@@ -57,8 +57,8 @@ MISTAKES: dict[str, tuple[Any, str, Any]] = {
 
 
 @pytest.mark.parametrize("mistake", MISTAKES)
-def test_a_library_with_a_mistake_fails(mistake: str) -> None:
-    """So the scenarios would find it in the library of another language, too."""
+def test_scenarios_detect_a_buggy_library(mistake: str) -> None:
+    """This shows that the scenarios would also find the bug in another language's library."""
 
     async def story() -> None:
         driver = InPython("ws://", clock=clock)
@@ -76,7 +76,7 @@ def test_a_library_with_a_mistake_fails(mistake: str) -> None:
 
 
 @pytest.mark.skipif(NODE is None, reason="no node in PATH")
-def test_javascript(tmp_path: Path) -> None:
+def test_javascript_client(tmp_path: Path) -> None:
     assert NODE is not None
     for file in (LIBRARY, HERE / "client_driver.js"):
         shutil.copy(file, tmp_path)

@@ -40,7 +40,7 @@ async def all_stories(cluster: Cluster, driver: Driver, prefix: str) -> None:
 
 
 @pytest.mark.parametrize(("scheme", "encoding"), [("tcp://", "json"), ("ws://", "msgpack")])
-def test_python(cluster: Cluster, scheme: str, encoding: str) -> None:
+def test_python_client(cluster: Cluster, scheme: str, encoding: str) -> None:
     asyncio.run(all_stories(cluster, InPython(scheme, encoding), f"{scheme[:2]}-{encoding}-"))
 
 
@@ -58,8 +58,8 @@ def test_javascript_in_a_browser(cluster: Cluster, tmp_path: Path) -> None:
 
 @pytest.mark.browser
 @pytest.mark.skipif(CHROMIUM is None, reason="no chromium, chromium-browser or google-chrome in PATH")
-def test_the_room_page(cluster: Cluster, tmp_path: Path) -> None:
-    """The page that the README names joins its room."""
+def test_the_room_page_joins_its_room(cluster: Cluster, tmp_path: Path) -> None:
+    """The page is the one that the README links to."""
 
     async def story() -> None:
         gateways = [f"{host}:{port}" for host, port in cluster.gateways]

@@ -44,7 +44,8 @@ class Line:
         self.writer.write(json.dumps(message).encode() + b"\n")
 
     def cut(self) -> None:
-        if not self.writer.is_closing():  # closed twice, a TLS transport of Python 3.11.2 cannot be aborted
+        # a TLS transport of Python 3.11.2 cannot be aborted after it was closed twice
+        if not self.writer.is_closing():
             self.writer.transport.abort()
 
 
@@ -130,7 +131,7 @@ def test_calls_above_the_limit_wait_in_order() -> None:
     run(story)
 
 
-def test_a_call_under_uvloop_while_the_client_is_about_to_connect_again(
+def test_a_call_under_uvloop_just_before_a_reconnect(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr("random.random", lambda: 0.0)  # no delay before it connects again
@@ -203,7 +204,7 @@ def test_a_cancelled_join_is_followed_by_a_leave() -> None:
     run(story)
 
 
-def test_a_request_without_a_reply_is_sent_again_with_the_same_id() -> None:
+def test_an_unanswered_request_is_resent_with_the_same_id() -> None:
     async def story() -> None:
         async def cut_first(line: Line, message: Message) -> None:
             if len(gateway.lines) == 1:
@@ -226,7 +227,7 @@ def test_a_request_without_a_reply_is_sent_again_with_the_same_id() -> None:
     "noise",
     [b"\x00\xff\n", b"5\n", b"[]\n", b"<msg/>\n", b'{"msg":1}x\n', b'{"a":1,"a":2}\n', b"x" * (17 << 20)],
 )
-def test_invalid_bytes_end_the_connection_and_not_the_client(noise: bytes) -> None:
+def test_invalid_bytes_close_the_connection_but_not_the_client(noise: bytes) -> None:
     async def story() -> None:
         async def noisy(line: Line, message: Message) -> None:
             if len(gateway.lines) == 1:
@@ -279,7 +280,7 @@ def test_invalid_messages_are_refused_before_they_are_sent() -> None:
     run(story)
 
 
-def test_closing_ends_pending_calls() -> None:
+def test_closing_fails_pending_calls() -> None:
     async def story() -> None:
         gateway = Gateway(silence)
         me = await Client(await gateway.start(), in_flight=1).open()
@@ -321,9 +322,7 @@ def test_a_token_function_is_called_at_each_login() -> None:
     ("token", "error"),
     [(lambda: {}["token"], KeyError), (iter(()).__next__, RuntimeError), (object, ClientError)],
 )
-def test_an_error_of_the_token_function_is_raised_when_the_client_opens(
-    token: Any, error: type[Exception]
-) -> None:
+def test_a_token_function_error_is_raised_on_open(token: Any, error: type[Exception]) -> None:
     async def story() -> None:
         gateway = Gateway(echo)
         me = Client(await gateway.start(), token=token)
@@ -338,7 +337,7 @@ def test_an_error_of_the_token_function_is_raised_when_the_client_opens(
     run(story)
 
 
-def test_an_error_of_the_token_function_at_a_new_login_is_raised_by_pending_calls() -> None:
+def test_a_token_function_error_at_relogin_fails_pending_calls() -> None:
     async def story() -> None:
         async def forget(line: Line, message: Message) -> None:
             line.cut()
@@ -359,7 +358,7 @@ def test_an_error_of_the_token_function_at_a_new_login_is_raised_by_pending_call
     run(story)
 
 
-def test_tls(tmp_path: Path) -> None:
+def test_the_client_connects_over_tls(tmp_path: Path) -> None:
     key, certificate = tmp_path / "key.pem", tmp_path / "cert.pem"
     openssl = shutil.which("openssl")
     if openssl is None:
@@ -420,14 +419,14 @@ def test_a_client_can_close_if_the_gateway_does_not_read() -> None:
     asyncio.run(story())
 
 
-def test_unsent_data_does_not_keep_a_dropped_connection(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unsent_data_does_not_keep_a_dropped_connection_open(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(transports, "CLIENT_LOGOUT_S", 0)
 
     async def story() -> None:
         loop, (ours, theirs) = asyncio.get_running_loop(), socket.socketpair()
         line = transports.LineTransport(lambda message: None, lambda reason, code: None)
         await loop.create_connection(lambda: line, sock=ours)
-        for _ in range(200):  # far more than the kernel takes
+        for _ in range(200):  # far more than the kernel buffers
             line.send({"msg": "a", "text": "x" * 60_000})
         line.close()
         received = 0

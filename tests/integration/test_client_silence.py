@@ -1,4 +1,4 @@
-"""Both client libraries with gateways that accept connections and are silent from some message on."""
+"""Both client libraries against gateways that accept connections but stop responding at some message."""
 
 from __future__ import annotations
 
@@ -102,7 +102,7 @@ async def in_node(folder: Path) -> None:
             await node.wait()
 
 
-def test_calls_go_on_at_the_next_gateway_if_one_is_silent(tmp_path: Path) -> None:
+def test_calls_fail_over_from_an_unresponsive_gateway(tmp_path: Path) -> None:
     async def stories() -> None:
         async with asyncio.timeout(PATIENCE_S), asyncio.TaskGroup() as group:
             for scheme in ("tcp://", "ws://"):
@@ -114,7 +114,7 @@ def test_calls_go_on_at_the_next_gateway_if_one_is_silent(tmp_path: Path) -> Non
 
 
 @pytest.mark.parametrize("scheme", ["tcp://", "ws://"])
-def test_a_name_with_two_addresses_the_first_of_which_is_silent(
+def test_the_second_address_of_a_host_is_tried_if_the_first_is_unresponsive(
     scheme: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def resolve(host: str, port: int, *_: Any, **__: Any) -> list[Any]:

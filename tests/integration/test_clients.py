@@ -135,7 +135,7 @@ def test_typed_encodings_keep_types(cluster: Cluster, address: tuple[str, int]) 
             assert answer["id"] == 9 and type(answer["status"]) is int
 
 
-def test_the_bytes_of_each_encoding(address: tuple[str, int]) -> None:
+def test_wire_format_of_each_encoding(address: tuple[str, int]) -> None:
     """Compares bytes, so that a change of the format is noticed although our codecs agree with each other."""
     assert raw(address, b"msg:ping\nid:7\ntext:a%25\n\0") == b"msg:ping\nid:7\nstatus:0\ntext:a%25\n\0"
     assert raw(address, b"msg:ping\nid:7\n\n").startswith(b"msg:ping\nid:7\nstatus:0\n")
@@ -187,7 +187,7 @@ def test_all_members_receive_the_same_events_in_order(members: list[Voice], home
     assert all(order == seen[0] for order in seen)
 
 
-def test_who_history_and_leave(cluster: Cluster, members: list[Voice]) -> None:
+def test_member_list_history_and_leave(cluster: Cluster, members: list[Voice]) -> None:
     names = names_in_groups("user", "member", GROUPS)
     for voice in members:
         voice.good("room.join", room="club")
@@ -241,7 +241,7 @@ def _state_among_replies(voice: Voice) -> Message:
 
 
 @pytest.mark.parametrize("encoding", [Encoding.CLASSIC, Encoding.MSGPACK])
-def test_missed_events_arrive_after_a_resume_with_another_gateway_and_encoding(
+def test_missed_events_are_replayed_on_resume_with_another_gateway_and_encoding(
     cluster: Cluster, encoding: Encoding
 ) -> None:
     first, second = names_in_groups("user", f"traveller{int(encoding)}", GROUPS)[1:3]
@@ -275,7 +275,7 @@ def test_a_resume_replaces_an_open_connection(cluster: Cluster) -> None:
         assert after.good("world.inventory")["gold"] == 0
 
 
-def test_no_file_has_a_text_that_resumes_a_session(cluster: Cluster) -> None:
+def test_no_file_contains_a_resume_token(cluster: Cluster) -> None:
     with Voice(cluster.gateways[0]) as before, Voice(cluster.gateways[1]) as after:
         tokens = [before.good("login", user="discreet")["resume"]]
         tokens.append(after.good("session.resume", resume=tokens[0])["resume"])
@@ -294,7 +294,7 @@ def test_a_wrong_token_is_refused_and_a_login_still_works(address: tuple[str, in
         voice.good("login", user="after all")
 
 
-def test_the_same_integer_id_runs_once(cluster: Cluster) -> None:
+def test_a_repeated_integer_id_executes_once(cluster: Cluster) -> None:
     with login(cluster.gateways[0], "once") as voice:
         voice.good("room.join", room="once")
         for _ in range(3):
@@ -303,7 +303,7 @@ def test_the_same_integer_id_runs_once(cluster: Cluster) -> None:
         assert voice.good("room.send", room="once", text="x", id="5")["seq"] == 3
 
 
-def test_replies_come_in_the_order_of_requests_and_all_before_the_close(address: tuple[str, int]) -> None:
+def test_replies_arrive_in_request_order_before_the_close(address: tuple[str, int]) -> None:
     """Pipelined requests, some refused, some for other groups; the client closes its sending half at once."""
     lines = [b'{"msg":"login","user":"hasty","id":0}']
     for number in range(1, 40):
@@ -346,7 +346,7 @@ WIRES = {
 
 
 @pytest.mark.parametrize("name", WIRES)
-def test_the_websockets_package(cluster: Cluster, name: str) -> None:
+def test_the_websockets_package_works_as_a_client(cluster: Cluster, name: str) -> None:
     write, read = WIRES[name]
     host, port = cluster.gateways[2]
     with connect(f"ws://{host}:{port}/", subprotocols=[Subprotocol(name)], proxy=None) as client:
@@ -403,7 +403,7 @@ def test_an_unknown_subprotocol_and_an_invalid_frame_are_refused_with_the_reason
 
 @pytest.mark.parametrize("encoding", TYPED)
 def test_a_client_with_a_small_buffer(cluster: Cluster, encoding: Encoding) -> None:
-    """It gets long messages in parts, and more only after it has read what came before."""
+    """The client gets long messages in chunks, and each only after it has read the previous ones."""
     host, port = cluster.gateways[1]
     is_json, room = encoding is Encoding.JSON, f"history{int(encoding)}"
     protocol = Subprotocol("connserver.v1.json" if is_json else "connserver.v1.msgpack")
@@ -480,7 +480,7 @@ def test_the_websocket_client_package_talks_to_a_raw_socket(cluster: Cluster) ->
         (b'<msg method="ping" id="1"/>\0', b'<msg method="ping" id="1" status="0"/>\0'),
     ],
 )
-def test_nc(address: tuple[str, int], sent: bytes, wanted: bytes) -> None:
+def test_netcat_works_as_a_client(address: tuple[str, int], sent: bytes, wanted: bytes) -> None:
     host, port = address
     with subprocess.Popen(["nc", host, str(port)], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
         assert process.stdin is not None and process.stdout is not None
@@ -507,7 +507,7 @@ def http_answer(
         connection.close()
 
 
-def test_http_answers(address: tuple[str, int]) -> None:
+def test_http_responses(address: tuple[str, int]) -> None:
     status, _, body = http_answer(address, "GET", "/healthz")
     assert (status, body) == (200, b"ok")
     status, headers, _ = http_answer(address, "GET", "/")
@@ -545,6 +545,8 @@ def test_only_pages_of_the_same_host_may_connect_by_default(address: tuple[str, 
         assert refused.value.response.status_code == 403
 
 
-def test_before_login_large_and_unfinished_messages_end_the_connection(address: tuple[str, int]) -> None:
+def test_oversized_and_incomplete_messages_before_login_close_the_connection(
+    address: tuple[str, int],
+) -> None:
     flood = raw(address, b'{"msg":"ping","text":"' + b"x" * 80_000, half_close=False)
     assert json.loads(flood.splitlines()[0])["error"] == "too_large"

@@ -167,7 +167,7 @@ def test_packages_are_checked_by_the_hashes_of_the_lock_file(tree: Tree) -> None
     assert any("--require-hashes" in call and "requirements.lock" in call for call in calls)
 
 
-def test_relative_paths_start_at_the_callers_folder(tree: Tree, tmp_path: Path) -> None:
+def test_relative_paths_resolve_against_the_working_directory(tree: Tree, tmp_path: Path) -> None:
     status, out, errors = tree.run("check", "cluster.toml", cwd=tmp_path)
     assert status == 0, errors
     assert out.splitlines() == [str(tmp_path), "check", "cluster.toml"]
@@ -204,8 +204,8 @@ def test_git_bash_on_windows_is_pointed_to_wsl(tree: Tree) -> None:
     assert status == 1 and "WSL" in errors and errors.count("\n") == 1
 
 
-def test_what_only_tests_need_is_added_by_the_first_of_them(tree: Tree) -> None:
-    """Also while a cluster runs, because nothing that it uses changes."""
+def test_test_dependencies_are_installed_on_first_use(tree: Tree) -> None:
+    """This also works while a cluster runs, because nothing that the cluster uses changes."""
     tree.run("status")
     running = tree.pretend_to_run()
     try:
@@ -223,15 +223,15 @@ def test_what_only_tests_need_is_added_by_the_first_of_them(tree: Tree) -> None:
         running.communicate()
 
 
-def test_python_keeps_its_bytecode(tree: Tree) -> None:
-    """Also if the caller's environment forbids it, as that of many containers does."""
+def test_bytecode_is_cached(tree: Tree) -> None:
+    """Even if the caller's environment disables caching, as many containers do."""
     tree.run("status")
     (tree.root / ".venv/bin/cs-cluster").write_text('#!/bin/sh\necho "${PYTHONDONTWRITEBYTECODE-kept}"\n')
     assert tree.run("status", PYTHONDONTWRITEBYTECODE="1") == (0, "kept\n", "")
 
 
 @pytest.mark.parametrize("name", ["requirements.lock", "pyproject.toml"])
-def test_a_changed_lock_file_installs_again(tree: Tree, name: str) -> None:
+def test_a_changed_lock_file_triggers_a_reinstall(tree: Tree, name: str) -> None:
     before = (tree.root / name).read_text()
     tree.run("status")
     (tree.root / name).write_text(before + "\n# changed\n")
@@ -241,7 +241,7 @@ def test_a_changed_lock_file_installs_again(tree: Tree, name: str) -> None:
     assert tree.calls("-m venv") == 3
 
 
-def test_a_moved_tree_installs_again(tree: Tree) -> None:
+def test_a_moved_tree_triggers_a_reinstall(tree: Tree) -> None:
     tree.run("status")
     tree.root = tree.root.rename(tree.root.with_name("elsewhere"))
     status, out, _ = tree.run("status")
@@ -249,7 +249,7 @@ def test_a_moved_tree_installs_again(tree: Tree) -> None:
     assert tree.calls("-m venv") == 2
 
 
-def test_a_deleted_python_installs_again(tree: Tree) -> None:
+def test_a_deleted_python_triggers_a_reinstall(tree: Tree) -> None:
     tree.run("status")
     (tree.root / ".venv/bin/python").unlink()
     assert tree.run("status")[0] == 0
@@ -280,7 +280,7 @@ def test_the_files_of_a_running_cluster_are_not_replaced(tree: Tree) -> None:
     assert tree.calls("-m venv") == 2
 
 
-def test_a_failed_install_does_not_count(tree: Tree) -> None:
+def test_a_failed_install_is_retried(tree: Tree) -> None:
     (tree.tools / "pip-fails").touch()
     status, out, _ = tree.run("status")
     assert (status != 0, out) == (True, "")
@@ -290,7 +290,7 @@ def test_a_failed_install_does_not_count(tree: Tree) -> None:
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGKILL])
-def test_an_interrupted_install_does_not_count(tree: Tree, number: signal.Signals) -> None:
+def test_an_interrupted_install_is_retried(tree: Tree, number: signal.Signals) -> None:
     tree.run("status")
     with (tree.root / "requirements.lock").open("a") as lock:
         lock.write("# changed\n")
@@ -307,7 +307,7 @@ def test_an_interrupted_install_does_not_count(tree: Tree, number: signal.Signal
     assert tree.calls("-m venv") == 3, "the environment from before the interrupted call was used again"
 
 
-def test_two_first_calls_install_once(tree: Tree) -> None:
+def test_concurrent_first_calls_install_once(tree: Tree) -> None:
     pipe = tree.hang_pip()
     first = tree.start("status", "first")
     wait_for_line(first, "installing into")
@@ -362,7 +362,7 @@ def test_an_old_or_missing_python_is_an_error(tree: Tree) -> None:
     assert not (tree.root / ".venv").exists()
 
 
-def test_an_installed_tree_starts_no_python_of_its_own(tree: Tree) -> None:
+def test_an_installed_tree_starts_no_extra_python_process(tree: Tree) -> None:
     """`cs` costs every command a few milliseconds; a Python would cost many."""
     tree.run("status")
     (tree.tools / "calls").unlink()

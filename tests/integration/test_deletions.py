@@ -1,4 +1,4 @@
-"""Settings that shorten how long data is kept: commands say how much they delete before they do it."""
+"""Settings that shorten data retention: commands report how much they will delete before deleting it."""
 
 from __future__ import annotations
 
@@ -96,7 +96,7 @@ def host(postgres: str, tmp_path: Path) -> Host:
     return Host(tmp_path, postgres)
 
 
-def test_each_shortened_setting_reports_its_amount(host: Host) -> None:
+def test_each_shortened_retention_reports_how_much_it_deletes(host: Host) -> None:
     for changes, expected in (
         ({"history_days": 0}, "storage.history_days from 30 to 0 deletes 25 rows of the change history"),
         ({"history_days": 20}, "deletes 5 rows"),
@@ -122,7 +122,7 @@ def test_an_outdated_file_deletes_nothing_except_with_dev(host: Host) -> None:
 
 
 @pytest.mark.parametrize("words", [("up",), ("dev",), ("service", "install")], ids=" ".join)
-def test_a_start_asks_only_at_a_terminal(
+def test_startup_prompts_only_on_a_terminal(
     host: Host, monkeypatch: pytest.MonkeyPatch, words: tuple[str, ...]
 ) -> None:
     start = Mock(return_value=0)
@@ -157,7 +157,7 @@ def test_recover_counts_what_the_logs_replace(host: Host) -> None:
     assert "of group 0: 1 object and 25 rows of change history" in describe_deletion(host.last_run, [0])
 
 
-def test_apply_says_how_much_history_it_deletes_before_it_asks(postgres: str) -> None:
+def test_apply_reports_how_much_history_it_deletes_before_prompting(postgres: str) -> None:
     storage = f"[storage]\ndsn = {json.dumps(postgres)}\nhistory_days = 30\n"
     with new_cluster(nodes=1, groups=1, plugins=[], more=storage, database=False) as cluster:
         cluster.up()
@@ -176,7 +176,7 @@ def test_apply_says_how_much_history_it_deletes_before_it_asks(postgres: str) ->
             wait_for("the announced deletion", lambda: connection.execute(count).fetchone() == (20,))
 
 
-def test_a_plugin_that_keeps_rooms_for_a_shorter_time_is_announced_before_it_runs(
+def test_shorter_room_retention_is_announced_before_the_plugin_runs(
     host: Host, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     cluster = PluginCluster(game="new")

@@ -158,7 +158,7 @@ def test_invalid_names_of_games_are_refused(place: Path, name: str) -> None:
     assert done.returncode == 2
 
 
-def test_the_page_is_served_and_nothing_else(dev: Dev, game: Path, gateway_port: int) -> None:
+def test_only_the_page_is_served(dev: Dev, game: Path, gateway_port: int) -> None:
     page = urllib.request.urlopen(dev.urls["page"], timeout=15)
     assert page.headers["Content-Type"] == "text/html; charset=utf-8"
     assert "[9123, 9124, 9125]" in page.read().decode()
@@ -182,8 +182,10 @@ def test_the_page_is_served_and_nothing_else(dev: Dev, game: Path, gateway_port:
 
 @pytest.mark.browser
 @pytest.mark.skipif(CHROMIUM is None, reason="no chromium, chromium-browser or google-chrome in PATH")
-def test_the_page_plays(dev: Dev, player: Player, tmp_path: Path) -> None:
-    """It logs in and joins the room, with the client library in its folder, also if cookies are blocked."""
+def test_the_page_connects_to_the_game(dev: Dev, player: Player, tmp_path: Path) -> None:
+    """The page logs in and joins the room with the client library in its folder, even if cookies are
+    blocked.
+    """
     settings = tmp_path / "profile" / "Default" / "Preferences"
     settings.parent.mkdir(parents=True)
     settings.write_text('{"profile": {"default_content_setting_values": {"cookies": 2}}}')
@@ -193,7 +195,7 @@ def test_the_page_plays(dev: Dev, player: Player, tmp_path: Path) -> None:
             stars = player.event("room.shared", PAGE_S).get("set", {}).get("stars", {})
 
 
-def test_a_saved_plugin_serves_the_same_connection(dev: Dev, game: Path, player: Player) -> None:
+def test_saving_a_plugin_reloads_it_without_a_disconnect(dev: Dev, game: Path, player: Player) -> None:
     def collect() -> dict[str, Any]:
         return player.call("star-field.collect", room="field")
 
@@ -229,12 +231,12 @@ def test_the_lag_is_reported(dev: Dev) -> None:
     assert dev.urls["lag_ms"] == 10
 
 
-def test_the_page_in_a_browser_of_another_site_is_refused(dev: Dev, gateway_port: int) -> None:
+def test_a_page_from_another_origin_is_refused(dev: Dev, gateway_port: int) -> None:
     with pytest.raises(Exception, match="403"):
         connect(f"ws://127.0.0.1:{gateway_port}/", origin=Origin("http://evil.example"))
 
 
-def test_dev_is_for_one_machine(place: Path) -> None:
+def test_dev_requires_a_single_machine(place: Path) -> None:
     nodes = "".join(f'[[nodes]]\nname = "n{number}"\nhost = "10.0.0.{number}"\n' for number in (1, 2, 3))
     (place / "three.toml").write_text(f'{nodes}[storage]\ndsn = "postgresql://10.0.0.1/game"\n')
     (place / "cluster.secret").write_text(f"{bytes(32).hex()}\n")

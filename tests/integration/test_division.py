@@ -1,4 +1,4 @@
-"""The only partition group of a real cluster is divided: players, programs and operators go on."""
+"""Splitting the only partition group of a real cluster does not disrupt players, programs or operators."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ history_days = 7
 ANN, ZOE = (format_oid(named_id("user", name)) for name in ("ann", "zoe"))
 
 
-def test_nothing_is_lost_or_doubled_while_groups_are_divided(tmp_path: Path) -> None:
+def test_nothing_is_lost_or_duplicated_during_splits(tmp_path: Path) -> None:
     with new_cluster(groups=1, plugins=[write_bank(tmp_path)]) as cluster:
         cluster.up()
         players = Players([f"{host}:{port}" for host, port in cluster.gateways], pause_s=0.002)
@@ -63,8 +63,8 @@ def plugins(cluster: Cluster) -> set[tuple[int, str]]:
     return {(row["group"], row["name"]) for row in cluster.ask("plugin", "list")["plugins"]}
 
 
-def test_programs_and_operators_go_on_after_a_division(tmp_path: Path) -> None:
-    """Repeated HTTP requests, plugins for some groups, the history, an undo, and a backup."""
+def test_programs_and_admin_commands_work_after_a_split(tmp_path: Path) -> None:
+    """Covers retried HTTP requests, plugins limited to some groups, the history, an undo and a backup."""
     bank, file = write_bank(tmp_path / "bank"), tmp_path / "world.backup"
     with (
         new_cluster(nodes=1, groups=1, plugins=[bank], more=SETTINGS) as cluster,

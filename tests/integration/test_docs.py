@@ -30,7 +30,7 @@ def ports_of_the_pages() -> None:
 
 @pytest.mark.integration
 @pytest.mark.timeout(1200)
-def test_all_commands_in_the_documents_work() -> None:
+def test_all_documented_commands_work() -> None:
     done = subprocess.run(
         [
             sys.executable,
@@ -53,7 +53,7 @@ def test_all_commands_in_the_documents_work() -> None:
 
 @pytest.mark.integration
 @pytest.mark.timeout(600)
-def test_all_commands_about_http_work() -> None:
+def test_documented_http_commands_work() -> None:
     done = subprocess.run(
         [sys.executable, str(ROOT / "scripts" / "readme-blocks"), "docs/http.md"],
         cwd=ROOT,
@@ -67,7 +67,7 @@ def test_all_commands_about_http_work() -> None:
 
 @pytest.mark.integration
 @pytest.mark.timeout(900)
-def test_all_commands_about_plugins_in_cpp_work(tmp_path: Path) -> None:
+def test_documented_cpp_plugin_commands_work(tmp_path: Path) -> None:
     """Runs in an empty folder, because the page is for users who have installed the package."""
     fast = folder() / "without-optimization"
     fast.write_text(f'#!/bin/sh\nexec {shlex.join(compiler())} "$@" -O0\n')

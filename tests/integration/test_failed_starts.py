@@ -1,4 +1,4 @@
-"""A start that fails says why and exits, whichever part of it breaks."""
+"""A failed start reports the cause and exits, whichever component fails."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A real gateway process with fake workers: the ends of connections, and clients that harm or are slow."""
+"""A real gateway process with fake workers: disconnects, shutdown, and hostile or slow clients."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def cluster(cluster_and_gateway: Running) -> FakeCluster:
     return cluster_and_gateway[0]
 
 
-def test_the_first_message_of_a_websocket_may_be_as_long_as_over_tcp(port: int) -> None:
+def test_the_first_message_has_the_same_size_limit_over_websocket_and_tcp(port: int) -> None:
     text = json.dumps({"msg": "ping", "text": "x" * 50_000})
     with connect(f"ws://127.0.0.1:{port}/", proxy=None) as web, Client(port) as client:
         web.send(text)
@@ -120,7 +120,7 @@ def test_a_message_over_the_limit_is_an_error_and_ends_the_connection(port: int)
         assert client.rest() == b""
 
 
-def test_a_client_that_sends_too_much_is_slowed_down_and_others_are_not(tmp_path: Path) -> None:
+def test_a_flooding_client_is_throttled_without_affecting_others(tmp_path: Path) -> None:
     more = "[limits]\nmessages_per_s = 50\nburst = 1\n"
     with (
         running(tmp_path, groups=1, more=more) as (cluster, gateway),
@@ -194,7 +194,7 @@ def test_volatile_values_of_a_slow_client_are_replaced_not_queued(tmp_path: Path
         assert slow.ask(msg="echo", id=1)["status"] == 0
 
 
-def test_too_many_connections_of_an_address_are_refused_with_the_reason(tmp_path: Path) -> None:
+def test_the_connection_limit_per_address_is_enforced_with_a_reason(tmp_path: Path) -> None:
     with (
         running(tmp_path, more="[limits]\nconnections_per_address = 3\n") as (_, gateway),
         contextlib.ExitStack() as stack,
@@ -274,7 +274,7 @@ def test_a_stopping_gateway_answers_open_requests_notifies_clients_and_frees_its
         assert len(cluster.states[0].gone) == 2
 
 
-def test_a_stop_has_a_timeout(tmp_path: Path) -> None:
+def test_shutdown_has_a_timeout(tmp_path: Path) -> None:
     with (
         running(tmp_path, groups=1, more="[gateway]\ndrain_ms = 500\n") as (cluster, gateway),
         Client(gateway.port) as client,
@@ -287,8 +287,8 @@ def test_a_stop_has_a_timeout(tmp_path: Path) -> None:
         assert time.monotonic() - begin > 0.4
 
 
-def test_a_gateway_that_has_missed_a_new_route_asks_for_it(tmp_path: Path) -> None:
-    """The first route shows that its subscription works, so that it has stopped asking by itself."""
+def test_a_gateway_requests_a_route_update_that_it_missed(tmp_path: Path) -> None:
+    """The first route proves that the subscription works, so the gateway has stopped polling for routes."""
     with running(tmp_path) as (cluster, gateway):
         for group, is_published in ((0, True), (1, False)):
             user = next(name for name in map(str, range(100)) if group_of_user(name) == group)
@@ -297,7 +297,7 @@ def test_a_gateway_that_has_missed_a_new_route_asks_for_it(tmp_path: Path) -> No
                 assert client.ask(msg="login", user=user)["status"] == 0
 
 
-def test_a_used_port_is_an_error(tmp_path: Path) -> None:
+def test_a_port_in_use_is_an_error(tmp_path: Path) -> None:
     config = write_cluster(tmp_path, groups=1)
     with socket.create_server(("127.0.0.1", config.nodes[0].gateways[0].port)):
         gateway = GatewayProcess(config, tmp_path / "gateway.log")

@@ -52,7 +52,7 @@ def test_tokens_are_verified_and_not_sent_to_workers(tmp_path: Path) -> None:
         assert token not in repr(cluster.states[0]) and token not in gateway.log.read_text()
 
 
-def test_tokens_of_an_identity_provider_that_rotates_and_hangs(tmp_path: Path) -> None:
+def test_tokens_are_verified_while_the_identity_provider_rotates_keys_and_hangs(tmp_path: Path) -> None:
     with IdentityProvider() as provider, contextlib.ExitStack() as stack:
         more = f'[auth]\nprovider = "jwt"\njwks = "{provider.address}"\n'
         _, gateway = stack.enter_context(running(tmp_path, groups=1, more=more))

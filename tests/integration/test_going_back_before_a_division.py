@@ -1,4 +1,4 @@
-"""`recover` takes all groups back to a moment before one of them was divided, in a real PostgreSQL."""
+"""`recover` rolls all groups back to a consistent cut from before a split, in a real PostgreSQL."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ class ArchivedBank(Bank):
         }
 
     def go_back(self) -> None:
-        """All groups continue from the last moment that they have in common, as workers load them."""
+        """Roll all groups back to their last consistent cut, and load them as workers do."""
         take_over(self.access, None, [], back=True)
         with open_snapshot(self.access, 0) as snapshot:
             assert snapshot.lacks_split
@@ -70,7 +70,7 @@ class ArchivedBank(Bank):
         self.load(self.mesh.ranges)
 
     def load(self, groups: Groups) -> None:
-        """Continue as workers do that load these groups."""
+        """Load these groups as workers do, and continue from that state."""
         images: list[Image] = []
         for group in groups:
             with open_snapshot(self.access, group) as snapshot:
@@ -79,7 +79,7 @@ class ArchivedBank(Bank):
         self.mesh.continue_from(images, groups)
 
     def check(self) -> None:
-        """Each coin is there once, now and after it was given again."""
+        """Check that each coin exists once, both now and after it is passed on again."""
         for _ in range(3):
             self.mesh.drain()
             assert sorted(coin for purse in self.purses() for coin in purse["coins"]) == list(range(9))
@@ -90,7 +90,7 @@ class ArchivedBank(Bank):
 
 
 def divided_bank(dsn: str, seed: int) -> ArchivedBank:
-    """A bank with three groups. It had two at the common moment, with calls between them on their way."""
+    """A bank with three groups. At the consistent cut it had two, with calls in flight between them."""
     bank = ArchivedBank(dsn, seed, BEGUN)
     bank.give_all()
     for _ in range(20 + seed):
@@ -110,14 +110,14 @@ def divided_bank(dsn: str, seed: int) -> ArchivedBank:
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_nothing_is_lost_or_doubled(postgres: str, seed: int) -> None:
+def test_nothing_is_lost_or_duplicated(postgres: str, seed: int) -> None:
     bank = divided_bank(postgres, seed)
     bank.go_back()
     bank.check()
 
 
 @pytest.mark.parametrize("groups", [1, 2, 4])
-def test_another_cluster_can_begin_from_that_moment(postgres: str, groups: int) -> None:
+def test_another_cluster_can_start_from_the_cut(postgres: str, groups: int) -> None:
     bank = divided_bank(postgres, groups)
     cut = Image(object_id(0, CURSOR_LOCAL + 1), CURSOR, 1, msgpack.packb({"source": 1, "number": 9999}))
     bank.write(0, 3, [*(image for image in bank.mesh.members[0].store.images() if image.oid != cut.oid), cut])
@@ -131,7 +131,7 @@ def test_another_cluster_can_begin_from_that_moment(postgres: str, groups: int) 
 
 
 class Loader(StateLoader):
-    """What the worker of a new group loads."""
+    """Loads the state of a new group as its worker does."""
 
     def __init__(self, access: ArchiveAccess, group: int) -> None:
         self.prepared: list[int] = []
@@ -157,8 +157,8 @@ class Loader(StateLoader):
 
 
 @pytest.mark.parametrize("is_late", [False, True])
-def test_a_new_group_is_loaded_before_the_division(postgres: str, is_late: bool) -> None:
-    """Afterwards only what has changed meanwhile is read, unless too much time has passed."""
+def test_a_new_group_is_preloaded_before_the_split(postgres: str, is_late: bool) -> None:
+    """After the split only the changes since then are read, unless too much time has passed."""
     bank = ArchivedBank(postgres, 1, 1)
     loader = Loader(bank.access, 1)
     assert "no partition group 1" in str(loader.read())
@@ -183,13 +183,13 @@ def test_a_new_group_is_loaded_before_the_division(postgres: str, is_late: bool)
     assert list(loaded.store.images()) == list(bank.mesh.members[1].store.images())
 
 
-def test_no_log_replaces_a_divided_world(postgres: str) -> None:
+def test_no_log_replaces_a_split_world(postgres: str) -> None:
     bank = divided_bank(postgres, 1)
     with pytest.raises(StorageError, match="a group was divided"):
         take_over(bank.access, None, [1])
 
 
-def test_a_backup_of_a_divided_world_waits_for_a_common_moment(postgres: str) -> None:
+def test_a_backup_after_a_split_waits_for_a_consistent_cut(postgres: str) -> None:
     bank = ArchivedBank(postgres, 1, 1)
 
     def has_moment_after(time: object) -> bool:
@@ -210,7 +210,7 @@ def test_a_backup_of_a_divided_world_waits_for_a_common_moment(postgres: str) ->
     assert has_moment_after(now)
 
 
-def test_the_only_group_of_a_cluster_has_such_a_moment(postgres: str) -> None:
+def test_a_single_group_cluster_has_a_consistent_cut(postgres: str) -> None:
     bank = ArchivedBank(postgres, 1, 1)
     bank.archive(0, 0)
     bank.mesh.split(0)

@@ -40,7 +40,7 @@ def demo() -> Iterator[Cluster]:
         yield made
 
 
-def test_a_normal_stop_is_not_a_failure(demo: Cluster) -> None:
+def test_a_graceful_stop_is_not_a_failure(demo: Cluster) -> None:
     process = demo.children["n3"].process
     process.send_signal(signal.SIGTERM)
     assert process.wait(DEADLINE_S) == 0
@@ -72,7 +72,7 @@ def test_invalid_messages_are_ignored(demo: Cluster) -> None:
     assert demo.children["n1"].process.poll() is None
 
 
-def test_wrong_workers_wrong_placements_and_lost_disks_are_alerts() -> None:
+def test_wrong_workers_wrong_placements_and_lost_disks_raise_alerts() -> None:
     def are(*names: str) -> Callable[[Any], bool]:
         return lambda status: set(names) <= {row["name"] for row in status["alerts"]}
 

@@ -1,4 +1,4 @@
-"""The end of a process is detected once, with and without a pidfd, also if it came before the watch."""
+"""A process exit is detected once, with or without a pidfd, even if it precedes the watch."""
 
 from __future__ import annotations
 
@@ -50,12 +50,12 @@ def deaths_of(pid: int, *, use_pidfd: bool, kill: subprocess.Popen[bytes] | None
 
 
 @pytest.mark.parametrize("use_pidfd", [True, False])
-def test_the_end_of_a_process_is_reported_once(living: subprocess.Popen[bytes], use_pidfd: bool) -> None:
+def test_a_process_exit_is_reported_once(living: subprocess.Popen[bytes], use_pidfd: bool) -> None:
     assert deaths_of(living.pid, use_pidfd=use_pidfd, kill=living) == [living.pid]
 
 
 @pytest.mark.parametrize("use_pidfd", [True, False])
-def test_a_process_that_has_already_ended_is_reported(
+def test_a_process_that_has_already_exited_is_reported(
     living: subprocess.Popen[bytes], use_pidfd: bool
 ) -> None:
     living.kill()

@@ -57,7 +57,7 @@ def attach_placed(demo: Cluster) -> None:
             demo.worker(NODES[(group + step) % len(NODES)], group)
 
 
-def test_a_replaced_machine_and_a_group_between_two_cuts_are_alerts(network: Network) -> None:
+def test_a_replaced_machine_and_a_group_between_two_cut_links_raise_alerts(network: Network) -> None:
     hosts = {name: network.address(name) for name in NODES}
     with (
         cluster(len(NODES), len(NODES), hosts) as demo,

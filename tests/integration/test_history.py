@@ -58,7 +58,7 @@ def told(history: HistoryReader, client: Client, since: datetime) -> list[tuple[
     ]
 
 
-def test_it_says_who_has_changed_what(postgres: str) -> None:
+def test_history_records_who_changed_what(postgres: str) -> None:
     with recorded_world(postgres) as world:
         ann, bob = traders(world)
         before = moment(world)
@@ -89,7 +89,7 @@ def test_it_says_who_has_changed_what(postgres: str) -> None:
             assert history.state(oid, before - timedelta(days=1)) is None
 
 
-def test_it_has_what_moderators_have_done_to_a_user(postgres: str) -> None:
+def test_history_records_moderator_actions_on_a_user(postgres: str) -> None:
     with recorded_world(postgres, [ROOT / "plugins" / "chat"]) as world:
         cheater, other, mod = (world.login(name) for name in ("cheater", "other", "mod"))
         world.advance(1)
@@ -113,7 +113,7 @@ def test_it_has_what_moderators_have_done_to_a_user(postgres: str) -> None:
 
 
 def test_changes_without_a_cause_are_a_gap(postgres: str) -> None:
-    """Such as those that were made while no history was kept."""
+    """An example is changes made while the history was disabled."""
     with recorded_world(postgres) as world:
         ann, _ = traders(world)
         oid, early = parse_oid(ann.oid), moment(world)
@@ -131,7 +131,7 @@ def test_changes_without_a_cause_are_a_gap(postgres: str) -> None:
             history.state(oid, early)
 
 
-def test_a_repeated_write_adds_nothing(postgres: str) -> None:
+def test_a_retried_write_adds_no_rows(postgres: str) -> None:
     """The answer to a COMMIT can be lost."""
     with recorded_world(postgres) as world:
         ann, _ = traders(world)
@@ -145,7 +145,7 @@ def test_a_repeated_write_adds_nothing(postgres: str) -> None:
         assert archive.execute(count).fetchone() == before
 
 
-def test_outdated_rows_are_deleted_a_few_at_a_time(postgres: str) -> None:
+def test_expired_rows_are_deleted_in_batches(postgres: str) -> None:
     with recorded_world(postgres) as world:
         traders(world)  # in the year 2001
         archive = world._cluster.archive  # type: ignore[attr-defined]
@@ -170,8 +170,8 @@ def test_outdated_rows_are_deleted_a_few_at_a_time(postgres: str) -> None:
         assert left() == 0, "none is kept any more"
 
 
-def test_an_archiver_writes_it_and_deletes_what_is_outdated(postgres: str) -> None:
-    """In a cluster of one group, which has no rounds."""
+def test_the_archiver_writes_history_and_deletes_expired_rows(postgres: str) -> None:
+    """Uses a cluster with a single group, which has no rounds."""
     ensure_schema(postgres, "demo", 1)
     access = ArchiveAccess(postgres, "c" * 16, has_log=True)
     archiver = Archiver(
@@ -196,7 +196,7 @@ def test_an_archiver_writes_it_and_deletes_what_is_outdated(postgres: str) -> No
     archiver.stop()
 
 
-def test_it_goes_back_with_the_world(postgres: str) -> None:
+def test_history_is_rolled_back_with_the_world(postgres: str) -> None:
     with recorded_world(postgres) as world:
         ann, bob = traders(world)
         archive = world._cluster.archive  # type: ignore[attr-defined]

@@ -56,7 +56,7 @@ def call(cluster: Cluster, user: str, method: str, key: str = "", **arguments: o
 
 
 class Provider:
-    """A payment provider: it repeats a payment until it gets an answer, and some of them afterwards, too."""
+    """A payment provider that retries each payment until it is answered, and repeats some even afterwards."""
 
     def __init__(self, ports: list[int], seed: int) -> None:
         self.answers: dict[str, set[bytes]] = {}
@@ -96,7 +96,7 @@ class Provider:
         return status == 200
 
 
-def test_every_coin_is_counted_while_workers_and_a_gateway_are_killed(till: Cluster) -> None:
+def test_payments_count_once_while_workers_and_a_gateway_are_killed(till: Cluster) -> None:
     providers = [Provider(till.ports, seed) for seed in range(4)]
     for group in range(GROUPS):
         till.kill_primary(group)
@@ -113,7 +113,7 @@ def test_every_coin_is_counted_while_workers_and_a_gateway_are_killed(till: Clus
     assert len(answers) == PAYMENTS and all(len(given) == 1 for given in answers.values())
 
 
-def test_a_secret_is_in_no_file_although_the_plugin_logs_it(till: Cluster) -> None:
+def test_a_logged_secret_appears_in_no_file(till: Cluster) -> None:
     def incident() -> str:
         status, answer = send(till.ports[0], "POST", "/leak", None, {})
         assert status == 500

@@ -179,7 +179,9 @@ def test_a_request_that_crashes_its_worker_is_quarantined(cluster: Cluster, meth
 
 
 def test_a_request_that_crashes_its_worker_and_gossip_process_is_quarantined(cluster: Cluster) -> None:
-    """No process sees the crash; only the worker's note in shared memory tells what was running."""
+    """No process observes the crash; only the worker's activity page in shared memory records what was
+    running.
+    """
     killer, same, beside = (names_in_groups("user", who, GROUPS) for who in ("node", "same", "beside"))
     before = gossip_pids(cluster)
     with (

@@ -210,7 +210,7 @@ def check_quarantine(cluster: Cluster, armed: Path, callback: str, begin: Any) -
     wait_for("the end of the alerts", lambda: not quarantined(cluster))
 
 
-def test_a_periodic_callback_that_crashes(cluster: Cluster, armed: Path) -> None:
+def test_a_crashing_periodic_callback_is_quarantined(cluster: Cluster, armed: Path) -> None:
     with login(cluster.gateways[0], "listener") as ear:
         ear.good("room.join", room="pulse")
 

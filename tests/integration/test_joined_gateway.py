@@ -1,4 +1,4 @@
-"""A gateway on a machine without cluster.toml follows when the cluster gets another one, or other secrets."""
+"""A gateway on a machine without cluster.toml follows changes to the cluster's configuration and secrets."""
 
 from __future__ import annotations
 
@@ -31,8 +31,9 @@ def temporary() -> Path:
 
 @contextlib.contextmanager
 def first_of_three(more: str) -> Iterator[tuple[Cluster, Path, list[str]]]:
-    """Of three machines, which are addresses of this one, only the first runs: the cluster, its cluster.toml,
-    and the command that joins it."""
+    """Run the first of three nodes, which all have addresses of this machine. Yields the cluster, its
+    cluster.toml and the command that joins it.
+    """
     hosts = [f"127.9.{os.getpid() % 250}.{number}" for number in (1, 2, 3)]
     with cluster() as demo:
         secret = demo.folder / "cluster.secret"
@@ -47,7 +48,7 @@ def first_of_three(more: str) -> Iterator[tuple[Cluster, Path, list[str]]]:
         yield demo, file, [*command, "--secret", str(secret), "--listen"]
 
 
-def test_it_starts_again_with_a_changed_configuration(temporary: Path) -> None:
+def test_the_gateway_restarts_when_the_configuration_changes(temporary: Path) -> None:
     with first_of_three("") as (demo, file, command):
         listen = f"127.0.0.1:{free_port()}"
         env = {**os.environ, "TMPDIR": str(temporary)}
@@ -64,7 +65,7 @@ def test_it_starts_again_with_a_changed_configuration(temporary: Path) -> None:
                 gateway.kill()
 
 
-def test_it_gets_a_renewed_certificate_and_removes_its_key_at_the_end(
+def test_the_gateway_receives_a_renewed_certificate_and_deletes_its_key_on_exit(
     tmp_path: Path, temporary: Path
 ) -> None:
     first = issue(tmp_path, "first")

@@ -60,8 +60,8 @@ def cluster() -> Iterator[Cluster]:
         assert made.down() == 0
 
 
-def test_an_endless_loop_that_ends_two_workers_is_quarantined(cluster: Cluster) -> None:
-    """It calls nothing in which it could be interrupted."""
+def test_an_infinite_loop_that_kills_two_workers_is_quarantined(cluster: Cluster) -> None:
+    """The loop makes no host call at which it could be interrupted."""
     name = names_in_groups("user", "poison", GROUPS)[0]
     before = cluster.crashes(0)
     with login(cluster.gateways[0], name) as voice, login(cluster.gateways[1], name) as other:
@@ -79,7 +79,7 @@ def test_an_endless_loop_that_ends_two_workers_is_quarantined(cluster: Cluster) 
     assert cluster.crashes(0) == before + 2
 
 
-def test_an_endless_loop_that_calls_the_host_is_interrupted(cluster: Cluster) -> None:
+def test_an_infinite_loop_that_calls_the_host_is_interrupted(cluster: Cluster) -> None:
     name = names_in_groups("user", "busy", GROUPS)[1]
     before = cluster.crashes(1)
     with login(cluster.gateways[0], name) as voice:

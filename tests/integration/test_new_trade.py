@@ -53,7 +53,7 @@ def cluster(game: Path) -> Iterator[Cluster]:
 
 
 class Provider:
-    """Tells the game about payments, again and again until one gateway answers that it is done."""
+    """Reports each payment to the game, retrying until a gateway confirms it."""
 
     def __init__(self, ports: list[int]) -> None:
         self._ports = ports
@@ -81,7 +81,7 @@ class Provider:
         return status == 204
 
 
-def test_three_play_and_every_coin_is_counted(cluster: Cluster, game: Path, tmp_path: Path) -> None:
+def test_three_players_trade_and_no_coin_is_lost(cluster: Cluster, game: Path, tmp_path: Path) -> None:
     script = game / "web" / "game.js"
     assert PORTS in script.read_text()
     script.write_text(script.read_text().replace(PORTS, json.dumps(cluster.ports)))

@@ -47,7 +47,7 @@ def test_plugins_in_python_work(cluster: Cluster) -> None:
         voice.good("world.look")
 
 
-def test_building_a_plugin_in_cpp_fails_with_what_to_install(cluster: Cluster, tmp_path: Path) -> None:
+def test_building_a_cpp_plugin_reports_what_to_install(cluster: Cluster, tmp_path: Path) -> None:
     source = shutil.copytree(
         ROOT / "plugins" / "world_native", tmp_path / "native", ignore=shutil.ignore_patterns("*.so")
     )

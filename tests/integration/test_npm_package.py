@@ -103,12 +103,12 @@ def run(folder: Path, *command: str) -> None:
     assert done.returncode == 0, said
 
 
-def test_in_node(cluster: Cluster, project: Path) -> None:
-    """Without a global WebSocket, as in Node 20."""
+def test_the_package_works_in_node(cluster: Cluster, project: Path) -> None:
+    """Runs without a global WebSocket, as in Node 20."""
     play(cluster, [str(NODE), "--no-experimental-websocket", str(project / "node_driver.js")], "npm-")
 
 
-def test_types(project: Path) -> None:
+def test_type_declarations(project: Path) -> None:
     (project / "game.d.ts").write_text(write_typescript(read_game([HERE / "typed_game"]), "game"))
     (project / "score.tsx").write_text(TYPED)
     flags = ["--strict", "--noEmit", "--skipLibCheck", "--jsx", "react-jsx", "--target", "es2022"]
@@ -130,7 +130,7 @@ class TestInAPage:
                 if in_one == in_other and in_one.get("ann") == ["25%", "75%"] and "bob" in in_one:
                     break
 
-    def test_hooks(self, cluster: Cluster, site: FolderSite, tmp_path: Path) -> None:
+    def test_react_hooks(self, cluster: Cluster, site: FolderSite, tmp_path: Path) -> None:
         gateways = ",".join(f"{host}:{port}" for host, port in cluster.gateways)
         with Browser(tmp_path, site.url(f"hooks.html#{gateways}")):
             while not isinstance(result := site.told.get(timeout=PAGE_S), str):

@@ -70,7 +70,7 @@ def test_status_has_a_row_for_each_replica(running: Cluster) -> None:
     assert shown.count("primary") == GROUPS and "no report" not in shown
 
 
-def test_the_host_serves_what_rules_and_dashboard_read(running: Cluster) -> None:
+def test_the_host_exports_the_metrics_used_by_rules_and_dashboard(running: Cluster) -> None:
     def get(path: str) -> str:
         address = running.environment["CS_METRICS_LISTEN"]
         with urllib.request.urlopen(f"http://{address}{path}", timeout=60) as response:
@@ -158,8 +158,9 @@ def test_a_healthy_group_is_not_recovered(running: Cluster) -> None:
 
 
 def test_settings_change_while_clients_play(running: Cluster) -> None:
-    """One node after the other restarts with a new limit, and n1 with one more gateway. All events of a room
-    have the next number."""
+    """The nodes restart one by one with a new limit, and n1 with an extra gateway. Room events stay
+    consecutive.
+    """
     wait_for("all replicas", lambda: whole(running), 30)
     level = LIMITS.nesting_levels
     deepest = functools.reduce(lambda inside, _: [inside], range(level - 1), 1)  # the message is a level, too

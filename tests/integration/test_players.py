@@ -1,4 +1,4 @@
-"""docs/players.md: its game runs, and a page that is loaded again has the same player."""
+"""The game in docs/players.md runs, and reloading its page keeps the same player."""
 
 from __future__ import annotations
 
@@ -100,7 +100,7 @@ def site(cluster: Cluster, tmp_path: Path) -> Iterator[FolderSite]:
 
 @pytest.mark.browser
 @pytest.mark.skipif(CHROMIUM is None, reason="no chromium, chromium-browser or google-chrome in PATH")
-def test_a_guest_comes_back_and_plays_on_elsewhere(
+def test_a_guest_returns_and_continues_on_another_device(
     cluster: Cluster, site: FolderSite, tmp_path: Path
 ) -> None:
     def visit(browser: str, *steps: str) -> list[Any]:
@@ -119,7 +119,7 @@ def test_a_guest_comes_back_and_plays_on_elsewhere(
 
 @pytest.mark.browser
 @pytest.mark.skipif(CHROMIUM is None, reason="no chromium, chromium-browser or google-chrome in PATH")
-def test_a_page_says_why_and_how_long_a_player_is_banned(
+def test_a_page_shows_the_reason_and_duration_of_a_ban(
     cluster: Cluster, site: FolderSite, tmp_path: Path
 ) -> None:
     with Browser(tmp_path / "banned", site.url("index.html#ban")):
@@ -136,7 +136,7 @@ def test_a_page_says_why_and_how_long_a_player_is_banned(
     assert cluster.ask("user", "unban", user)["had"]
 
 
-def test_a_program_comes_back_and_an_operator_helps(cluster: Cluster, tmp_path: Path) -> None:
+def test_a_program_logs_in_again_and_an_operator_assists(cluster: Cluster, tmp_path: Path) -> None:
     gateways = [f"127.0.0.1:{port}" for port in cluster.ports]
 
     def play(file: str, **options: Any) -> Any:

@@ -229,8 +229,8 @@ def test_an_incompatible_plugin_is_refused_and_nothing_changes(
     assert now(cluster) == before
 
 
-def test_a_plugin_that_was_repaired_in_its_folder_is_used_although_no_primary_runs(tmp_path: Path) -> None:
-    """The chosen version needs a missing file, so there is no primary that could execute a `reload`."""
+def test_a_plugin_fixed_on_disk_is_used_even_if_no_primary_runs(tmp_path: Path) -> None:
+    """The selected version needs a missing file, so no primary exists that could execute a `reload`."""
     tmp_path.chmod(0o755)
     needed = tmp_path / "needed"
     needed.touch()

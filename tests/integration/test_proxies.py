@@ -41,7 +41,7 @@ def blocks(title: str) -> dict[str, str]:
 
 
 def adapted(text: str, **places: str) -> str:
-    """The text with other values; each must be there."""
+    """Substitute values in the text. Each value to replace must occur in it."""
     for old, new in places.items():
         assert old in text, f"{old!r} is not in the page"
         text = text.replace(old, new)
@@ -77,7 +77,7 @@ class Site:
 
     @property
     def places(self) -> dict[str, str]:
-        """What the page calls the gateways."""
+        """The gateway addresses as written in the documentation page."""
         return {
             "10.0.0.11:9000": f"127.0.0.1:{self.gateways[0].port}",
             "10.0.0.12:9000": f"127.0.0.1:{self.gateways[1].port}",
@@ -112,7 +112,7 @@ class Site:
         return connect(f"wss://{HOST}/game/", ssl=context, sock=own, origin=Origin(origin))
 
     def vanishes(self, address: str) -> None:
-        """A browser logs in, and is never heard of again. Its connection to the proxy stays open."""
+        """Log in from a browser that then goes silent, leaving its connection to the proxy open."""
         with self.page(address) as page:
             assert ask(page, msg="login", user="gone")["status"] == 0
             page.protocol.receive_data = lambda data: None  # type: ignore[method-assign]
@@ -130,7 +130,7 @@ def ask(page: ClientConnection, **message: Any) -> dict[str, Any]:
 
 
 def check_pages(site: Site) -> None:
-    """Pages log in, at the gateway that is left if one exits, and count by their own addresses."""
+    """Check that pages log in, fail over when a gateway exits, and are counted by their own addresses."""
     with site.page("127.0.0.2") as first:
         assert ask(first, msg="login", user="first")["status"] == 0
         site.vanishes("127.0.0.3")
@@ -142,7 +142,7 @@ def check_pages(site: Site) -> None:
         assert ask(fourth, msg="login", user="fourth")["error"] == "overloaded"
 
 
-def test_nginx(tmp_path: Path) -> None:
+def test_clients_connect_through_nginx(tmp_path: Path) -> None:
     program = shutil.which("nginx", path=f"{os.environ['PATH']}:/usr/sbin")
     if program is None:
         pytest.skip("nginx is not installed")
@@ -170,7 +170,7 @@ def test_nginx(tmp_path: Path) -> None:
         check_pages(site)
 
 
-def test_haproxy(tmp_path: Path) -> None:
+def test_clients_connect_through_haproxy(tmp_path: Path) -> None:
     program = shutil.which("haproxy", path=f"{os.environ['PATH']}:/usr/sbin")
     if program is None:
         pytest.skip("haproxy is not installed")

@@ -94,7 +94,7 @@ class Interrupted(Exception):
 
 
 @pytest.mark.parametrize(("name", "undo"), [(ANN, "skip"), (ANN, "reverse"), ("ann", "reverse")])
-def test_a_purge_that_is_interrupted_everywhere_rewrites_exactly_the_states_with_the_user(
+def test_a_purge_interrupted_at_every_step_rewrites_exactly_the_affected_states(
     postgres, monkeypatch, name, undo
 ):
     monkeypatch.setattr(purge, "BATCH_ROWS", 3)

@@ -29,7 +29,7 @@ def run(folder: Path, document: str) -> tuple[int, str]:
     return done.returncode, done.stdout
 
 
-def test_a_correct_document(tmp_path: Path) -> None:
+def test_a_correct_document_passes(tmp_path: Path) -> None:
     document = """\
 # A document
 
@@ -92,7 +92,7 @@ cat /dev/null
         ("'''sh\nsetsid sleep 29.75 >/dev/null 2>&1 &\n'''", "were left and had to be stopped"),
     ],
 )
-def test_a_wrong_document(tmp_path: Path, document: str, words: str) -> None:
+def test_an_incorrect_document_fails(tmp_path: Path, document: str, words: str) -> None:
     status, said = run(tmp_path, document)
     assert status == 1, said
     assert words in said

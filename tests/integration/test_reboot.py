@@ -34,7 +34,7 @@ def send(pids: list[int], *numbers: signal.Signals) -> None:
                 os.kill(pid, number)
 
 
-def test_no_order_of_signals_makes_a_reboot_need_an_operator() -> None:
+def test_a_reboot_needs_no_operator_in_any_signal_order() -> None:
     with new_cluster(nodes=1, groups=1, plugins=[ROOT / "tests" / "integration" / "counter"]) as made:
         boot = made.folder / "boot"
         boot.write_text("first")
@@ -60,7 +60,7 @@ def test_no_order_of_signals_makes_a_reboot_need_an_operator() -> None:
             made.kill()
 
 
-def test_only_a_closed_terminal_makes_a_hangup_end_the_cluster(fake_cluster: Cluster) -> None:
+def test_sighup_stops_the_cluster_only_if_its_terminal_closed(fake_cluster: Cluster) -> None:
     master, terminal = os.openpty()
     process = subprocess.Popen(
         [*fake_cluster.command, "up"],

@@ -1,4 +1,4 @@
-"""`cs-cluster reset` begins a new world, with the embedded PostgreSQL and with another one."""
+"""`cs-cluster reset` starts a new world, with the embedded PostgreSQL and with an external one."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ def roles(cluster: Cluster) -> object:
 
 
 @pytest.mark.parametrize("is_external", [False, True], ids=["embedded", "external"])
-def test_a_new_world_begins(is_external: bool, request: pytest.FixtureRequest) -> None:
+def test_reset_starts_a_new_world(is_external: bool, request: pytest.FixtureRequest) -> None:
     storage = ""
     if is_external:
         storage = f"[storage]\ndsn = {json.dumps(request.getfixturevalue('postgres'))}\n"

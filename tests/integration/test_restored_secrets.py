@@ -17,7 +17,7 @@ from partition.group.administration.plugin_secrets import EncryptedSecret, Store
 pytestmark = pytest.mark.integration
 
 
-def test_a_restore_without_the_key_says_what_to_do(
+def test_a_restore_without_the_key_explains_the_remedy(
     postgres: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     (tmp_path / "cluster.toml").write_text('[cluster]\nname = "x"\n[[nodes]]\nname = "n1"\n')

@@ -1,5 +1,4 @@
-"""A plugin's schema is raised and lowered again on three nodes, under load, with a worker crash in each
-phase.
+"""A plugin's schema is upgraded and downgraded on three nodes under load, with a worker crash in each phase.
 
 Version 1 writes objects, version 2 has another schema, and a rollback returns to version 1. Each client
 checks that its counter rises by one with each reply. In the end, and after `down` and `up`, all objects must
@@ -156,7 +155,7 @@ def coins(voice: Voice, version: str) -> dict[int, int]:
 
 
 @pytest.mark.timeout(700)
-def test_nothing_is_lost_if_the_schema_is_raised_and_lowered(
+def test_nothing_is_lost_in_a_schema_upgrade_and_downgrade(
     cluster: Cluster, folders: tuple[Path, Path]
 ) -> None:
     owners = names_in_groups("user", "miser", GROUPS)

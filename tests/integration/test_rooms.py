@@ -131,7 +131,7 @@ def enter(cluster: Cluster, gateway: int, user: str) -> Voice:
 # --- a plugin decides who logs in -------------------------------------------------------------------------
 
 
-def test_the_login_callback_of_a_plugin_decides(cluster: Cluster) -> None:
+def test_the_login_callback_decides_who_logs_in(cluster: Cluster) -> None:
     for user in names_in_groups("user", "door", GROUPS):
         with Voice(cluster.gateways[1]) as voice:
             assert voice.call("login", user=user, token="wrong")["error"] == "unauthorized"
@@ -148,7 +148,7 @@ def test_the_login_callback_of_a_plugin_decides(cluster: Cluster) -> None:
     assert tokens == []
 
 
-def test_a_missing_login_callback_is_found_before_the_start(tmp_path: Path) -> None:
+def test_a_missing_login_callback_is_detected_before_startup(tmp_path: Path) -> None:
     folder = plugin_folder(tmp_path / "hall")
     file = folder / "main.py"
     file.write_text(file.read_text().replace("@plugin.login\n", ""))
@@ -300,7 +300,7 @@ def snapshots(cluster: Cluster) -> list[float]:
 
 
 def heard(voice: Voice, count: int, timeout_s: float = PATIENCE_S) -> list[tuple[str, str]]:
-    """The next ordered events, so many; other messages are kept for later."""
+    """Return the given number of ordered events. Other messages are kept for later."""
     found, others = [], []
     until = time.monotonic() + timeout_s
     while len(found) < count:

@@ -1,8 +1,8 @@
-"""docs/several-machines.md, word for word, on machines that are network namespaces with a folder each.
+"""Runs docs/several-machines.md verbatim. Each machine is a network namespace with its own folder.
 
-A client is connected from the growth of a cluster on one machine on, while everything about it changes.
-Another one writes to a cluster on one machine until that is stopped and moves to three. What was acknowledged
-must be there afterwards.
+One client stays connected while a single-machine cluster grows and goes through every change. Another writes
+to a single-machine cluster until it is stopped and moved to three machines. Every acknowledged write must
+survive.
 """
 
 from __future__ import annotations
@@ -195,7 +195,9 @@ def three(postgres: str) -> Iterator[Machines]:
 
 
 def carry_out(page: Machines, tools: dict[str, Any], before: dict[str, Callable[[], None]]) -> None:
-    """Run all blocks of the page. `before`: what else happens before the block with this text."""
+    """Run all code blocks of the page. `before` has extra actions to run before the block with a given
+    text.
+    """
     heads = {}
     for number, line in enumerate(PAGE.read_text().splitlines(), 1):
         if line.startswith("## "):
@@ -225,7 +227,7 @@ def carry_out(page: Machines, tools: dict[str, Any], before: dict[str, Callable[
 
 @pytest.mark.integration
 @pytest.mark.timeout(1_800)
-def test_three_machines_as_the_page_says(three: Machines, postgres: str) -> None:
+def test_the_documented_three_machine_setup_works(three: Machines, postgres: str) -> None:
     talking: list[subprocess.Popen[str]] = []
 
     def talk() -> None:

@@ -62,7 +62,7 @@ def new_state() -> Iterator[Path]:
 
 @pytest.fixture
 def state(new_state: Path) -> Path:
-    """The same with a finished data folder."""
+    """A state folder with an initialized data folder."""
     give_database(new_state)
     return new_state
 
@@ -89,7 +89,7 @@ def stopped(state: Path) -> Iterator[EmbeddedPostgres]:
 
 
 class Supervisors:
-    """Processes that start a server and wait; all gone after the test, with what they started."""
+    """Processes that start a server and wait. They and their children are killed after the test."""
 
     def __init__(self) -> None:
         self.processes: list[subprocess.Popen[str]] = []
@@ -129,7 +129,9 @@ def supervisors() -> Iterator[Supervisors]:
 
 
 def gone(processes: list[psutil.Process], wait_s: float = 0) -> bool:
-    """Whether all have ended within this time; a zombie that its new parent does not reap has."""
+    """Whether all processes exit within this time. A zombie that its new parent does not reap counts as
+    exited.
+    """
     _, left = psutil.wait_procs(processes, timeout=wait_s)
     with contextlib.suppress(psutil.NoSuchProcess):
         return all(process.status() == psutil.STATUS_ZOMBIE for process in left)
@@ -145,7 +147,7 @@ def family(process: psutil.Process) -> list[psutil.Process]:
     return [process, *process.children(recursive=True)]
 
 
-def test_it_starts_stops_and_starts_again(new_server: EmbeddedPostgres) -> None:
+def test_the_server_starts_stops_and_restarts(new_server: EmbeddedPostgres) -> None:
     server = new_server
     said: list[str] = []
     server.launch(said.append)
@@ -175,7 +177,7 @@ def test_it_starts_stops_and_starts_again(new_server: EmbeddedPostgres) -> None:
     server.stop()
 
 
-def test_other_users_cannot_reach_it(server: EmbeddedPostgres, state: Path) -> None:
+def test_other_users_cannot_connect(server: EmbeddedPostgres, state: Path) -> None:
     server.start()
     modes = {path.name: stat.S_IMODE(path.stat().st_mode) for path in state.iterdir() if path.is_dir()}
     assert modes == {"pg18": 0o700, "sockets": 0o700}
@@ -185,7 +187,7 @@ def test_other_users_cannot_reach_it(server: EmbeddedPostgres, state: Path) -> N
 
 
 @pytest.mark.parametrize("name", ["x" * 100, "quote \" , comma, back\\slash 'apostrophe'"])
-def test_folders_with_any_name(new_state: Path, name: str) -> None:
+def test_any_folder_name_works(new_state: Path, name: str) -> None:
     with StateLock(new_state / name) as lock:
         server = EmbeddedPostgres(new_state / name, lock=lock)
         try:
@@ -220,14 +222,14 @@ def test_a_second_cluster_on_the_folder_is_refused(
     assert answers(dsn)
 
 
-def test_without_the_folder_s_lock_nothing_starts(new_state: Path) -> None:
+def test_the_server_does_not_start_without_the_folder_lock(new_state: Path) -> None:
     lock = StateLock(new_state)
     with pytest.raises(StorageError, match="lock"):
         EmbeddedPostgres(new_state, lock=lock).launch()
     assert not new_state.exists()
 
 
-def test_only_the_main_thread_starts_it(server: EmbeddedPostgres) -> None:
+def test_only_the_main_thread_may_start_the_server(server: EmbeddedPostgres) -> None:
     errors: list[RuntimeError] = []
 
     def attempt() -> None:
@@ -243,14 +245,14 @@ def test_only_the_main_thread_starts_it(server: EmbeddedPostgres) -> None:
 
 
 @linux
-def test_kill_9_of_the_supervisor_leaves_nothing(state: Path, supervisors: Supervisors) -> None:
+def test_killing_the_supervisor_leaves_no_process(state: Path, supervisors: Supervisors) -> None:
     processes = family(supervisors.start(state))
     assert len(processes) > 3
     supervisors.kill()
     assert gone(processes, 5)
 
 
-def test_an_orphan_is_ended_by_the_next_start(
+def test_the_next_start_terminates_an_orphan(
     server: EmbeddedPostgres, state: Path, supervisors: Supervisors
 ) -> None:
     server._lock.release()
@@ -265,10 +267,10 @@ def test_an_orphan_is_ended_by_the_next_start(
 
 @as_root
 @linux
-def test_an_orphan_is_ended_by_a_root_that_may_not_look_at_others(
+def test_root_terminates_an_orphan_without_access_to_other_processes(
     state: Path, supervisors: Supervisors
 ) -> None:
-    """As in a container: without CAP_SYS_PTRACE."""
+    """Root lacks CAP_SYS_PTRACE, as in a container."""
     orphan = supervisors.start(state, "untied")
     supervisors.kill()
     less = ["setpriv", "--inh-caps=-sys_ptrace", "--bounding-set=-sys_ptrace", "--"]
@@ -278,7 +280,7 @@ def test_an_orphan_is_ended_by_a_root_that_may_not_look_at_others(
     assert gone([orphan])
 
 
-def test_a_killed_server_is_started_again_over_its_stopped_sessions(server: EmbeddedPostgres) -> None:
+def test_a_killed_server_restarts_despite_its_suspended_sessions(server: EmbeddedPostgres) -> None:
     dsn = server.start()
     session = psycopg.connect(dsn)
     backend = psutil.Process(session.info.backend_pid)
@@ -295,7 +297,7 @@ def test_a_killed_server_is_started_again_over_its_stopped_sessions(server: Embe
     session.close()
 
 
-def test_other_servers_and_programs_are_not_ended(
+def test_unrelated_processes_are_not_terminated(
     server: EmbeddedPostgres, state: Path, supervisors: Supervisors
 ) -> None:
     server.start()
@@ -305,7 +307,7 @@ def test_other_servers_and_programs_are_not_ended(
     stranger = subprocess.Popen(["sleep", "60"])
     pid_file = server._data / "postmaster.pid"
     try:
-        for pid in (other.pid, stranger.pid):  # their numbers were ours before a crash
+        for pid in (other.pid, stranger.pid):  # they have reused the pids that were ours before a crash
             pid_file.write_text(f"{pid}\n{server._data}\n1\n5432\n{server._sockets}\n\n  1 1\nready   \n")
             shutil.chown(pid_file, server._account.uid, server._account.gid)
             assert answers(server.start())
@@ -350,7 +352,7 @@ def test_a_paused_server_can_be_stopped(server: EmbeddedPostgres) -> None:
     assert gone(processes, 5)
 
 
-def test_a_server_that_does_not_start_says_why(state: Path) -> None:
+def test_a_failed_server_start_reports_the_cause(state: Path) -> None:
     with StateLock(state) as lock:
         server = EmbeddedPostgres(state, {"work_mem": "nonsense"}, lock=lock)
         with pytest.raises(StorageError, match=r"(?s)exited during its start.*work_mem"):
@@ -371,8 +373,8 @@ NAMELESS = 23_456
 
 @as_root
 @pytest.mark.parametrize("uid", [pwd.getpwnam("nobody").pw_uid, NAMELESS])
-def test_another_user_than_root_runs_it_as_the_same_user(new_state: Path, uid: int) -> None:
-    """In a forked child that gives root up: our interpreter may be where that user cannot run it."""
+def test_a_non_root_user_runs_the_server_as_itself(new_state: Path, uid: int) -> None:
+    """Runs in a forked child that drops root, because that user may be unable to execute our interpreter."""
     state = new_state
     state.mkdir()
     os.chown(state, uid, uid)
@@ -403,7 +405,7 @@ def test_another_user_than_root_runs_it_as_the_same_user(new_state: Path, uid: i
 
 
 @as_root
-def test_a_state_folder_that_the_account_cannot_reach(new_state: Path) -> None:
+def test_a_state_folder_inaccessible_to_the_account(new_state: Path) -> None:
     new_state.parent.chmod(0o700)
     with StateLock(new_state) as lock, pytest.raises(StorageError, match=r"cannot reach.*private folder"):
         EmbeddedPostgres(new_state, lock=lock).launch()
@@ -418,6 +420,6 @@ def test_an_account_that_cannot_be_created_is_an_error(monkeypatch: pytest.Monke
         account.own_account()
 
 
-def test_the_death_signal_is_used_where_it_can_be() -> None:
+def test_the_parent_death_signal_is_used_where_available() -> None:
     if sys.platform == "linux" and shutil.which("setpriv"):
         assert account.death_signal_program() is not None

@@ -43,14 +43,14 @@ def test_the_state_of_a_group_is_read(dsn: str) -> None:
     assert position(archived_group(access(dsn), 1)) == (1, 9, 70)
 
 
-def test_a_raised_era_fences_older_ones_whatever_their_view(dsn: str) -> None:
+def test_a_new_era_fences_older_ones_regardless_of_view(dsn: str) -> None:
     assert position(raise_era(access(dsn), 1, 3)) == (3, 0, 70)
     assert archive(dsn, era=1, view=99, op=80) == 0
     assert archive(dsn, era=3, view=1, op=71) == 1
     assert archived_group(access(dsn), 0).era == 1, "another group is left alone"
 
 
-def test_raising_again_changes_nothing_and_an_era_never_falls(dsn: str) -> None:
+def test_raising_the_era_is_idempotent_and_monotonic(dsn: str) -> None:
     raise_era(access(dsn), 1, 3)
     archive(dsn, era=3, view=4, op=75)
     assert position(raise_era(access(dsn), 1, 3)) == (3, 4, 75)

@@ -84,7 +84,7 @@ def test_another_cluster_neither_loads_nor_writes(running: Running, staging: Arc
     other.stop(0)
 
 
-def test_the_archive_of_a_running_cluster_is_not_taken(
+def test_the_archive_of_a_running_cluster_is_not_taken_over(
     running: Running, production: ArchiveAccess, staging: ArchiveAccess
 ) -> None:
     with pytest.raises(StorageError, match=f"cluster {PRODUCTION}, which is running: it is connected from"):
@@ -93,7 +93,7 @@ def test_the_archive_of_a_running_cluster_is_not_taken(
     assert objects(production) == [1, 2]
 
 
-def test_an_idle_archiver_that_lost_its_session_is_seen_again(
+def test_an_idle_archiver_is_visible_again_after_losing_its_session(
     running: Running, staging: ArchiveAccess, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """PostgreSQL was restarted, and production has nothing to write."""
@@ -106,7 +106,7 @@ def test_an_idle_archiver_that_lost_its_session_is_seen_again(
         take_over(staging, PRODUCTION, [], watch_s=WAIT_S)
 
 
-def test_a_cluster_that_has_ended_is_continued_by_another(
+def test_another_cluster_can_take_over_from_a_stopped_one(
     running: Running, production: ArchiveAccess, staging: ArchiveAccess
 ) -> None:
     running.archiver.stop()
@@ -120,7 +120,7 @@ def test_a_cluster_that_has_ended_is_continued_by_another(
     assert objects(production) == [], "group 0 is written again from its log"
 
 
-def test_only_the_archive_of_a_cluster_that_has_ended_is_removed(
+def test_only_the_archive_of_a_stopped_cluster_is_removed(
     running: Running, production: ArchiveAccess
 ) -> None:
     with pytest.raises(StorageError, match="still runs and is connected from a local socket: stop it there"):

@@ -1,4 +1,4 @@
-"""PostgreSQL's programs are found, or fetched into a folder from which every account can run them."""
+"""PostgreSQL's binaries are found, or downloaded to a folder from which every account can run them."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ def machine(monkeypatch: pytest.MonkeyPatch) -> Iterator[Machine]:
 
 
 def test_missing_programs_are_fetched_once(machine: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
-    """As in the first minute: nothing is in the cache of the user."""
+    """The user's cache is empty, as on first use."""
     monkeypatch.setenv("HOME", str(machine.home))
     folder = machine.find()
     assert folder.is_relative_to(machine.environment)
@@ -117,7 +117,7 @@ def test_programs_in_a_private_folder_are_not_used(machine: Machine, monkeypatch
         machine.find()
 
 
-def test_an_installed_postgresql_of_the_right_version_comes_first(
+def test_an_installed_postgresql_of_the_right_version_is_preferred(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     account = own_account()
@@ -135,7 +135,7 @@ def test_an_installed_postgresql_of_the_right_version_comes_first(
         shutil.rmtree(folder)
 
 
-def test_without_a_network_the_error_says_what_to_do(
+def test_without_a_network_the_error_explains_the_remedy(
     machine: Machine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("HOME", str(machine.home))
@@ -147,14 +147,14 @@ def test_without_a_network_the_error_says_what_to_do(
     assert not list(machine.environment.glob("lib/connserver/*"))
 
 
-def test_a_package_with_another_hash_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_package_with_the_wrong_hash_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("HOME", str(tmp_path))
     lock = "".join(f"{line[:-64]}{'0' * 64}\n" for line in LOCK.read_text().splitlines())
     with pytest.raises(Exception, match="hash mismatch"):
         asyncio.run(fetch(tmp_path / "a", tmp_path / "b", lock))
 
 
-def test_a_processor_that_is_not_in_the_lock_gets_the_newest_packages(tmp_path: Path) -> None:
+def test_an_architecture_missing_from_the_lock_gets_the_newest_packages(tmp_path: Path) -> None:
     asyncio.run(fetch(tmp_path / "a", tmp_path / "a", lock=""))
     said = subprocess.run(
         [tmp_path / "a/bin/postgres", "-V"], capture_output=True, text=True, check=True

@@ -41,7 +41,7 @@ def test_the_first_start_creates_the_tables_and_the_next_finds_them(postgres: st
     assert rows == [(0, 1, 0, 0, 0, 21845), (1, 1, 0, 0, 21846, 43690), (2, 1, 0, 0, 43691, 65535)]
 
 
-def test_several_hosts_start_at_once(postgres: str) -> None:
+def test_several_hosts_can_start_concurrently(postgres: str) -> None:
     with ThreadPoolExecutor(6) as hosts:
         found = list(hosts.map(lambda _: ensure_schema(postgres, "demo", 4), range(6)))
     assert sum(info.created for info in found) == 1
@@ -63,7 +63,7 @@ def test_only_one_of_two_clusters_gets_a_database(postgres: str) -> None:
     assert f"belongs to the cluster '{one}'" in other
 
 
-def test_another_cluster_another_number_of_groups_another_format(postgres: str) -> None:
+def test_a_different_cluster_group_count_or_format_is_refused(postgres: str) -> None:
     ensure_schema(postgres, "demo", 4)
     with pytest.raises(StorageError, match=r"belongs to the cluster 'demo', not 'other'"):
         ensure_schema(postgres, "other", 4)
@@ -85,7 +85,9 @@ def test_a_newer_schema_is_refused(postgres: str) -> None:
         ensure_schema(postgres, "demo", 4)
 
 
-def test_the_used_level_decides_the_schema(postgres: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_feature_level_in_use_determines_the_schema(
+    postgres: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(schema, "SCHEMAS", {1: "0002", 2: "0003"})
     monkeypatch.setattr(schema, "KNOWN", 2)
     monkeypatch.setattr(schema, "_enter_cluster", enter_0002)
@@ -147,8 +149,8 @@ def test_a_database_that_is_not_utf8_is_refused(postgres: str) -> None:
             connection.execute("DROP DATABASE latin WITH (FORCE)")
 
 
-def test_postgresql_keeps_unsigned_ids_as_signed_numbers(postgres: str) -> None:
-    """All corners: what is written under an id comes back as it, and sorts within its partition."""
+def test_postgresql_stores_unsigned_ids_as_signed_integers(postgres: str) -> None:
+    """Boundary values round-trip, and sort within their partition."""
     ensure_schema(postgres, "demo", 1)
     ids = [object_id(*corner) for corner in itertools.product(CORNER_PARTITIONS, CORNER_LOCALS)]
     with psycopg.connect(postgres) as connection:
@@ -167,7 +169,7 @@ def test_postgresql_keeps_unsigned_ids_as_signed_numbers(postgres: str) -> None:
 
 
 @pytest.mark.parametrize("groups", [1, 2, 3, 4, 5, 7, 64])
-def test_a_group_s_ranges_hold_exactly_its_objects(postgres: str, groups: int) -> None:
+def test_the_id_ranges_of_a_group_hold_exactly_its_objects(postgres: str, groups: int) -> None:
     """Also for groups with partitions 32,767 and 32,768, whose rows lie at both ends of the order."""
     edges = {edge for group in range(groups) for edge in even_groups(groups).partitions(group)}
     partitions = sorted(edges | set(CORNER_PARTITIONS))
@@ -186,7 +188,7 @@ def test_a_group_s_ranges_hold_exactly_its_objects(postgres: str, groups: int) -
             assert found == {oid for oid in ids if even_groups(groups).of(oid) == group}
 
 
-def test_check_compares_the_connections_that_the_server_accepts(postgres: str, tmp_path: Path) -> None:
+def test_check_compares_against_the_connection_limit_of_the_server(postgres: str, tmp_path: Path) -> None:
     wrong = "accepts 197 connections, and this cluster needs 1029"
     for groups, divided, expected in ((4, 4, ""), (1024, 1024, wrong), (1, 1024, wrong)):
         config = ClusterConfig(

@@ -38,7 +38,7 @@ def gone_within(marks: list[Mark], seconds: float) -> float:
     return time.monotonic() - begun
 
 
-def test_up_shows_every_process_and_stops_in_order(running: Cluster) -> None:
+def test_up_lists_every_process_and_shuts_down_gracefully(running: Cluster) -> None:
     assert {row["name"] for row in running.table} == EVERYTHING | {"supervisor"}
     assert {row["state"] for row in running.table} == {"ready"}
     assert set(running.named()) == EVERYTHING
@@ -49,7 +49,7 @@ def test_up_shows_every_process_and_stops_in_order(running: Cluster) -> None:
     assert stops["gw-n1-0"] <= stops["w-n1-0"] <= stops["g-n1"], "times of files are some milliseconds coarse"
 
 
-def test_down_waits_for_the_end_and_succeeds_when_nothing_runs(running: Cluster) -> None:
+def test_down_waits_for_exit_and_succeeds_when_nothing_runs(running: Cluster) -> None:
     below = running.below()
     assert json.loads(running.cli("down", "--json").stdout) == {"cluster": "test", "stopped": True}
     assert not any(mark.alive() for mark in below)
@@ -67,7 +67,7 @@ def test_a_second_up_is_refused_and_names_the_first(running: Cluster) -> None:
     assert set(running.named()) == EVERYTHING
 
 
-def test_a_killed_process_is_restarted_and_the_others_stay(running: Cluster) -> None:
+def test_a_killed_process_is_restarted_without_affecting_others(running: Cluster) -> None:
     name, before = "w-n1-1", running.named()
     os.kill(before[name], signal.SIGKILL)
     restarted(running, name, before[name])
@@ -103,7 +103,7 @@ def test_nothing_outlives_supervisor_and_fork_server_killed_together(running: Cl
     gone_within(below, 5)
 
 
-def test_a_process_that_requests_a_restart_gets_it_and_has_not_crashed(fake_cluster: Cluster) -> None:
+def test_a_requested_restart_does_not_count_as_a_crash(fake_cluster: Cluster) -> None:
     (fake_cluster.folder / "w-n1-0.anew").write_bytes(b"x" * 12)
     row = next(row for row in fake_cluster.up().table if row["name"] == "w-n1-0")
     assert (row["state"], row["restarts"], row["reason"]) == ("ready", 12, "")
@@ -153,7 +153,7 @@ def test_a_detached_start_that_fails_reports_the_reason(fake_cluster: Cluster) -
 
 @pytest.mark.parametrize("forking", [True, False])
 def test_all_processes_restart_with_changed_settings(forking: bool) -> None:
-    """Also with very long ones."""
+    """Includes very long settings."""
     with new_fake_cluster(forking=forking) as made:
         folder = made.up().log_dir.parent
         old = read_settings(folder)["n1"]

@@ -37,6 +37,6 @@ def test_calls_from_threads_and_after_a_fork(cluster: Cluster) -> None:
         assert game.call("ping", text="again") == {"text": "again"}
 
 
-def test_nobody_is_there() -> None:
+def test_connecting_fails_when_no_gateway_listens() -> None:
     with SyncClient("127.0.0.1:1", timeout_s=0.2) as game, pytest.raises((Unreachable, TimeoutError)):
         game.call("ping")

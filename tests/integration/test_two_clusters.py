@@ -1,4 +1,6 @@
-"""A staging cluster with the name and the database of production cannot harm it, whatever its user does."""
+"""A staging cluster with production's name and database cannot harm production, whatever its operator
+does.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`cs-cluster types`: mypy, tsc and the C# compiler find the wrong lines of a program, and no others."""
+"""`cs-cluster types`: mypy, tsc and the C# compiler flag exactly the incorrect lines of a program."""
 
 from __future__ import annotations
 
@@ -171,13 +171,13 @@ def mypy(folder: Path, *files: str) -> list[tuple[str, int]]:
     return [(name, int(line)) for name, line in re.findall(r"^(\S+):(\d+): error", done.stdout, re.MULTILINE)]
 
 
-def test_python(folder: Path) -> None:
+def test_mypy_flags_the_incorrect_lines(folder: Path) -> None:
     (folder / "play.py").write_text(PYTHON)
     assert mypy(folder, "play.py", "game_types.py") == [("play.py", line) for line in wrong_lines(PYTHON)]
 
 
 @pytest.mark.skipif(TSC is None, reason="no tsc in PATH; `npm install -g typescript` installs it")
-def test_typescript(folder: Path) -> None:
+def test_tsc_flags_the_incorrect_lines(folder: Path) -> None:
     assert TSC is not None
     for name in COPIES:  # a new game has no other files for this
         shutil.copy(LIBRARY.with_name(name), folder)
@@ -200,12 +200,12 @@ def mcs(folder: Path, *files: str) -> list[tuple[str, int]]:
 
 
 @pytest.mark.skipif(MCS is None, reason="no mcs in PATH; Debian's package mono-mcs has it")
-def test_csharp(folder: Path) -> None:
+def test_mcs_flags_the_incorrect_lines(folder: Path) -> None:
     (folder / "Play.cs").write_text(CSHARP)
     assert mcs(folder, "Play.cs", "Game.cs") == [("Play.cs", line) for line in wrong_lines(CSHARP)]
 
 
-def test_all_names_give_valid_files(tmp_path: Path) -> None:
+def test_any_name_produces_valid_files(tmp_path: Path) -> None:
     (tmp_path / "plugin.toml").write_text(
         'name = "names"\nversion = "1"\nlanguage = "python"\nentry = "main.py"\n'
     )
@@ -224,7 +224,7 @@ def test_all_names_give_valid_files(tmp_path: Path) -> None:
     assert "interface string2 {" in typescript and "interface string {" not in typescript
 
 
-def test_all_files_describe_the_same(folder: Path) -> None:
+def test_all_languages_describe_the_same_api(folder: Path) -> None:
     """For machines without tsc, Godot and mcs."""
     typescript, python = (folder / "game.d.ts").read_text(), (folder / "game_types.py").read_text()
     for in_typescript, in_python in [

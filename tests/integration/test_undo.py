@@ -1,4 +1,4 @@
-"""Undoing what a player has done in a world that trades: every coin and every thing is counted.
+"""Undoing a player's actions in a trading world, with every coin and item accounted for.
 
 The plan comes from a real PostgreSQL. A worker crashes after each commit of the undo.
 """
@@ -80,7 +80,7 @@ def buy(buyer: Client, seller: Client, thing: str, price: int) -> None:
     buyer.call("trade.buy", seller=seller.oid, thing=thing, price=price)
 
 
-def test_a_trade_is_taken_back_on_both_sides(postgres: str) -> None:
+def test_a_trade_is_reverted_on_both_sides(postgres: str) -> None:
     with operated(postgres) as (world, undos):
         ann = world.login("ann")
         bob = world.login("bob", apart_from=ann)
@@ -103,8 +103,8 @@ def test_a_trade_is_taken_back_on_both_sides(postgres: str) -> None:
         assert crashes > 3
 
 
-def test_what_others_have_passed_on_stays(postgres: str) -> None:
-    """A bug has doubled a thing, and the player has sold both."""
+def test_items_that_others_have_passed_on_are_kept(postgres: str) -> None:
+    """A bug duplicated an item, and the player sold both copies."""
     with operated(postgres) as (world, undos):
         ann = world.login("ann")
         bob, cy = world.login("bob", apart_from=ann), world.login("cy")
@@ -155,8 +155,8 @@ def test_an_undo_can_be_undone_and_repeated(postgres: str) -> None:
         assert has(world, ann) == (GOLD, [])
 
 
-def test_nothing_is_undone_if_something_was_passed_on_meanwhile(postgres: str) -> None:
-    """After the operator has seen the plan."""
+def test_nothing_is_undone_if_an_item_was_passed_on_since_planning(postgres: str) -> None:
+    """The item moves after the operator has seen the plan."""
     with operated(postgres) as (world, undos):
         ann = world.login("ann")
         bob = world.login("bob", apart_from=ann)
@@ -178,7 +178,7 @@ def test_nothing_is_undone_if_something_was_passed_on_meanwhile(postgres: str) -
             assert (has(world, ann), has(world, bob), total(world)) == left, step
 
 
-def test_timers_are_undone_with_what_has_set_them(postgres: str) -> None:
+def test_timers_are_undone_with_the_action_that_set_them(postgres: str) -> None:
     with operated(postgres, [smithy]) as (world, undos):
         ann = world.login("ann")
         world.put(ann, bag=["ore", "ore"])
@@ -196,7 +196,7 @@ def test_timers_are_undone_with_what_has_set_them(postgres: str) -> None:
         assert world.fields(ann)["bag"] == ["ore", "sword"], "its ore was used before, so it is forged again"
 
 
-def test_a_timer_that_repeats_itself_goes_on(postgres: str) -> None:
+def test_a_repeating_timer_continues(postgres: str) -> None:
     with operated(postgres, [smithy]) as (world, undos):
         ann = world.login("ann")
         ann.call("smithy.sleep")
@@ -211,7 +211,7 @@ def test_a_timer_that_repeats_itself_goes_on(postgres: str) -> None:
         assert world.fields(ann)["rest"] == 11
 
 
-def test_a_trade_that_is_on_its_way_is_not_half_undone(postgres: str) -> None:
+def test_a_trade_in_flight_is_not_partially_undone(postgres: str) -> None:
     with operated(postgres) as (world, undos):
         ann = world.login("ann")
         bob = world.login("bob", apart_from=ann)
@@ -226,7 +226,7 @@ def test_a_trade_that_is_on_its_way_is_not_half_undone(postgres: str) -> None:
         assert [one.reason for one in plan.stays] == [UNFINISHED] and not plan.objects
 
 
-def test_a_trade_whose_end_is_parked_is_not_half_undone(postgres: str) -> None:
+def test_a_trade_with_a_parked_last_step_is_not_partially_undone(postgres: str) -> None:
     with operated(postgres, [smithy]) as (world, undos):
         ann = world.login("ann")
         since = moment(world)
@@ -235,7 +235,7 @@ def test_a_trade_whose_end_is_parked_is_not_half_undone(postgres: str) -> None:
         assert [one.reason for one in plan.stays] == [UNFINISHED] and not plan.objects
 
 
-def test_what_an_earlier_version_of_the_plugin_has_stored_stays(postgres: str) -> None:
+def test_objects_stored_by_an_earlier_plugin_version_are_kept(postgres: str) -> None:
     """The fields of its objects can have another meaning now."""
     with operated(postgres, [smithy]) as (world, undos):
         ann = world.login("ann")
@@ -248,8 +248,8 @@ def test_what_an_earlier_version_of_the_plugin_has_stored_stays(postgres: str) -
         ]
 
 
-def test_what_is_made_when_it_is_needed_stays_and_gets_its_defaults(postgres: str) -> None:
-    """So the next undo finds it."""
+def test_objects_created_on_demand_are_reset_to_their_defaults(postgres: str) -> None:
+    """They are not deleted, so that the next undo finds them."""
     with operated(postgres) as (world, undos):
         since = moment(world)
         ann, ben = world.login("ann", roles=["builder"]), world.login("ben")

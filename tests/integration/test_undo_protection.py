@@ -175,7 +175,7 @@ def shop(postgres: str) -> Iterator[Shop]:
 
 
 @pytest.mark.parametrize("is_marked", [True, False], ids=["marked", "written by an earlier release"])
-def test_a_payment_stays_unless_it_is_included(shop: Shop, is_marked: bool) -> None:
+def test_a_payment_is_kept_unless_it_is_included(shop: Shop, is_marked: bool) -> None:
     shop.act("earn", gold=500)
     payment = shop.pay(gold=700)
     if not is_marked:
@@ -202,7 +202,7 @@ def test_spent_cheats_are_not_recovered_from_a_later_payment(shop: Shop) -> None
         assert (shop["gold"], shop["bag"]) == (750, ["crown"])
 
 
-def test_deliveries_by_the_timers_of_a_payment_stay(shop: Shop) -> None:
+def test_deliveries_by_the_timers_of_a_payment_are_kept(shop: Shop) -> None:
     shop.act("subscribe")
     shop.world.advance(250)
     shop.since = moment(shop.world)
@@ -246,7 +246,7 @@ def test_an_object_and_its_timers_stay_consistent(shop: Shop) -> None:
     ]
 
 
-def test_a_timer_stays_if_a_later_change_relies_on_it(shop: Shop) -> None:
+def test_a_timer_is_kept_if_a_later_change_relies_on_it(shop: Shop) -> None:
     shop.act("hatch", item="egg")
     assert shop.undo(shop.act("hold", item="egg")) == [
         "player ann has another held now, which may depend on its timer"
@@ -384,7 +384,7 @@ def thank(ctx: Context, me: Member) -> None:
     me.gems += 50
 
 
-def test_what_on_payment_grants_stays(postgres: str) -> None:
+def test_grants_made_by_on_payment_are_kept(postgres: str) -> None:
     with operated(postgres, [guild_game()]) as (world, undos):
         shop = Shop(postgres, world, undos, world.login("ann"), moment(world))
         shop.ann.call("game.buy")

@@ -50,13 +50,13 @@ def count(cluster: Cluster) -> dict[str, int]:
     }
 
 
-def test_three_nodes_of_four_groups(cluster: Cluster) -> None:
+def test_three_nodes_start_with_four_groups(cluster: Cluster) -> None:
     assert {row["state"] for row in cluster.table} == {"ready"}
     wait_for("status of all processes", lambda: sum(count(cluster).values()) == 19)
     assert count(cluster) == {"gossip": 3, "worker": 12, "gateway": 3, "storage": 1}
 
 
-def test_status_has_exactly_the_promised_keys(cluster: Cluster) -> None:
+def test_status_has_exactly_the_documented_keys(cluster: Cluster) -> None:
     wait_for("a report of every gateway", lambda: len(cluster.status()["gateways"]) == 3)
     status = cluster.ask("status")
     assert set(status) == {"cluster", "nodes", "processes", "gateways", "groups", "storage", "alerts"}
@@ -92,7 +92,7 @@ def test_a_killed_process_is_restarted_and_the_cluster_serves(cluster: Cluster, 
     wait_for("a call to be carried out", cluster.serves, 20)
 
 
-def test_a_killed_postgres_is_an_alert_and_restarted(cluster: Cluster) -> None:
+def test_a_killed_postgres_raises_an_alert_and_is_restarted(cluster: Cluster) -> None:
     keeper = psutil.Process(cluster.named()["storage"])
     (server,) = (child for child in keeper.children() if "postgres" in child.name())
     keeper.suspend()  # so that the alert is seen before the restart
@@ -110,7 +110,7 @@ def test_a_killed_postgres_is_an_alert_and_restarted(cluster: Cluster) -> None:
     wait_for("storage to be ok", lambda: cluster.status()["storage"]["state"] == "ok", 20)
 
 
-def test_everything_restarts_after_the_fork_server(cluster: Cluster) -> None:
+def test_everything_restarts_after_the_fork_server_dies(cluster: Cluster) -> None:
     """Workers start before PostgreSQL is back, with its last DSN. A change of cluster.toml meanwhile has no
     effect until the next `up`."""
     cluster.file.write_text(cluster.file.read_text() + "\n[limits]\nfields = 65\n")
@@ -167,7 +167,7 @@ def test_a_cluster_stops_if_its_state_folder_is_deleted(single: Cluster) -> None
     assert single.down() == 0
 
 
-def test_used_ports_are_reported_before_anything_starts(
+def test_ports_in_use_are_reported_before_anything_starts(
     single: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with socket.socket() as taken, socket.create_server(("127.0.0.1", 0)) as also_taken:

@@ -1,7 +1,7 @@
-"""Clients for tests on plain sockets, with the same methods for all four encodings, and an operator.
+"""Test clients on plain sockets with one interface for all four encodings, and an admin client.
 
-Of the product, only the codecs are used. `values` makes the values of all encodings comparable, also of those
-without types. All waits end after PATIENCE_S.
+They use only the product's codecs. `values` makes values comparable across encodings, including untyped ones.
+All waits time out after RECEIVE_TIMEOUT_S.
 """
 
 from __future__ import annotations
@@ -139,7 +139,7 @@ class Voice:
         return reply
 
     def good(self, msg: str, **fields: Any) -> Message:
-        """The same for a request that must succeed."""
+        """Send a request that must succeed, and return its reply."""
         reply = self.call(msg, **fields)
         assert str(reply["status"]) == "0", reply
         return reply

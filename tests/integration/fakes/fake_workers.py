@@ -242,7 +242,7 @@ class FakeCluster:
                 worker.output([([connection], OutputKind.REPLY, sequence, answer)])
 
     def fail_over(self, group: int, *, is_published: bool) -> None:
-        """Give a group a new grant. From now on routes are only published, or only given on request."""
+        """Give a group a new grant. From now on, routes are either only published or only sent on request."""
         with self._lock:
             self._publishes, self._answers = is_published, not is_published
             self.workers[group].grant += 1

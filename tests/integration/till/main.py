@@ -1,4 +1,4 @@
-"""Players who buy coins: a payment provider says who has paid. A page says who has opened it."""
+"""Players who buy coins. A payment provider reports payments, and a page shows who opened it."""
 
 from typing import Any
 

@@ -1,4 +1,4 @@
-"""A game with all that `cs-cluster types` describes."""
+"""A game that uses every feature that `cs-cluster types` describes."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ def anything(ctx: Context, me: Player, **fields: Any) -> Any:
 
 
 class Shop(RoomObject):
-    """What both kinds of rooms have."""
+    """The base class of both kinds of rooms."""
 
     @method("match.buy")
     def buy(self, ctx: Context, member: Member, item: str) -> Cell | None:
