@@ -1,4 +1,4 @@
-"""Parts of the console: rates, jobs, times of callbacks, and who asks for the process."""
+"""Components of the console: rates, jobs, callback timings, and requests to start its process."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ def test_a_failed_job_reports_its_error() -> None:
     assert (found["state"], found["error"]) == ("failed", "the cluster does not run")
 
 
-def test_times_of_methods_are_those_of_all_groups() -> None:
+def test_method_timings_are_aggregated_over_all_groups() -> None:
     none = [0] * (len(BOUNDS) + 1)
     quick, slow, endless = none[:], none[:], none[:]
     quick[0], slow[2], endless[-1] = 99, 1, 1
@@ -68,7 +68,7 @@ def test_times_of_methods_are_those_of_all_groups() -> None:
     assert (b.method, b.p99_ms) == ("b", None)
 
 
-def test_the_course_of_a_drill_shows_its_pause() -> None:
+def test_the_timeline_of_a_drill_shows_its_pause() -> None:
     judge = Judge({"s0": "room"})
     for at in (5.0, 5.01, 5.03, 5.11):
         judge.acked("s0", f"{at}", 1, at)
@@ -76,7 +76,7 @@ def test_the_course_of_a_drill_shows_its_pause() -> None:
     assert Judge({}).course(0.02, 1.0) == (1.0, [0])
 
 
-def test_a_console_is_wanted_for_an_hour_after_its_last_use(tmp_path: Path) -> None:
+def test_the_console_keeps_running_for_an_hour_after_its_last_use(tmp_path: Path) -> None:
     followed = FollowedConsole(tmp_path)
     assert followed.listen == "" and not followed.has_changed()
     wanted = want(tmp_path, "127.0.0.1:1")

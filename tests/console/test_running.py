@@ -1,4 +1,4 @@
-"""The console of a running cluster: what it shows, and that its actions are those of the command line."""
+"""The console of a running cluster: what it shows, and that its actions match those of the CLI."""
 
 from __future__ import annotations
 
@@ -66,7 +66,7 @@ def page(running: Cluster) -> Page:
     return Page(running, "--as", "anna")
 
 
-def test_it_shows_the_cluster(page: Page, running: Cluster) -> None:
+def test_the_console_shows_the_cluster(page: Page, running: Cluster) -> None:
     status = page.call("live")["status"]
     assert [node["state"] for node in status["nodes"]] == ["alive"] * 3
     assert {group["state"] for group in status["groups"]} == {"ready"}
@@ -80,7 +80,7 @@ def test_it_shows_the_cluster(page: Page, running: Cluster) -> None:
     assert all(row["memory_bytes"] > 1 << 20 for row in found["workers"])
 
 
-def test_players_are_found_and_changed_and_that_is_undone(page: Page, running: Cluster) -> None:
+def test_players_can_be_found_and_edited_and_the_edit_undone(page: Page, running: Cluster) -> None:
     with login(running.gateways[0], "Hanna") as voice:
         voice.good("chat.join", room="lobby", id=1)
         (player,) = page.call("user.list", search="anna")["users"]
@@ -185,7 +185,7 @@ def test_logs_and_failures_are_shown(page: Page) -> None:
     assert page.call("logs", process="w-n1-0", lines=5)["lines"]
 
 
-def test_a_primary_moves_and_a_drill_draws_its_pause(page: Page, running: Cluster) -> None:
+def test_a_primary_moves_and_a_drill_records_its_pause(page: Page, running: Cluster) -> None:
     before = running.primary(0)
     moved = page.call("failover", group=0)
     assert moved["from"] == before != moved["to"]

@@ -97,7 +97,7 @@ def logged_in(server: ConsoleServer, role: str) -> Browser:
 def test_each_operation_needs_its_role(server: ConsoleServer, name: str) -> None:
     needed = ROLES.index(OPERATIONS[name].role)
     for number, role in enumerate(ROLES):
-        # Wrong arguments are looked at after the role, so nothing is carried out.
+        # The role is checked before the arguments, so invalid arguments ensure that nothing is executed.
         status, answer = logged_in(server, role).call(name, {"no such argument": 1})
         assert (status, answer["code"]) == ((400, "bad_argument") if number >= needed else (403, "forbidden"))
 
@@ -109,7 +109,7 @@ def test_a_viewer_cannot_change_anything() -> None:
     assert all(name.startswith(("user.", "session.")) for name in others), "moderators act on players only"
 
 
-def test_the_page_learns_what_its_operator_may_do(server: ConsoleServer) -> None:
+def test_the_page_is_told_the_permissions_of_its_operator(server: ConsoleServer) -> None:
     _, answer = logged_in(server, MODERATOR).call("operations")
     rows = {row["name"]: row for row in answer["result"]["operations"]}
     assert rows["session.kick"] == {"name": "session.kick", "harms": True, "arguments": ["user"]}
@@ -211,7 +211,7 @@ def test_the_audit_log_omits_field_values(server: ConsoleServer) -> None:
         ("drill", {"kill": "cat"}, "kill"),
     ],
 )
-def test_wrong_arguments_are_named(server: ConsoleServer, name: str, given: Any, words: str) -> None:
+def test_invalid_arguments_are_named(server: ConsoleServer, name: str, given: Any, words: str) -> None:
     status, answer = logged_in(server, OPERATOR).call(name, given)
     assert status == 400 and words in answer["error"], answer
 

@@ -45,7 +45,7 @@ def run(*command: str | Path, **options: object) -> str:
 
 
 class Builder:
-    """Carries out the steps of a Dockerfile; each stage is a folder in `folder`."""
+    """Executes the steps of a Dockerfile. Each stage is a subfolder of `folder`."""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
@@ -175,7 +175,7 @@ class Container:
 
 
 def check(container: Container, health: Sequence[str], state: Path) -> None:
-    """Start, serve, leave no zombie, and stop in order."""
+    """Check that the container starts, serves, leaves no zombies and shuts down gracefully."""
     printed = container.wait_for("cs-cluster", "send", '{"msg":"chat.join","room":"tea"}')
     (reply,) = (line for line in map(json.loads, printed.splitlines()) if line["msg"] == "chat.join")
     assert reply["status"] == 0, printed

@@ -1,4 +1,6 @@
-"""The files in deploy/ fit each other and the source. `scripts/try-image` builds the image, too."""
+"""The files in deploy/ are consistent with each other and with the source. `scripts/try-image` also builds
+the image.
+"""
 
 from __future__ import annotations
 
@@ -38,7 +40,7 @@ def seconds(text: str) -> int:
     return int(text.removesuffix("s"))
 
 
-def test_the_dockerfile_uses_what_is_there() -> None:
+def test_the_dockerfile_refers_to_existing_files() -> None:
     names: set[str] = set()
     for stage in stages(DOCKERFILE.read_text()):
         assert stage.base in names or ":" in stage.base, "an image has a version"
@@ -50,7 +52,7 @@ def test_the_dockerfile_uses_what_is_there() -> None:
         names.add(stage.name)
 
 
-def test_docker_gets_what_the_package_is_built_from_and_no_secret() -> None:
+def test_the_build_context_has_the_package_sources_and_no_secrets() -> None:
     wheel = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["hatch"]["build"]["targets"]["wheel"]
     needed = [*wheel["only-include"], *wheel["force-include"], "docs/tutorial.md"]
     assert [file for file in needed if is_ignored(file)] == []
@@ -114,7 +116,7 @@ def test_kubernetes_runs_the_nodes_of_its_configuration(tmp_path: Path, manifest
     assert nodes["spec"]["template"]["spec"]["terminationGracePeriodSeconds"] > SHUTDOWN_TIMEOUT_S
 
 
-def test_clients_reach_all_gateways_of_kubernetes(manifests: dict[str, Any]) -> None:
+def test_clients_can_reach_every_kubernetes_gateway(manifests: dict[str, Any]) -> None:
     service = manifests["Service connserver"]["spec"]
     for workload in (manifests["StatefulSet connserver"], manifests["Deployment gateways"]):
         assert service["selector"].items() <= workload["spec"]["template"]["metadata"]["labels"].items()

@@ -60,8 +60,10 @@ during a failover. Logins need a token."""
     [((V6,), V6), ((V4, V6), V4), ((V4, V6), V6)],
     ids=["IPv6", "both, IPv4 first", "both, IPv6 first"],
 )
-def test_nodes_find_each_other_and_are_found(addresses: tuple[str, ...], in_dns: str, postgres: str) -> None:
-    """Kubernetes writes all addresses of a pod into its own /etc/hosts. DNS has one of each pod."""
+def test_nodes_find_each_other_and_are_reachable(
+    addresses: tuple[str, ...], in_dns: str, postgres: str
+) -> None:
+    """Kubernetes writes all of a pod's addresses to its /etc/hosts, but DNS has only one address per pod."""
     if not possible():
         pytest.skip("needs root and network namespaces")
     given = {pod: " ".join(form.format(number) for form in addresses) for number, pod in enumerate(PODS, 11)}

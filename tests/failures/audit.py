@@ -18,12 +18,15 @@ ANSWER_S: Final = 30.0
 
 
 class SentAway(ConnectionError):
-    """The gateway has told its client to continue at the next one."""
+    """The gateway told its client to reconnect to another one."""
 
 
 class Auditor:
-    """A blocking client that records its bytes in the transcript. If a gateway sends it away, it resumes at
-    the next one, as the protocol demands; any other end of its connection is an error."""
+    """A blocking client that records its bytes in the transcript.
+
+    If a gateway redirects it, it resumes at the next one, as the protocol requires. Any other disconnect is
+    an error.
+    """
 
     def __init__(self, world: World, transcript: Transcript, user: str, room: str = "") -> None:
         number = 1 + max((part.number for part in transcript.parts), default=-1)
@@ -60,7 +63,7 @@ class Auditor:
                 self._enter()
 
     def _enter(self) -> None:
-        """Log in or resume at the next gateway that does not send clients away."""
+        """Log in or resume at the next gateway that accepts clients."""
         entry: Fields = {"msg": "login", "user": self._part.user}
         if self._token:
             rooms = [{"room": self._part.room, "seq": self._seq}] if self._seq else []

@@ -1,4 +1,4 @@
-"""Breaks a cluster of real processes under load, again and again, and checks what its clients received.
+"""Repeatedly breaks a cluster of real processes under load, and checks what its clients received.
 
     scripts/chaos --minutes 10 [--seed 1] [--workload W]... [--fault F]...   a table, row by row
     scripts/chaos --rows 5 --fault kill-node                                 as many trials
@@ -128,7 +128,7 @@ def arguments() -> argparse.Namespace:
 
 
 def plan(options: argparse.Namespace) -> Iterator[tuple[str, str]]:
-    """All pairs of a workload and a fault in random order, again and again."""
+    """Yield all pairs of a workload and a fault in random order, forever."""
     random = Random(options.seed)
     faults = options.fault or list(FAULTS)
     left_out = set() if network.possible() else NEED_CUTS.intersection(faults)

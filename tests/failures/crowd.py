@@ -1,7 +1,7 @@
-"""Kills a gateway with many clients, who all have unanswered requests that must not run twice.
+"""Kills a gateway with many clients, all of which have unanswered requests that must not execute twice.
 
-The trial counts only if the clients had full windows at that time. So all connect to this gateway first and
-send more than it can answer, and `run` checks how many requests of each were open.
+The trial counts only if the clients' windows were full at that time. All clients therefore connect to this
+gateway first and send more than it can answer, and `run` checks how many requests each had in flight.
 """
 
 from __future__ import annotations

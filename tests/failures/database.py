@@ -71,7 +71,7 @@ class Database:
             connection.execute("CREATE SCHEMA public")
 
     def rounds(self) -> tuple[int, int]:
-        """The present round of the cluster, and the one at whose end the table `objects` is."""
+        """The cluster's current round, and the last round that the `objects` table reflects."""
         with psycopg.connect(self.dsn) as connection:
             row = connection.execute("SELECT round, complete FROM cluster").fetchone()
         assert row is not None

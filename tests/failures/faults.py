@@ -1,13 +1,13 @@
 """`Fault`, the base class of faults, and faults that kill processes or replace disks.
 
-A fault that had no effect must not count as survived, so each fault checks afterwards whether it took effect.
-A supervisor gives a process up after five crashes in a minute, so a fault kills the same process at most
+A fault that had no effect must not count as survived, so each fault checks afterwards that it took effect. A
+supervisor gives up on a process after five crashes in a minute, so a fault kills the same process at most
 three times.
 
-Other faults: `faults_stops` suspends processes, `faults_network` cuts connections, `faults_names` silences a
-DNS server, `faults_storage` affects PostgreSQL, `faults_space` fills memory or disks, `faults_inside` patches
-processes, `faults_twin` brings an old machine back, `faults_planned` moves primaries, `faults_nodes` changes
-the nodes, and after those of `faults_recovery` a cluster continues from PostgreSQL.
+The other faults are in `faults_stops` (suspended processes), `faults_network` (partitions), `faults_dns` (an
+unresponsive DNS server), `faults_storage` (PostgreSQL), `faults_space` (full memory or disks),
+`faults_patched` (patched processes), `faults_duplicate_node` (a replaced machine returns), `faults_planned`
+(handoffs and settings), `faults_nodes` (membership changes) and `faults_recovery` (recovery from PostgreSQL).
 """
 
 from __future__ import annotations
@@ -35,12 +35,12 @@ SERVED_S: Final = 75.0
 
 
 class Fault:
-    """One fault; an instance is used once.
+    """One fault. An instance is used once.
 
     `hold_s`: seconds between `strike` and `heal`. `groups`: the groups that lose their primary, known after
-    `prepare`. `hold_range_s`: the range from which `scripts/chaos` chooses `hold_s`. `until_served`: it lasts
-    until all clients are served in spite of it, instead of `hold_s`, and at most `served_s`. `kept_until`:
-    what was acknowledged later can be lost, because the cluster continued from PostgreSQL.
+    `prepare`. `hold_range_s`: the range from which `scripts/chaos` draws `hold_s`. `until_served`: the fault
+    lasts until all clients are served despite it (at most `served_s`) instead of `hold_s`. `kept_until`:
+    writes acknowledged after this time may be lost, because the cluster recovered from PostgreSQL.
     """
 
     name: ClassVar[str]
@@ -85,7 +85,7 @@ class Fault:
         """Undo what `prepare` did; called after the trial, whatever its result."""
 
     def look(self, world: World, transcript: Transcript, accuse: Accuse) -> None:
-        """Look for errors that clients cannot see."""
+        """Check for errors that clients cannot see."""
 
     # --- for subclasses --------------------------------------------------------------------------------
 
@@ -250,7 +250,7 @@ def kill_node(world: World, name: str, processes: list[Mark] | None = None) -> N
 
 
 class KillBackupNode(KillNode):
-    """The same for a backup's node."""
+    """Kills all processes of a backup's node, and restarts the node after `hold_s`."""
 
     name = "kill-backup-node"
 
@@ -273,7 +273,7 @@ class LoseDisk(KillBackupNode):
 
 
 class LosePrimaryDisk(LoseDisk):
-    """The same for the primary's node."""
+    """Kills the primary's node, and deletes its folder before it restarts."""
 
     name = "lose-primary-disk"
 
@@ -302,7 +302,7 @@ class LoseDiskAndNode(Fault):
     def prepare(self, world: World) -> None:
         self._leader = self.primary(world)
         self._lost, self._away = (name for name in world.network.nodes if name != self._leader)
-        self.groups = frozenset(world.views())  # with those that earlier trials have divided
+        self.groups = frozenset(world.views())  # including groups that earlier trials have split off
 
     def strike(self, world: World) -> None:
         for name in (self._lost, self._away):

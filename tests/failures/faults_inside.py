@@ -120,7 +120,7 @@ class PublishedLost(Fault):
             _tampering(world).drop(node, on=False)
 
     def _lost(self, world: World) -> dict[str, int]:
-        """By node."""
+        """The number of lost messages by node."""
         return {node: _tampering(world).dropped(node) - before for node, before in self._before.items()}
 
     def why_ineffective(self, world: World) -> str:
@@ -201,7 +201,7 @@ class StalledDisk(Fault):
 
 
 class StalledBackupDisk(StalledDisk):
-    """The same for a backup's node."""
+    """Stalls the disk of a backup's node."""
 
     name = "stalled-backup-disk"
 
@@ -210,7 +210,9 @@ class StalledBackupDisk(StalledDisk):
 
 
 def half_installed(world: World, node: str) -> str:
-    """The reason why this did not work: no crash during an install, or one that changed the log. Else ""."""
+    """Return why the fault failed (no crash during an install, or a crash that changed the log), or "" if it
+    worked.
+    """
     if not _tampering(world).died_in_install(node):
         return f"{node} did not die in an install"
     before, after = _tampering(world).logs_around(node)

@@ -1,4 +1,4 @@
-"""A DNS server that is silent while nodes have to find each other."""
+"""A DNS server that stops responding while nodes need to find each other."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from tests.failures.nodes import World
 
 
 class SlowNames(KillNode):
-    """The DNS server is silent, while a primary's node crashes and starts again.
+    """The DNS server does not respond while a primary's node crashes and restarts.
 
     The hosts of all nodes have names, which the others look up.
     """

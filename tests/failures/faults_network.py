@@ -1,7 +1,7 @@
-"""Faults of the network between nodes. Clients still reach every node.
+"""Network partitions between nodes. Clients can still reach every node.
 
-A cut is a route in the kernel that drops packets in one direction, also the acknowledgements of TCP. Each
-fault checks in the kernel that its cuts were there.
+A cut is a kernel route that drops all packets in one direction, including TCP acknowledgements. Each fault
+verifies with the kernel that its cuts were in place.
 """
 
 from __future__ import annotations
@@ -138,7 +138,7 @@ class Apart(Cut):
 
 
 class Flapping(Isolate):
-    """Isolates the primary's node again and again, each time for about the suspicion timeout."""
+    """Repeatedly isolates the primary's node, each time for about the suspicion timeout."""
 
     name = "flapping"
     hold_s = 0.1

@@ -1,4 +1,4 @@
-"""Nodes that come and go under load, and groups that are divided."""
+"""Faults that add and remove nodes and split groups under load."""
 
 from __future__ import annotations
 
@@ -139,7 +139,7 @@ class MoveGroups(Fault):
 
 
 class SplitGroup(Fault):
-    """A group is divided. Its clients are then in one or the other."""
+    """Splits a group. Each of its clients ends up in one of the two halves."""
 
     name = "split"
 
@@ -160,7 +160,7 @@ class SplitGroup(Fault):
 
 
 class SplitAndKill(SplitGroup):
-    """The worker of the primary is killed at some time while its group is divided."""
+    """Kills the primary's worker at some point during a split of its group."""
 
     name = "split-kill-worker"
 

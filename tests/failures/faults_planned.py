@@ -80,8 +80,11 @@ class NewSettings(Fault):
 
 
 class EditedFile(NewSettings):
-    """Changes the file and restarts one machine after the other, as a configuration management does. Then the
-    nodes restart once more by themselves, but the last one only if it was back before the file counted."""
+    """Edits cluster.toml and restarts the machines one by one, as configuration management does.
+
+    The nodes then restart once more by themselves; the last one does so only if it was back before the file
+    took effect.
+    """
 
     name = "edited-file"
 

@@ -1,7 +1,7 @@
-"""Faults after which a cluster continues from PostgreSQL.
+"""Faults after which a cluster recovers from PostgreSQL.
 
-It can lack what was acknowledged in the last moments. But all groups must be of one moment: no coin on its
-way from one to another can vanish, or be in both.
+The most recently acknowledged writes may be lost, but the groups must form a consistent cut: a coin in
+transit between two groups may neither vanish nor be in both.
 """
 
 from __future__ import annotations
@@ -24,9 +24,9 @@ ARCHIVED_S: Final = 30.0
 
 
 def archive_all(world: World) -> float:
-    """Wait until PostgreSQL has everything that is acknowledged now; returns the present time.
+    """Wait until PostgreSQL has everything acknowledged so far, and return the current time.
 
-    All that has changed until now belongs to the present round or an earlier one.
+    Every change so far belongs to the current round or an earlier one.
     """
     now, (present, _) = time.monotonic(), world.database.rounds()
     assert until("the archive", lambda: world.database.rounds()[1] >= present, ARCHIVED_S), (

@@ -1,4 +1,4 @@
-"""Faults in which something is full: the memory of workers, or the disk of a node."""
+"""Faults that exhaust the memory of workers or the disk of a node."""
 
 from __future__ import annotations
 
@@ -122,7 +122,7 @@ class FullDisk(Fault):
         self._node = self.primary(world)
         self._disk = world.nodes[self._node].state
         kill_node(world, self._node)
-        shutil.rmtree(self._disk / "failures")  # else an old log would be there again after the trial
+        shutil.rmtree(self._disk / "failures")  # otherwise an old log would be there again after the trial
         subprocess.run(
             ["mount", "-t", "tmpfs", "-o", f"size={self.size},mode=711", "tmpfs", self._disk], check=True
         )

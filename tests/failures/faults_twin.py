@@ -31,7 +31,7 @@ class OldTwin(KillNode):
         self._ran = False
 
     def prepare(self, world: World) -> None:
-        """Let the node lose its disk, and keep the old one for its twin, which has another address."""
+        """Replace the node's disk, and keep the old one for the duplicate node, which has another address."""
         node = world.nodes[self.backup(world)]
         kill_node(world, node.name)
         world.network.add(TWIN)

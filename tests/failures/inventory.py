@@ -77,12 +77,12 @@ def inventory(world: World, *kinds: str) -> Objects:
 
 
 def pending(world: World) -> Objects:
-    """All calls and parcels under way."""
+    """All calls and outbox messages in flight."""
     return inventory(world, *UNDER_WAY)
 
 
 def still_pending(world: World, before: Objects) -> Objects:
-    """Wait until nothing is under way except what was so `before`; returns what is left after PENDING_S."""
+    """Wait until nothing is in flight except what is in `before`. Return what remains after PENDING_S."""
     left: Objects = {"": ("no answer", {})}
 
     def is_done() -> bool:
@@ -112,7 +112,7 @@ def differences(before: Objects, after: Objects) -> list[str]:
 
 
 class Resident:
-    """A client that creates one thing of each sort, and keeps all replies that it received."""
+    """A client that creates one object of each kind, and keeps all replies that it receives."""
 
     def __init__(self, world: World, number: int, user: str, room: str) -> None:
         self.user, self.room = user, room
@@ -216,7 +216,7 @@ class Settlement:
         wait_for("a call under way", self._calls_under_way, HANG_S)
 
     def _calls_under_way(self) -> int:
-        """The number of parcels that group 0 keeps for group 1."""
+        """The number of outbox messages that group 0 holds for group 1."""
         with self.world.nodes["n1"].admin() as admin:
             page: Any = admin.ask("object.list", kind="cs.parcel", after="", limit=PAGE, group=0)
         return sum(row["fields"]["target"] == 1 for row in page["objects"])

@@ -1,4 +1,4 @@
-"""Checks a transcript: nothing may be lost, done twice, out of order, or read in an old state.
+"""Checks a transcript: nothing may be lost, duplicated or reordered, and no read may be stale.
 
 An acknowledged operation must be in the final state exactly once, and an unanswered one at most once. Reads
 and orders must agree with real time (linearizability). The verdict depends only on the transcript.
@@ -23,12 +23,13 @@ SHOWN = 12
 
 @dataclass(frozen=True, slots=True)
 class Demand:
-    """The limits of a trial.
+    """The thresholds of a trial.
 
-    `min_acked`: fewest acknowledged operations; with fewer the trial proves nothing. `unknown_share`: the
-    largest share of operations without an answer. `in_flight`: fewest requests that each client had open at
-    some time. `sessions_lost`: most sessions that can have expired. `kept_until`: what was acknowledged later
-    can be lost, because PostgreSQL did not have it; then only coins are judged.
+    `min_acked`: the minimum number of acknowledged operations, below which the trial proves nothing.
+    `unknown_share`: the maximum fraction of unanswered operations. `in_flight`: the minimum number of
+    requests that each client had in flight at some point. `sessions_lost`: the maximum number of expired
+    sessions. `kept_until`: writes acknowledged after this time may be lost because PostgreSQL lacked them; if
+    set, only coins are checked.
     """
 
     min_acked: int = 500
@@ -107,8 +108,9 @@ def _count(clients: list[History], verdict: Verdict) -> None:
 
 
 def _answers(history: History, verdict: Verdict) -> None:
-    """Each sending of a request has at most one reply, all replies are equal, and none is without a
-    request."""
+    """Check that each attempt of a request has at most one reply, that all its replies are equal, and that no
+    reply lacks a request.
+    """
     name = history.part.user
     for asked in history.asked.values():
         bodies = [fields for _, fields in asked.answers]

@@ -1,4 +1,4 @@
-"""Checks coins: each exists once, although they always change hands between partition groups."""
+"""Checks that each coin exists exactly once, although coins keep moving between partition groups."""
 
 from __future__ import annotations
 
@@ -9,9 +9,9 @@ from tests.failures.reading import History
 
 
 def check(clients: list[History], auditors: list[History], accuse: Accuse, kept_until: float) -> None:
-    """Compare the coins that were made with those that users have at the end.
+    """Compare the coins that were minted with those that users hold at the end.
 
-    Coins that were made after `kept_until` can be lost, but not doubled.
+    Coins minted after `kept_until` may be lost, but not duplicated.
     """
     payers = [history for history in clients if history.part.role == "payer"]
     if not payers:

@@ -30,7 +30,9 @@ def check(clients: list[History], auditors: list[History], accuse: Accuse) -> No
 
 
 def operation(asked: Asked) -> Operation | None:
-    """A request as the checker knows it; None if it had no effect and says nothing."""
+    """Convert a request for the linearizability checker. Return None if it had no effect and reveals
+    nothing.
+    """
     if asked.refused or (asked.unknown and asked.msg == "cell.read"):
         return None
     ended = asked.ended if asked.acked else inf

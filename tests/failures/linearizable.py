@@ -1,14 +1,14 @@
 """Checks whether a history of reads, writes and compare-and-sets of one register is linearizable.
 
-A history is linearizable if each operation can be given one moment between its request and its reply, so that
-all replies are right in this order. The check knows nothing of the cluster.
+A history is linearizable if each operation can be assigned an instant between its request and its reply such
+that all replies are correct in that order. The check knows nothing about the cluster.
 
-It goes through the history in the order of time, and keeps every state that is possible: a value, and those
-operations under way that have happened. An operation happens only when a reply needs it (Lowe, "Testing for
-linearizability"). Equal states are kept once, so the time grows with what is under way at once, and not with
-the length of the history: whenever nothing is under way, only the possible values are left.
+The search walks the history in time order and keeps every possible state: a value, and the set of in-flight
+operations that have taken effect. An operation takes effect only when a reply requires it (Lowe, "Testing for
+linearizability"). Equal states are merged, so the cost grows with concurrency and not with the length of the
+history: whenever nothing is in flight, only the possible values remain.
 
-The problem is NP-complete. So the number of steps is limited, and the result can be "undecided".
+The problem is NP-complete, so the number of steps is limited and the result can be "undecided".
 """
 
 from __future__ import annotations
@@ -25,10 +25,11 @@ STEPS: Final = 200_000
 
 @dataclass(frozen=True, slots=True)
 class Operation:
-    """What an operation needs and does.
+    """An operation's precondition and effect.
 
-    It can happen when the register has the value `needs` (None: any), and sets it to `sets` (None: it stays).
-    `ended` is infinite if there was no reply. Then it can happen at any later time, or never.
+    It can take effect when the register holds `needs` (None: any value), and sets it to `sets` (None:
+    unchanged). `ended` is infinite if there was no reply; the operation can then take effect at any later
+    time, or never.
     """
 
     begun: float
@@ -87,7 +88,7 @@ def check(history: Iterable[Operation], initial: int = 0, steps: int = STEPS) ->
             states = {search.settled(*state) for state in states}
         elif event == UNNEEDED and operations[number].ended != inf:
             search.unneeded.add(number)
-        elif event == UNNEEDED:  # whether it happens makes no difference any more
+        elif event == UNNEEDED:  # it no longer matters whether it takes effect
             search.open.remove(number)
             states = {(value, done - {number}) for value, done in states}
         else:
@@ -142,9 +143,9 @@ def _last_needed(operations: list[Operation]) -> dict[int | None, float]:
 
 
 class _Search:
-    """Finds the states after a reply.
+    """Finds the possible states after a reply.
 
-    `open`: the operations under way. `unneeded`: those of them that are writes of values which nothing needs.
+    `open`: the operations in flight. `unneeded`: the open writes whose values no operation needs.
     """
 
     def __init__(self, operations: list[Operation], steps: int) -> None:
@@ -154,7 +155,7 @@ class _Search:
         self._steps = steps
 
     def settled(self, value: int, done: frozenset[int]) -> State:
-        """Let all operations happen that need this value and keep it: nothing is lost by that."""
+        """Apply all operations that need this value and leave it unchanged. Doing so rules out no order."""
         keeping = [one for one in self.open if self._operations[one].needs == value]
         return value, done.union(one for one in keeping if self._operations[one].sets is None)
 
@@ -175,7 +176,7 @@ class _Search:
                 if one.sets is None or one.needs not in (None, value):
                     continue
                 after = done | {other}
-                if one.needs is None:  # what this write replaces, nothing needs
+                if one.needs is None:  # nothing needs the value that this write replaces
                     after |= self.unneeded
                 state = self.settled(one.sets, after)
                 if state not in seen:

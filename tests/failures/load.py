@@ -135,7 +135,7 @@ class Client:
             self._load.loop.call_later(wait_s * self._random.uniform(0.5, 1.5), self.connect)
 
     def look(self, now: float) -> None:
-        """Leave a gateway that does not answer open requests."""
+        """Disconnect from a gateway that does not answer open requests."""
         waits = bool(self.open) or not self.is_ready
         if self._line is not None and waits and now - self._last_received > self._load.stall_s:
             line = self._line

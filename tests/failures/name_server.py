@@ -30,7 +30,9 @@ TYPES: Final = {1: 4, 28: 6}
 
 
 class NameServer:
-    """Answers queries for `names`, a name's IP addresses by name, at `address`. All others do not exist."""
+    """A DNS server at `address` that resolves `names`, a map from name to IP addresses. Other names do not
+    exist.
+    """
 
     def __init__(self, address: str, names: dict[str, list[str]], delay_s: float | None = 0) -> None:
         self.names = names
@@ -81,7 +83,7 @@ class NameServer:
 
 @contextlib.contextmanager
 def named(world: World) -> Iterator[NameServer]:
-    """Give the hosts of a world that has not started yet names, which its nodes look up at this server."""
+    """Assign host names to a world that has not started yet. Its nodes resolve them at this server."""
     network, file = world.network, world.nodes["n1"].file
     text = file.read_text()
     for node in network.nodes:

@@ -54,7 +54,7 @@ def possible() -> bool:
 
 
 def _enter(space: int) -> None:
-    """Let this thread, and what it starts from now on, use another network namespace."""
+    """Move this thread, and whatever it starts from now on, into another network namespace."""
     if ctypes.CDLL(None, use_errno=True).setns(space, _CLONE_NEWNET):
         raise OSError(ctypes.get_errno(), "cannot enter a network namespace")
 
@@ -94,7 +94,7 @@ class Network:
         return ["ip", "netns", "exec", self._space(node)] if self.cuttable else []
 
     def add(self, name: str) -> None:
-        """Add a machine that is no node, if it is not there yet."""
+        """Add a machine that is not a node, unless it exists."""
         if name not in self._machines:
             self._machines.append(name)
             self._join(name)
@@ -105,13 +105,13 @@ class Network:
         self._route(source, "replace", target)
 
     def mend(self, source: str, target: str) -> None:
-        """End this cut."""
+        """Remove this cut."""
         if (source, target) in self._cuts:
             self._cuts.discard((source, target))
             self._route(source, "del", target)
 
     def mend_all(self) -> None:
-        """End all cuts."""
+        """Remove all cuts."""
         for source, target in list(self._cuts):
             self.mend(source, target)
 
@@ -120,7 +120,7 @@ class Network:
         self._filter(source, "add", target, port)
 
     def unblock(self, source: str, target: str, port: int) -> None:
-        """End this."""
+        """Undo `block`."""
         self._filter(source, "del", target, port)
 
     def _filter(self, source: str, verb: str, target: str, port: int) -> None:
@@ -201,7 +201,7 @@ def machines(**addresses: str) -> Iterator[dict[str, list[str]]]:
             _run("ip", "-n", space, "link", "add", "e0", "type", "veth", "peer", name, "netns", switch)
             _run("ip", "-n", switch, "link", "set", name, "master", "bridge", "up")
             for address in addresses[name].split():
-                at_once = ["nodad"] if ":" in address else []  # else it can be used only after a second
+                at_once = ["nodad"] if ":" in address else []  # otherwise it can be used only after a second
                 _run("ip", "-n", space, "addr", "add", f"{address}/24", "dev", "e0", *at_once)
             for link in ("e0", "lo"):
                 _run("ip", "-n", space, "link", "set", link, "up")

@@ -180,14 +180,14 @@ class Node:
                     os.kill(mark.pid, signal.SIGKILL)
 
     def stop(self) -> None:
-        """Stop the node in order."""
+        """Shut the node down gracefully."""
         assert self.process is not None
         self.process.terminate()
         self.process.wait(START_S)
         self.kill()
 
     def deaths(self) -> Counter[str]:
-        """Name → crashes in the last minute, as the present supervisor counts them."""
+        """Process name → crashes in the last minute, as counted by the current supervisor."""
         if self.process is None:
             return Counter()
         log = self.state / "failures" / "log" / "supervisor.log"
@@ -292,7 +292,9 @@ class World:
         return self.nodes[name.split("-")[1]].pids().get(name, 0)
 
     def living(self, name: str) -> int:
-        """The pid of a process, after waiting for it to run. For signals: 0 would reach the tests."""
+        """Wait for a process to run, and return its pid. Use this for signals: pid 0 would signal the test
+        run itself.
+        """
         return wait_for(name, lambda: self.pid(name), DEATH_WINDOW_S)
 
     def bugs(self) -> set[str]:
@@ -320,7 +322,7 @@ class World:
             node.kill()
 
     def renew(self) -> None:
-        """Begin with an empty world if many groups were divided: all of their workers share this machine."""
+        """Start over with an empty world after many splits, because all workers share this machine."""
         if len(self.views()) - self.groups < MAX_SPLITS:
             return
         self.kill_all([mark for node in self.nodes.values() for mark in node.processes()])

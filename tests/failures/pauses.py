@@ -150,9 +150,9 @@ def strike(world: World, load: Load, fault: Fault, group: int) -> Strike:
 
 
 def routes_since(world: World, change: Strike) -> tuple[tuple[int, float], ...]:
-    """Which groups got a new route by a planned change, and when, according to the log of a gateway.
+    """Which groups got a new route from a planned change, and when, according to a gateway's log.
 
-    The clients of a group that was made by a division count for the one that was divided.
+    The clients of a group created by a split count towards the group that was split.
     """
     node = next(iter(world.nodes.values()))
     log = (node.state / "failures" / "log" / f"gw-{node.name}-0.log").read_text()

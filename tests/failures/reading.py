@@ -1,7 +1,7 @@
-"""Reads a transcript into histories: each client's requests, replies and events, with times.
+"""Parses a transcript into histories: each client's requests, replies and events, with timestamps.
 
-A request counts from the time when its first byte could be sent, and a reply from the time when its last byte
-was received. So a reply that is older than a request here really was.
+A request is timed from when its first byte could be sent, and a reply from when its last byte was received. A
+reply that precedes a request here therefore also preceded it in real time.
 """
 
 from __future__ import annotations
@@ -67,7 +67,7 @@ class Asked:
 
     @property
     def unknown(self) -> bool:
-        """Whether it is unknown if it took effect."""
+        """Whether the request's outcome is unknown."""
         return not self.acked and not self.refused
 
     def number(self, name: str = "value") -> int:

@@ -1,7 +1,7 @@
-"""The next release, a patched copy of this one, and nodes that run it.
+"""A simulated next release, made by patching a copy of this one, and nodes that run it.
 
-It has another version, sends a field more in messages of every codec, and begins a level with another format
-of the write-ahead log and another schema in PostgreSQL.
+It has a different version, sends an extra field in the messages of every codec, and adds a feature level with
+a new write-ahead log format and a new PostgreSQL schema.
 """
 
 from __future__ import annotations
@@ -93,7 +93,7 @@ def start(node: Node) -> None:
 
 
 def upgrade(node: Node, environment: dict[str, str]) -> str:
-    """Let a node run with another release; returns what the command has said."""
+    """Switch a node to another release, and return the command's output."""
     node.environment = environment
     said = run(node, "upgrade", "--yes")
     follow(node)

@@ -1,4 +1,4 @@
-"""Backs a test cluster up, and starts another one from the file, as docs/operations.md says."""
+"""Backs up a test cluster and starts another one from the file, as described in docs/operations.md."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Puts faults into the processes of a node: wrong clock, lost messages, stalled disk, crash during an
+"""Injects faults into a node's processes: a wrong clock, lost messages, a stalled disk, a crash during an
 install.
 
 The product has no switches for them. Such a cluster runs `patched/patched_cluster.py`, and preloads the
@@ -86,7 +86,7 @@ class Tampering:
         self._set(f"{node}.drop", on)
 
     def dropped(self, node: str) -> int:
-        """The number of messages that were dropped so."""
+        """The number of messages dropped by `drop`."""
         return len(self._read(f"{node}.dropped"))
 
     def ballast(self, node: str, *, on: bool) -> None:

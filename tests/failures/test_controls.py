@@ -25,7 +25,7 @@ needs_cuts = pytest.mark.skipif(
 
 
 class IsolateReaders(Isolate):
-    """Writers begin when the old primary is cut off, which would else have a write before the reads."""
+    """Starts the writers only after the old primary is cut off, so that no write precedes its reads."""
 
     def __init__(self, writers: list[Client]) -> None:
         super().__init__()
@@ -44,7 +44,9 @@ class IsolateReaders(Isolate):
     ("name", "cut_off", "elsewhere", "kind"),
     [("async-acks", "writer", "reader", "lost"), ("local-reads", "reader", "writer", "stale")],
 )
-def test_replies_of_an_isolated_primary_are_found(name: str, cut_off: str, elsewhere: str, kind: str) -> None:
+def test_the_judge_detects_replies_from_an_isolated_primary(
+    name: str, cut_off: str, elsewhere: str, kind: str
+) -> None:
     """Two clients use the isolated primary through the gateway of its node, two others the new primary.
 
     One of each changes or reads a counter, the other one registers.
@@ -81,7 +83,7 @@ class DeafGateway(Cut):
 
 
 @needs_cuts
-def test_the_judge_finds_requests_that_ran_twice() -> None:
+def test_the_judge_detects_requests_that_ran_twice() -> None:
     """A client gets no replies to requests that have run, and sends them again to another gateway."""
     with new_world(groups=GROUPS, **with_control("no-dedup")) as world:
         world.up()

@@ -81,9 +81,10 @@ def health(world: World, node: str) -> tuple[int, str]:
         return answer.status, answer.read().decode()
 
 
-def test_a_gateway_without_a_link_to_a_worker_leaves_its_clients_to_others(world: World) -> None:
-    """They lose nothing, and the gateway accepts clients again when the link is back. Gossip processes reach
-    each other all the time."""
+def test_a_gateway_cut_off_from_a_worker_redirects_its_clients(world: World) -> None:
+    """The clients lose nothing, and the gateway accepts clients again when the link is back. Gossip processes
+    stay connected throughout.
+    """
     found = world.status()
     assert found is not None
     (group,) = found["groups"]
@@ -170,7 +171,7 @@ def test_sessions_survive_while_gateways_come_and_go(world: World) -> None:
             gateway.kill()
 
 
-def test_a_node_with_an_old_file_uses_the_settings_in_force(world: World) -> None:
+def test_a_node_with_an_outdated_file_uses_the_active_settings(world: World) -> None:
     node = world.nodes["n3"]
     node.kill()
     node.file = world.folder / "old.toml"

@@ -37,21 +37,21 @@ def test_a_correct_counter_is_accepted() -> None:
     assert verdict.words == "held"
 
 
-def test_a_missing_acknowledged_addition_is_lost() -> None:
+def test_a_missing_acknowledged_increment_is_reported_as_lost() -> None:
     assert counter(last=2).verdict().found == {"lost": 1, "stale": 1}
 
 
-def test_an_addition_without_a_request_is_doubled() -> None:
+def test_an_increment_without_a_request_is_reported_as_a_duplicate() -> None:
     assert kinds(counter(last=4).verdict()) == {"doubled"}
 
 
-def test_two_additions_with_the_same_value_are_a_loss() -> None:
+def test_two_increments_with_the_same_value_are_a_loss() -> None:
     fake = counter(last=4)
     fake.add(3.05, 4, 3)
     assert "lost" in kinds(fake.verdict())
 
 
-def test_an_unanswered_addition_can_be_there_once_or_not() -> None:
+def test_an_unanswered_increment_may_apply_once_or_not_at_all() -> None:
     for last, good in ((3, True), (4, True), (5, False), (2, False)):
         fake = counter(last=last)
         fake.sent(4, 0, 4, "count.add")
@@ -66,13 +66,13 @@ def test_some_errors_leave_the_effect_unknown_and_a_refusal_does_not() -> None:
         assert fake.verdict().good is good, error
 
 
-def test_a_read_older_than_an_acknowledged_addition_is_stale() -> None:
+def test_a_read_older_than_an_acknowledged_increment_is_stale() -> None:
     fake = counter()
     fake.get(5, 4, 2)
     assert kinds(fake.verdict()) >= {"stale"}
 
 
-def test_a_read_older_than_one_before_is_stale() -> None:
+def test_a_read_older_than_an_earlier_read_is_stale() -> None:
     """The addition that the first read showed is not acknowledged yet."""
     fake = Fake(
         Part(0, "amy", "writer", JSON), Part(1, "amy", "reader", JSON), Part(2, "amy", "auditor", JSON)
@@ -95,13 +95,13 @@ def test_a_read_that_began_before_the_acknowledgement_can_be_older() -> None:
     assert fake.verdict().good
 
 
-def test_a_read_of_a_later_addition_is_doubled() -> None:
+def test_a_read_of_a_future_increment_is_reported_as_a_duplicate() -> None:
     fake = counter()
     fake.get(0.5, 4, 1)
     assert kinds(fake.verdict()) >= {"doubled"}
 
 
-def test_requests_of_a_session_in_the_wrong_order_are_disordered() -> None:
+def test_reordered_requests_of_a_session_are_detected() -> None:
     fake = counter(last=5)
     fake.sent(4, 0, 4, "count.add")
     fake.sent(4, 0, 5, "count.add")
@@ -111,7 +111,7 @@ def test_requests_of_a_session_in_the_wrong_order_are_disordered() -> None:
 
 
 @pytest.mark.parametrize(("again", "found"), [(False, {"disordered"}), (True, set())])
-def test_a_repeated_read_can_include_later_additions(again: bool, found: set[str]) -> None:
+def test_a_retried_read_can_include_later_increments(again: bool, found: set[str]) -> None:
     fake = counter(last=4)
     for number, msg in ((4, "count.get"), (5, "count.add")):
         fake.sent(4, 0, number, msg)
@@ -134,13 +134,13 @@ def test_real_time_order_is_checked_across_sessions() -> None:
 # --- answers ----------------------------------------------------------------------------------------
 
 
-def test_two_replies_to_one_request_are_doubled() -> None:
+def test_two_replies_to_one_attempt_are_reported_as_a_duplicate() -> None:
     fake = counter()
     fake.answered(3.2, 0, 3, "count.add", value=3)
     assert kinds(fake.verdict()) == {"doubled"}
 
 
-def test_a_repeated_request_can_have_two_equal_replies() -> None:
+def test_a_retried_request_can_have_two_equal_replies() -> None:
     for value, good in ((3, True), (4, False)):
         fake = counter()
         fake.sent(3.15, 0, 3, "count.add")
@@ -148,13 +148,13 @@ def test_a_repeated_request_can_have_two_equal_replies() -> None:
         assert fake.verdict().good is good
 
 
-def test_a_reply_without_a_request_is_found() -> None:
+def test_a_reply_without_a_request_is_detected() -> None:
     fake = counter()
     fake.answered(3.2, 0, 77, "count.add", value=3)
     assert kinds(fake.verdict()) == {"doubled"}
 
 
-def test_a_plugin_error_is_an_error() -> None:
+def test_a_plugin_error_fails_the_trial() -> None:
     fake = counter()
     fake.sent(4, 0, 4, "count.add")
     fake.refused(4.1, 0, 4, "count.add", "plugin_error")
@@ -200,7 +200,7 @@ def test_a_final_state_that_cannot_be_read_is_an_error() -> None:
         ("1 2 3 5", {"doubled"}),
     ],
 )
-def test_lists(items: str, found: set[str]) -> None:
+def test_list_verdicts(items: str, found: set[str]) -> None:
     """1 to 3 are acknowledged, 4 is unknown, 5 was refused."""
     fake = Fake(Part(0, "amy", "appender", JSON), Part(1, "amy", "auditor", JSON))
     for number in (1, 2, 3):
@@ -219,7 +219,7 @@ def test_lists(items: str, found: set[str]) -> None:
     ("given", "taken", "found"),
     [(2, 2, set()), (2, 1, {"lost"}), (2, 3, {"doubled"}), (1, 1, {"lost"}), (3, 3, {"doubled"})],
 )
-def test_gifts(given: int, taken: int, found: set[str]) -> None:
+def test_gift_verdicts(given: int, taken: int, found: set[str]) -> None:
     fake = Fake(Part(0, "amy", "giver", JSON, others=("amy",)), Part(1, "amy", "auditor", JSON))
     for number in (1, 2):
         fake.done(number, 0, number, "gift.give", {"to": "amy"}, {"value": number})
@@ -227,7 +227,7 @@ def test_gifts(given: int, taken: int, found: set[str]) -> None:
     assert kinds(fake.verdict()) == found
 
 
-def test_an_unanswered_gift_is_given_and_taken_or_neither() -> None:
+def test_an_unanswered_gift_is_applied_on_both_sides_or_neither() -> None:
     fake = Fake(Part(0, "amy", "giver", JSON, others=("amy",)), Part(1, "amy", "auditor", JSON))
     fake.done(1, 0, 1, "gift.give", {"to": "amy"}, {"value": 1})
     fake.sent(2, 0, 2, "gift.give", to="amy")
@@ -236,7 +236,7 @@ def test_an_unanswered_gift_is_given_and_taken_or_neither() -> None:
 
 
 @pytest.mark.parametrize(("rung", "found"), [(1, {"lost"}), (2, set()), (3, {"doubled"})])
-def test_bells(rung: int, found: set[str]) -> None:
+def test_timer_verdicts(rung: int, found: set[str]) -> None:
     fake = Fake(Part(0, "amy", "ringer", JSON), Part(1, "amy", "auditor", JSON))
     for number in (1, 2):
         fake.done(number, 0, number, "bell.set", {"item": number}, {})
@@ -287,7 +287,7 @@ def test_a_correct_room_is_accepted() -> None:
         (lambda events: events.reverse(), {"lost", "doubled"}),
     ],
 )
-def test_rooms(edit: Callable[[list[tuple[int, int, str, int]]], None], found: set[str]) -> None:
+def test_room_verdicts(edit: Callable[[list[tuple[int, int, str, int]]], None], found: set[str]) -> None:
     assert kinds(room(edit).verdict()) >= found
 
 
@@ -341,7 +341,7 @@ def test_a_gap_is_allowed_only_after_more_events_than_a_room_keeps(newest: int, 
 
 
 @pytest.mark.parametrize("encoding", [JSON, CLASSIC])
-def test_messages_can_arrive_in_any_pieces(encoding: str) -> None:
+def test_messages_can_arrive_in_arbitrary_chunks(encoding: str) -> None:
     said = [{"msg": "count.add", "id": 1}, {"msg": "room.send", "room": "a", "k": 2, "id": 2}]
     data = b"".join(frame(encoding, message) for message in said)
     for size in (1, 3, len(data)):
@@ -350,13 +350,13 @@ def test_messages_can_arrive_in_any_pieces(encoding: str) -> None:
         assert found == said
 
 
-def test_rooms_of_a_resume_in_the_classic_encoding() -> None:
+def test_rooms_of_a_resume_are_parsed_in_the_classic_encoding() -> None:
     resume = {"msg": "session.resume", "rooms": [{"room": "a", "seq": 3}]}
     assert frame(CLASSIC, resume) == b"msg:session.resume\nrooms.0.room:a\nrooms.0.seq:3\n\0"
     assert fields(CLASSIC, b"msg:ping\nid:7\nfrom:7\n") == {"msg": "ping", "id": 7, "from": "7"}
 
 
-def test_a_saved_transcript_is_loaded_without_change(tmp_path: Path) -> None:
+def test_a_saved_transcript_round_trips(tmp_path: Path) -> None:
     fake = counter()
     fake.transcript.save(tmp_path / "kept")
     again = Transcript.load(tmp_path / "kept")
@@ -406,7 +406,7 @@ def test_an_acknowledged_trade_is_checked_for_both_traders() -> None:
         ((GOLD + 1, GOLD - 1), (["ann-0", "ann-1", "ann-2"], FULL_BAGS[1]), "doubled"),
     ],
 )
-def test_lost_and_duplicated_gold_and_things_are_found(
+def test_lost_and_duplicated_gold_and_items_are_detected(
     gold: tuple[int, int], bags: tuple[list[str], list[str]], kind: str
 ) -> None:
     assert kind in trade(gold, bags).found

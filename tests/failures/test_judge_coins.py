@@ -22,7 +22,7 @@ from tests.failures.workloads import AUDITOR
         ("2 1", "4", {"doubled"}),  # refused
     ],
 )
-def test_coins(ann: str, bob: str, found: set[str]) -> None:
+def test_coin_verdicts(ann: str, bob: str, found: set[str]) -> None:
     """Ann makes coins and gives them to Bob."""
     fake = Fake(
         Part(0, "ann", "payer", JSON, others=("bob",)),
@@ -57,7 +57,7 @@ def register(*, read: int, swapped: int, final: int) -> Verdict:
     return fake.verdict()
 
 
-def test_registers() -> None:
+def test_register_verdicts() -> None:
     assert register(read=7, swapped=8, final=8).good
     assert register(read=7, swapped=8, final=9).good, "without a reply, it may have happened"
     assert kinds(register(read=0, swapped=8, final=8)) == {"impossible"}, "a stale read"

@@ -1,4 +1,4 @@
-"""The checker of histories: it agrees with trying all orders, finds planted errors, and stays fast."""
+"""The linearizability checker agrees with a brute-force search, finds planted errors, and stays fast."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ GOOD, BAD = Outcome.LINEARIZABLE, Outcome.VIOLATED
         ([cas(0, 1, 4, 5, None), read(8, 9, 5)], BAD),  # it cannot have found 4
     ],
 )
-def test_small_histories(history: list[Operation], outcome: Outcome) -> None:
+def test_small_histories_have_the_expected_outcome(history: list[Operation], outcome: Outcome) -> None:
     assert check(history).outcome is outcome
 
 
@@ -53,7 +53,7 @@ def explained(value: int, left: list[Operation]) -> bool:
     )
 
 
-def test_it_agrees_with_trying_all_orders() -> None:
+def test_the_checker_agrees_with_brute_force() -> None:
     random = Random(1)
     counts = dict.fromkeys(Outcome, 0)
     for _ in range(1_000):
@@ -78,7 +78,7 @@ def test_it_agrees_with_trying_all_orders() -> None:
 
 
 def busy(length: int, clients: int) -> list[Operation]:
-    """A history of clients that always have one operation under way; some get no reply."""
+    """A history of clients that always have one operation in flight. Some operations get no reply."""
     random, value = Random(1), 0
     moments = []
     for _ in range(clients):
@@ -101,13 +101,13 @@ def busy(length: int, clients: int) -> list[Operation]:
     return history
 
 
-def test_the_steps_grow_with_the_length_and_not_faster() -> None:
-    """Although operations without a reply stay possible for ever."""
+def test_steps_grow_linearly_with_history_length() -> None:
+    """This holds although unanswered operations can take effect at any later time."""
     assert check(busy(1_000, 5), steps=6_000).outcome is GOOD
     assert check(busy(5_000, 5), steps=30_000).outcome is GOOD
 
 
-def test_too_many_operations_at_once_are_undecided() -> None:
+def test_too_many_concurrent_operations_are_undecided() -> None:
     writes = [write(0, 2, number) for number in range(1, 30)]
     reads = [read(1, 2, number) for number in range(1, 30, 2)]
     assert check([*writes, *reads, read(3, 4, 99)], steps=1_000).outcome is Outcome.UNDECIDED

@@ -122,7 +122,7 @@ def test_reads_writes_and_swaps_are_linearizable_while_the_primary_is_killed(wor
     holds(world, faults.KillWorker(), workload="register")
 
 
-def test_a_second_crash_during_a_view_change(world: World) -> None:
+def test_a_second_crash_during_a_view_change_loses_nothing(world: World) -> None:
     holds(world, faults.KillInViewChange())
 
 
@@ -138,9 +138,7 @@ def test_a_second_crash_during_a_view_change(world: World) -> None:
     ],
     ids=named,
 )
-def test_clients_are_served_while_nodes_cannot_reach_each_other(
-    world: World, fault: faults_network.Cut
-) -> None:
+def test_clients_are_served_during_a_network_partition(world: World, fault: faults_network.Cut) -> None:
     """The cut lasts until all are served, although no client leaves a silent gateway by itself. `status` says
     on each node what is cut."""
     holds(world, fault, group=1, stall_s=trial.SERVED_S)
@@ -181,7 +179,7 @@ def test_nothing_is_lost_if_all_processes_are_killed_at_once(world: World) -> No
 
 
 @pytest.mark.timeout(600)
-def test_all_objects_are_equal_after_all_processes_with_truncated_logs_were_killed(world: World) -> None:
+def test_all_objects_survive_killing_all_processes_after_log_truncation(world: World) -> None:
     """Compares all objects of all kinds, and sessions, stored replies, rooms, timers and pending calls."""
     truncate_logs(world)
     with contextlib.closing(Settlement(world, "everything")) as settlement:
@@ -230,7 +228,7 @@ def truncate_logs(world: World) -> None:
 # --- PostgreSQL ----------------------------------------------------------------------------------------
 
 
-def test_requests_are_answered_while_postgres_is_silent(world: World) -> None:
+def test_requests_are_answered_while_postgres_is_unresponsive(world: World) -> None:
     fault = faults_storage.PostgresSilent()
     fault.hold_s = 1.5
     holds(world, fault, NO_STALL_MS - 1000 * fault.hold_s)
@@ -247,7 +245,7 @@ def test_clients_of_a_suspended_gateway_continue_at_another(world: World) -> Non
     holds(world, faults_stops.StopGateway(3.0))
 
 
-def test_the_final_state_is_read_although_a_gateway_sends_its_clients_away(world: World) -> None:
+def test_the_audit_succeeds_although_a_gateway_redirects_its_clients(world: World) -> None:
     with Auditor(world, Transcript(), "sent-away") as auditor:  # at the first gateway
         before = auditor.ask("count.add")
         gateway = Mark.of(psutil.Process(world.living("gw-n1-0")))
@@ -256,7 +254,7 @@ def test_the_final_state_is_read_although_a_gateway_sends_its_clients_away(world
         assert auditor.ask("count.get")["value"] == before["value"] == 1
 
 
-def test_no_request_of_many_clients_is_lost_if_their_gateway_is_killed(world: World) -> None:
+def test_no_request_is_lost_when_a_crowded_gateway_is_killed(world: World) -> None:
     """`scripts/chaos --crowd 500` does the same with more clients."""
     result = crowd.run(world, CROWD, tag="crowd")
     assert not result.ineffective, result.ineffective
@@ -267,7 +265,7 @@ def test_no_request_of_many_clients_is_lost_if_their_gateway_is_killed(world: Wo
 
 
 @pytest.mark.parametrize("in_order", [True, False])
-def test_a_dead_node_is_one_alert_and_a_restart_in_order_is_none(world: World, in_order: bool) -> None:
+def test_a_dead_node_raises_one_alert_and_a_graceful_restart_none(world: World, in_order: bool) -> None:
     raised: set[tuple[str, str]] = set()
     before = {row["about"] for row in (world.status("n1") or {"alerts": []})["alerts"]}  # of earlier faults
 

@@ -31,7 +31,7 @@ def world(running: World) -> World:
 
 
 @pytest.mark.skipif(COMPILER is None, reason="needs a C compiler for the clock")
-def test_setting_a_clock_has_no_effect(world: World) -> None:
+def test_clock_jumps_have_no_effect(world: World) -> None:
     """Timers fire once and in time, sessions do not expire, and there is no failover."""
     fault = faults_inside.ClockJumps()
     result = holds(world, fault, NO_STALL_MS - 1000 * fault.hold_s)
@@ -39,7 +39,7 @@ def test_setting_a_clock_has_no_effect(world: World) -> None:
 
 
 @pytest.mark.skipif(COMPILER is None, reason="needs a C compiler for the clock")
-def test_a_wrong_clock_is_an_alert(world: World) -> None:
+def test_a_wrong_clock_raises_an_alert(world: World) -> None:
     def told() -> list[str]:
         found = world.status("n1")
         return [row["about"] for row in found["alerts"] if row["name"] == "clock-off"] if found else []

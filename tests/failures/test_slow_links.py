@@ -1,4 +1,4 @@
-"""Large objects in a cluster whose nodes are connected by slow lines."""
+"""Large objects in a cluster with slow links between its nodes."""
 
 from __future__ import annotations
 
@@ -12,8 +12,8 @@ from tests.integration.cluster import PATIENT
 pytestmark = pytest.mark.integration
 
 
-def test_a_large_entry_on_slow_links_moves_no_primary() -> None:
-    """It takes four seconds, in which the other nodes receive nothing else from its sender."""
+def test_a_large_entry_on_slow_links_causes_no_failover() -> None:
+    """The transfer takes four seconds, during which the other nodes receive nothing else from the sender."""
     if not possible():
         pytest.skip("needs network namespaces, which only root may make")
     with new_world(groups=1, more=PATIENT) as world:

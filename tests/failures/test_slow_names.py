@@ -1,4 +1,4 @@
-"""Nodes whose hosts have names, while the DNS server is silent."""
+"""Nodes with host names while the DNS server is unresponsive."""
 
 from __future__ import annotations
 
@@ -31,8 +31,8 @@ def log_in(world: World, node: str, user: str) -> None:
         assert not client.reply(ANSWER_S)[0].failed
 
 
-def test_a_lost_node_with_a_name_does_not_disturb_the_others() -> None:
-    """They look up its name again and again, and are not answered."""
+def test_resolving_a_lost_node_does_not_disturb_the_others() -> None:
+    """The other nodes keep looking up its name and get no answer."""
     if not possible():
         pytest.skip("needs network namespaces, which only root may make")
     with new_world(groups=1) as world, named(world) as names:

@@ -1,4 +1,6 @@
-"""Two releases in one cluster under load: one node is upgraded, another dies, then all, back, and the end."""
+"""A rolling upgrade under load: one node is upgraded, another dies, all are upgraded, rolled back, and the
+upgrade is finished.
+"""
 
 from __future__ import annotations
 
@@ -25,7 +27,7 @@ PATIENT = "handler_timeout_ms = 10000"
 
 
 class Upgrade(Fault):
-    """All that an owner can do with two releases, and a node that dies while both run."""
+    """Every operation available with two releases, plus a node that dies while both run."""
 
     name = "upgrade"
 
@@ -88,7 +90,7 @@ def formats(node: Node) -> Any:
 
 
 @pytest.mark.timeout(600)
-def test_an_upgrade_under_load_loses_nothing_and_can_be_undone(world: World, tmp_path: Path) -> None:
+def test_an_upgrade_under_load_loses_nothing_and_can_be_rolled_back(world: World, tmp_path: Path) -> None:
     new = make_next(tmp_path)
     fault = Upgrade(new)
     demand = Demand(min_acked=150, in_flight=4)

@@ -111,7 +111,7 @@ def carry_out(
     after_s: float = 1.0,
     full: bool = False,
 ) -> Result:
-    """The same with a given load. `full`: cause the fault when the windows of all clients are full."""
+    """Run a trial with a given load. With `full`, inject the fault when all clients' windows are full."""
     random = Random(seed)
     result = Result(workload, fault.label, Verdict())
     try:
@@ -132,7 +132,7 @@ def carry_out(
 
 
 def _judge(world: World, fault: Fault, result: Result, demand: Demand | None, before: Objects) -> None:
-    """Read the final state, and judge everything. `before`: calls that were under way before the trial."""
+    """Read the final state and judge the trial. `before` has the calls that were in flight before it."""
     late, transcript = result.verdict, result.transcript
     if calls := still_pending(world, before):
         late.accuse("lost", f"calls are pending {PENDING_S:g} s after the last answer: {calls}")
@@ -187,7 +187,7 @@ def served(load: Load, since: float, timeout_s: float) -> bool:
 
 
 def _risen(before: dict[int, int], after: dict[int, int]) -> int:
-    """How many views have begun. Those of a group that has moved are numbered anew."""
+    """The number of view changes. A group's view numbers restart when it moves."""
     return sum(_views_between(view, after.get(group, view)) for group, view in before.items())
 
 

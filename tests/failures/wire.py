@@ -1,6 +1,6 @@
-"""Encodes and decodes messages in JSON and the classic encoding, without the product's codecs.
+"""Encodes and decodes messages in JSON and the classic encoding, independently of the product's codecs.
 
-So errors in the codecs are noticed. It supports only what these tests send: flat values and one list of maps.
+This exposes bugs in those codecs. Only what these tests send is supported: flat values and one list of maps.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""Workloads: the clients of each, and the requests that they send.
+"""Workloads: their clients, and the requests that those send.
 
-Requests are not idempotent, so that it is noticed if one runs twice. They contain their own ids, so that a
-wrong reply is noticed. Every partition group has clients.
+Requests are not idempotent, so a duplicate execution is detected. They contain their own ids, so a mismatched
+reply is detected. Every partition group has clients.
 """
 
 from __future__ import annotations
@@ -67,7 +67,9 @@ def _ring(part: Part, number: int, random: Random, seen: Seen) -> Request:
 
 
 def _trade(part: Part, number: int, random: Random, seen: Seen) -> Request:
-    """Offer or buy one of the things that go to and fro between two traders; often it is the other's turn."""
+    """Offer or buy one of the items that two traders pass back and forth. Often it is the other trader's
+    turn.
+    """
     thing = random.choice(things(part) + things_of(part.others[0]))
     price = 1 + int(thing.rpartition("-")[2]) % 5
     if random.random() < 0.5:
@@ -76,7 +78,7 @@ def _trade(part: Part, number: int, random: Random, seen: Seen) -> Request:
 
 
 def _pay(part: Part, number: int, random: Random, seen: Seen) -> Request:
-    """Make some coins, and then only hand them on."""
+    """Mint some coins, and afterwards only pass them on."""
     if number <= COINS:
         return {"msg": "coin.make", "item": part.number * COINS + number}
     return {"msg": "coin.give", "to": random.choice(part.others)}
@@ -118,12 +120,12 @@ GOLD: Final = 10_000
 
 
 def things(part: Part) -> list[str]:
-    """The things that a trader begins with."""
+    """The items that a trader starts with."""
     return things_of(part.user)
 
 
 def things_of(user: str) -> list[str]:
-    """The same, by the user's name."""
+    """The items that the trader with this user name starts with."""
     return [f"{user}-{number}" for number in range(3)]
 
 

@@ -374,7 +374,7 @@ def test_a_new_primary_continues_the_archive_where_the_last_one_stopped(bench: B
     assert bench.stored() == (5, 2, {op: image(op, b"%d" % op) for op in range(2, 6)})
 
 
-def test_entries_that_do_not_continue_the_archive_are_requested_again(bench: Bench) -> None:
+def test_entries_that_overflow_the_buffer_are_requested_again(bench: Bench) -> None:
     archiver, said = bench.archiver(dirty_bytes=2000)
     for op in range(1, 21):
         archiver.add(op, [image(op)])

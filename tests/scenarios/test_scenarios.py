@@ -101,7 +101,7 @@ class Script:
             self.stage.crash(name)
 
     def do_seems_dead(self, name: str, *seen_by: str) -> None:
-        """These nodes find that the process refuses connections."""
+        """Make these nodes see the process refuse connections."""
         for other in seen_by:
             self.stage.sets[other].peer_down(name, self.stage.now)
             self.stage._perform(other)
@@ -186,7 +186,7 @@ class Script:
 
 
 def play(text: str) -> str:
-    """The scenario with the output that it gives now."""
+    """Run a scenario, and return its text with the actual output."""
     script = Script()
     out: list[str] = []
     for block in text.strip().split("\n\n"):
@@ -210,6 +210,6 @@ def test_scenario(path: Path, request: pytest.FixtureRequest) -> None:
     assert played == path.read_text(), f"pytest {path.parent.name} --rewrite, then read the diff"
 
 
-def test_a_wrong_expectation_is_noticed() -> None:
+def test_a_wrong_expectation_is_detected() -> None:
     """A wrong expectation differs from the output."""
     assert play("form\n----\nprimary n2\n") == "form\n----\nprimary n1\n"

@@ -107,7 +107,10 @@ class Checkers:
     def granted(self, group: GroupId, node: str, role: Role, applied: int) -> None:
         """Check that a new primary has applied all committed entries, so that nothing runs twice."""
         most = max(self.truth[group], default=0)
-        if applied < most and self._commit_views[group] <= (role.era, role.view):  # else the Role is outdated
+        if applied < most and self._commit_views[group] <= (
+            role.era,
+            role.view,
+        ):  # otherwise the Role is outdated
             self.violation(
                 f"g{group}: {node} may execute in view {role.view} at op {applied}, committed is {most}"
             )

@@ -131,7 +131,7 @@ def messages_of_old_views_are_ignored() -> None:
     """A delayed JoinView of an earlier view has no effect."""
     stage = formed("n1", "n2")
     stage.hold("n3", "n2")
-    stage.leave_for("n3", 1)  # its join with an empty log is under way to n2
+    stage.leave_for("n3", 1)  # its join with an empty log is in flight to n2
     old = stage.held.pop(("n3", "n2"))
     stage.run(1_000)
     name = stage.primary

@@ -66,7 +66,7 @@ class UpgradeWorld(World):
         """Whether the node's process, if it has one, runs the earlier release."""
         return not self.rollout.upgraded[node.name]
 
-    # --- the level ---
+    # --- the feature level ---
 
     def use_level(self, node: Node) -> None:
         """Store a higher feature level on a node; see `gossip.wal.files.WalFiles.use`."""

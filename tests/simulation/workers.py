@@ -239,7 +239,7 @@ class Worker:
 
     def _to_gossip(self, act: Callable[[ReplicaHost, float], None]) -> None:
         def action(replicas: ReplicaHost, now: float) -> None:
-            if self.group in replicas.replicas:  # else the node has been released
+            if self.group in replicas.replicas:  # otherwise the node has been released
                 act(replicas, now)
 
         self.departure = max(self.world.now + self.world.random.uniform(2e-5, 2e-4), self.departure + 1e-6)
@@ -421,7 +421,7 @@ class Worker:
         slow = self.world.random.random() < 0.1
         delay = self.world.random.uniform(0.3, 2.0) if slow else self.world.random.uniform(0.001, 0.02)
 
-        def finish() -> None:  # a COMMIT under way succeeds even if the worker is dead
+        def finish() -> None:  # a COMMIT in flight succeeds even if the worker is dead
             if not archive.down and archive.commit(self.group, era, view, op, images):
                 self.history = [item for item in self.history if item[0] > op - 1_000]
                 self._to_gossip(lambda s, now: s.archived(self.group, op, now))

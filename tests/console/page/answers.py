@@ -1,4 +1,4 @@
-"""Made-up answers of a console's server for a big world that no cluster has to keep."""
+"""Canned console API responses for a large world, so that no cluster is needed."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ def alert(text: str, *, name: str = "node-dead", about: str = "node:n3", severit
 
 
 def drilled(seconds: float, *, killed_ms: int = 3000, pause_ms: int = 120) -> Json:
-    """The job of a drill after so many seconds of nine."""
+    """The job of a nine-second drill after the given number of seconds."""
     bins = [
         0 if killed_ms <= at * 20 < killed_ms + pause_ms else 4 + at % 3 - (at % 7 == 0)
         for at in range(int(50 * seconds))
@@ -126,7 +126,7 @@ def change(number: int, by: str = "ben") -> Json:
 
 
 def listed(row: Callable[[int], Json], name: str, total: int, key: str) -> Callable[[Json], Json]:
-    """A list whose rows are called NAME and their number. A call looks at LOOKED of them at most."""
+    """A list whose rows are named NAME plus their number. Each call scans at most LOOKED rows."""
 
     def answer(given: Json) -> Json:
         first = int(given["after"], 16) + 1 if given["after"] else 0
@@ -150,7 +150,7 @@ def history(given: Json) -> Json:
 
 
 def changed(given: Json) -> Json:
-    """What a change of a plugin reports."""
+    """The report of a plugin change."""
     given = {"name": "fishing", **given}
     names = "plugin was now groups same way_back took_ms invisible"
     return rows_of_one(names, given["name"], ["1.0"], "1.1", [0, 1, 2, 3], [], "", 84, [])

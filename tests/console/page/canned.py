@@ -1,4 +1,4 @@
-"""A server for the console's page whose answers are made up. It sends the headers of the real one."""
+"""A server for the console's page that returns canned responses, with the same headers as the real one."""
 
 from __future__ import annotations
 
@@ -72,7 +72,7 @@ class CannedConsole:
         Thread(target=self._server.serve_forever, args=(0.01,), daemon=True).start()
 
     def reset(self) -> None:
-        """Begin anew, with the present login."""
+        """Reset the state, keeping the current login."""
         self.status, self.role, self.answers = status(), "operator", dict(ANSWERS)
         self.jobs: list[Json] = []
         self.refusals: dict[str, tuple[int, str]] = {}

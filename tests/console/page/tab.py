@@ -1,4 +1,4 @@
-"""A page in a headless Chromium, used by what a person sees: the names of buttons, links and fields."""
+"""Drives a page in a headless Chromium through what a user sees: the labels of buttons, links and fields."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ window.t = {
 
 
 class PageError(AssertionError):
-    """An expression has no value: it has thrown an error, or the page was left meanwhile."""
+    """An expression could not be evaluated: it threw an error, or the page navigated away."""
 
 
 class Tab:
@@ -104,14 +104,15 @@ class Tab:
         return done["result"].get("value")
 
     def open(self, url: str) -> None:
-        """Load a page anew."""
+        """Load a page from scratch."""
         self.send("Page.navigate", url="about:blank")
         self.send("Page.navigate", url=url)
         self.until("document.readyState === 'complete'", url)
 
     def until(self, look: str, what: str = "") -> None:
-        """Wait until an expression is true in the page. Until then it may also have no value: the page can be
-        half built, or load itself anew."""
+        """Wait until an expression is true in the page. Evaluation errors are ignored meanwhile, because the
+        page may be partly rendered or reloading.
+        """
         end = time.monotonic() + PAGE_S
         while True:
             try:
@@ -127,7 +128,7 @@ class Tab:
         return f"{says=}\n{self.problems=}\n{unanswered=}\n{self._failed=}"
 
     def sees(self, text: str) -> None:
-        """Wait until the page shows a text."""
+        """Wait until the page shows this text."""
         self.until(f"document.body.innerText.includes({json.dumps(text)})", text)
 
     def press(self, name: str) -> None:
@@ -156,13 +157,13 @@ class Tab:
         self.send("Input.dispatchKeyEvent", type="keyUp", **given)
 
     def look(self, *, width: int, height: int, dark: bool = False) -> None:
-        """Set the size of the window and the colours that the system prefers."""
+        """Set the window size and the preferred colour scheme."""
         size = {"width": width, "height": height, "deviceScaleFactor": 1, "mobile": False}
         self.send("Emulation.setDeviceMetricsOverride", **size)
         scheme = {"name": "prefers-color-scheme", "value": "dark" if dark else "light"}
         self.send("Emulation.setEmulatedMedia", features=[scheme])
 
     def picture(self, file: Path) -> None:
-        """Write what the page looks like as a PNG."""
+        """Save a screenshot as a PNG."""
         shot = self.send("Page.captureScreenshot", format="png")
         file.write_bytes(base64.b64decode(shot["data"]))

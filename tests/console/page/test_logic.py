@@ -20,7 +20,7 @@ LIBRARIES = {
 
 
 @pytest.mark.skipif(NODE is None, reason="no node in PATH")
-def test_logic(tmp_path: Path) -> None:
+def test_page_logic_passes_its_javascript_tests(tmp_path: Path) -> None:
     shutil.copytree(PAGE, tmp_path, dirs_exist_ok=True)
     shutil.copy(HERE / "logic.test.js", tmp_path)
     (tmp_path / "package.json").write_text('{"type": "module"}')
@@ -30,7 +30,7 @@ def test_logic(tmp_path: Path) -> None:
     assert done.returncode == 0, done.stdout + done.stderr
 
 
-def test_libraries_are_those_of_their_packages() -> None:
+def test_vendored_libraries_match_their_packages() -> None:
     folder = PAGE / "libraries"
     found = {file.name: hashlib.sha256(file.read_bytes()).hexdigest() for file in folder.glob("*.mjs")}
     assert found == LIBRARIES, "see libraries/README.md"

@@ -1,4 +1,4 @@
-"""The console's page in a browser, with made-up answers: what people see, and what their actions send.
+"""The console's page in a browser with canned responses: what it shows, and which requests its actions send.
 
 After each test, the browser must have reported no error, such as a style that the page's policy refuses, and
 no request to another host.
@@ -69,7 +69,7 @@ def go(tab: Tab, address: str) -> None:
     tab.run(f"location.hash = {json.dumps(address)}")
 
 
-def test_the_token_leaves_the_address(tab: Tab, console: CannedConsole) -> None:
+def test_the_token_is_removed_from_the_url(tab: Tab, console: CannedConsole) -> None:
     tab.open(f"{console.url}#token=once")
     tab.sees("Cluster is healthy")
     assert tab.run("location.href") == console.url
@@ -192,7 +192,7 @@ ACTIONS: list[tuple[str, list[str | tuple[str, str]], str, dict[str, Any], str]]
     ACTIONS,
     ids=lambda one: one if isinstance(one, str) else "",
 )
-def test_an_action(
+def test_each_action_sends_its_request(
     tab: Tab,
     console: CannedConsole,
     address: str,
@@ -244,7 +244,7 @@ def test_deleting_names_the_object(tab: Tab, console: CannedConsole) -> None:
     assert "object.delete" not in [name for name, _ in console.calls]
 
 
-def test_a_refused_action_says_what_to_do(tab: Tab, console: CannedConsole) -> None:
+def test_a_refused_action_shows_the_remedy(tab: Tab, console: CannedConsole) -> None:
     console.refusals["plugin.reload"] = (
         409,
         "gems 1.1 cannot read the stored objects; see `cs-cluster plugin check gems`",
@@ -259,7 +259,7 @@ def test_a_refused_action_says_what_to_do(tab: Tab, console: CannedConsole) -> N
     tab.press("Cancel")
 
 
-def test_the_first_page_shows_what_is_wrong_and_what_moves(tab: Tab, console: CannedConsole) -> None:
+def test_the_overview_shows_problems_and_moving_groups(tab: Tab, console: CannedConsole) -> None:
     tab.sees("3 nodes are serving 10,020 clients through 3 gateways.")
     console.status = status(["n2", "n2", "n3", "n2"])
     console.status["alerts"] = [
@@ -277,8 +277,8 @@ def test_the_first_page_shows_what_is_wrong_and_what_moves(tab: Tab, console: Ca
     assert tab.run("document.querySelectorAll('main *').length") < 200
 
 
-def test_a_search_in_a_million_objects(tab: Tab, console: CannedConsole) -> None:
-    """Answers without a row are followed by the next question, and the page stays short."""
+def test_searching_a_million_objects(tab: Tab, console: CannedConsole) -> None:
+    """An empty response triggers the next request, and the page stays short."""
     go(tab, "#/objects")
     tab.sees("50 objects, more on the next page")
     tab.press("Next")
@@ -331,7 +331,7 @@ def test_the_page_is_usable_with_a_keyboard(tab: Tab, console: CannedConsole) ->
     tab.sees("1 player")
 
 
-def test_a_drill_is_drawn(tab: Tab, console: CannedConsole) -> None:
+def test_a_drill_is_charted(tab: Tab, console: CannedConsole) -> None:
     console.jobs = [drilled(4)]
     go(tab, "#/drill")
     tab.until("document.querySelector('.pause')", "the pause")

@@ -79,7 +79,7 @@ def test_a_primary_moves_on_the_map(tab: Tab, running: Cluster) -> None:
     wait_for("the new primary", lambda: running.status()["groups"][1]["primary"] == target)
 
 
-def test_a_drill(tab: Tab) -> None:
+def test_a_drill_runs_from_the_page(tab: Tab) -> None:
     tab.press("Drill")
     tab.press("Start drill…")
     tab.press("Kill a worker")

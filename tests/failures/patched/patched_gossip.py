@@ -43,8 +43,9 @@ STALL_STEP_S = 0.002
 
 
 def replace(owner: object, name: str, patched: Callable[..., object]) -> None:
-    """Put a function in the place of a shipped one. If their parameters differ, the process does not start:
-    else it would crash only when a rare fault leads there."""
+    """Replace a shipped function. If the signatures differ, the process fails at startup instead of crashing
+    only when a rare fault reaches the call.
+    """
     counts = {len(inspect.signature(one).parameters) for one in (getattr(owner, name), patched)}
     assert len(counts) == 1, f"{patched.__name__} needs the parameters of {name} in {owner}"
     setattr(owner, name, patched)

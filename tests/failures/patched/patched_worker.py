@@ -26,7 +26,7 @@ def async_acks() -> None:
         return released
 
     _replace("ready", ready)
-    _replace("is_committing", False)  # else changes would gather until the first one has committed
+    _replace("is_committing", False)  # otherwise changes would gather until the first one has committed
 
 
 def no_dedup() -> None:
@@ -35,10 +35,10 @@ def no_dedup() -> None:
 
 
 def local_reads() -> None:
-    """Release turns that only read at once, without waiting for a barrier or for earlier entries.
+    """Release read-only turns at once, without waiting for a barrier or for earlier entries.
 
-    The worker also learns late that its grant has ended. Else that often happens before the new primary has
-    changed anything, and what is read is current by chance.
+    The worker also learns late that its grant has ended. Otherwise it would often find out before the new
+    primary has changed anything, and its reads would be current by chance.
     """
     shipped = CommitQueue.ready
     ended = list[float]()

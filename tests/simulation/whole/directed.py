@@ -34,7 +34,8 @@ class Scene:
         self.failpoints = Failpoints()
         self.world = WholeWorld(seed)
         self.world.settings.window_s = window_s
-        self.world.settings.idle_s = inf  # else groups send each other parcels, also while they are cut off
+        # otherwise groups exchange outbox messages, even while they are cut off
+        self.world.settings.idle_s = inf
         self.speaker = self.world.settings.names("user", speaker_home, 1)[0]
         self.listener = self.world.settings.names("user", 0, 2)[1]
         (self.room,) = self.world.settings.names("room", room_home, 1)
@@ -177,7 +178,8 @@ def a_cut_off_client_receives_nothing_before_its_resume() -> None:
         scene.move(listener, 0)
         scene.move(speaker, 2)
         world, room, home = scene.world, scene.primary(1).name, scene.primary(0).name
-        world.gateways[0].gateway._service.update = lambda *_: False  # else it sends its clients away before
+        # otherwise it redirects its clients too early
+        world.gateways[0].gateway._service.update = lambda *_: False
         world.wires.apart |= {frozenset((room, "gateway-n1")), frozenset((room, home))}
         over = world.now + STREAM_TIMEOUT_S + 2
         scene.say(speaker, 0)

@@ -223,7 +223,7 @@ def surroundings(world: WholeWorld) -> Iterator[None]:
     root = logging.getLogger()
     lines = Lines()
     with ExitStack() as stack:
-        # what a process had begun when it was killed
+        # work that a process had started when it was killed
         stack.enter_context(warnings.catch_warnings())
         warnings.filterwarnings("ignore", "coroutine .* was never awaited", RuntimeWarning)
         for target, attribute, value in patches:

@@ -102,7 +102,7 @@ class Gossip:
     def _from_process(self, identity: bytes, payload: bytes) -> None:
         message = decode(payload)
         if isinstance(message, Attach) and not self._node.seats[message.group].is_this(message.pid):
-            return  # it has exited, and nothing here would find that out as a pidfd does
+            return  # it has exited, and the simulator has no pidfd to detect that
 
         def receive(logs: Replication, now: float) -> None:
             with suppress(ValueError):  # from a worker that is not attached any more
