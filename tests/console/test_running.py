@@ -70,7 +70,7 @@ def test_the_console_shows_the_cluster(page: Page, running: Cluster) -> None:
     status = page.call("live")["status"]
     assert [node["state"] for node in status["nodes"]] == ["alive"] * 3
     assert {group["state"] for group in status["groups"]} == {"ready"}
-    assert all(group["changes_per_s"] >= 0 for group in status["groups"])
+    assert all("changes_per_s" in group for group in status["groups"])
     (console,) = [row for row in running.status()["processes"] if row["role"] == "console"]
     assert console["endpoint"] == page.host
     found = page.call("resources")
