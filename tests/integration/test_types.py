@@ -17,7 +17,7 @@ from connserver.devtools.game_types.description import read_game
 from connserver.devtools.game_types.python import write_python
 from connserver.devtools.game_types.shapes import ANY
 from connserver.devtools.game_types.typescript import write_typescript
-from connserver.devtools.scaffold import COPIES, Game, scaffold
+from connserver.devtools.scaffold import CLIENT_FILES, Game, scaffold
 from tests.integration.client_drivers import HERE, LIBRARY
 
 pytestmark = pytest.mark.integration
@@ -179,7 +179,7 @@ def test_mypy_flags_the_incorrect_lines(folder: Path) -> None:
 @pytest.mark.skipif(TSC is None, reason="no tsc in PATH; `npm install -g typescript` installs it")
 def test_tsc_flags_the_incorrect_lines(folder: Path) -> None:
     assert TSC is not None
-    for name in COPIES:  # a new game has no other files for this
+    for name in CLIENT_FILES:  # a new game has no other files for this
         shutil.copy(LIBRARY.with_name(name), folder)
     (folder / "play.ts").write_text(TYPESCRIPT)
     (folder / "package.json").write_text('{"type":"module"}')
