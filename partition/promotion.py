@@ -43,6 +43,7 @@ from partition.callbacks.plugin_table import Method
 from partition.group.faults.quarantine import Quarantine
 from partition.group.faults.suspects import Suspects
 from partition.group.group import Group
+from partition.group.turn import Turn
 from partition.objects.erased_user import ErasedUser
 from partition.objects.groups import known_groups
 from partition.objects.memory import MemoryLimit
@@ -136,7 +137,8 @@ def promote(
         on_result,
         services.incidents.report_exception,
     )
-    group = _group(services, backup, dispatcher, background.start)
+    loading_turns: list[Turn] = []
+    group = _group(services, backup, dispatcher, background.start, loading_turns.append)
     receipts = Receipts(backup.retained)
     quarantine = Quarantine(group, services.note, Suspects(backup.store), services.incidents.report)
     background.hang_guard = quarantine
@@ -162,6 +164,8 @@ def promote(
         has_lease=partial(services.note.has_lease, role.grant),
         given=lambda: backup.given,
     )
+    while loading_turns:  # first, because the group's current turn builds on them
+        primary.enqueue(loading_turns.pop(0))
     delivery = _start_delivery(services, primary)
     purger = _start_purger(services, primary, intake)
     group.session_services.erasures.on_deleted = lambda name: log.info("user.erased", user=name)
@@ -250,6 +254,7 @@ def _group(
     backup: Backup,
     dispatcher: Dispatcher,
     background: Callable[[Background, Caller], None],
+    on_turn: Callable[[Turn], None],
 ) -> Group:
     group = Group(
         group=services.group,
@@ -271,7 +276,7 @@ def _group(
     group.secrets.decrypt = lambda name, ciphertext: decrypt(key_file(config), name, ciphertext)
     use_secrets(group.secrets.source())
     group.set_time(services.clock())
-    group.load(services.note.step)
+    group.load(services.note.step, on_turn)
     gc.freeze()  # what has been loaded mostly stays
     return group
 

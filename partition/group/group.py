@@ -41,7 +41,7 @@ from partition.group.sessions.missed_outputs import ALL_OUTPUTS
 from partition.group.sessions.people import People
 from partition.group.sessions.services import SessionServices
 from partition.group.sync.state_sync import StateSync
-from partition.group.turn import Turn
+from partition.group.turn import TURN_BYTES, Turn
 from partition.objects.store import Store
 
 # Cached for the hot path, because Enum members are slow to look up in Python 3.11.
@@ -136,10 +136,14 @@ class Group:
         )  # fmt: skip
         """The objects that index stored state. They load first, because the other objects consult them."""
 
-    def load(self, on_progress: Callable[[], None] = lambda: None) -> None:
+    def load(
+        self, on_progress: Callable[[], None] = lambda: None, on_turn: Callable[[Turn], None] | None = None
+    ) -> None:
         """Load sessions, rooms, outbox messages and timers from the store.
 
         `on_progress` is called periodically, so that a worker loading a large group is not mistaken for hung.
+        Loading finishes an interrupted reload, which can write more than fits one log entry. `on_turn` then
+        receives the turns that are full, and must commit them before any later turn.
         """
         self.system_objects.on_progress = on_progress
         rooms, sessions = self.room_services, self.session_services
@@ -148,10 +152,22 @@ class Group:
             rooms.members, sessions.presence, sessions.token_roles, sessions.erasures, self._http_answers,
             self.secrets,
         )  # fmt: skip
-        for part in (*self._registries, *dependents):
+        self._load_registries(on_turn)
+        for part in dependents:
             part.load()
         self.inputs.refresh()
         self._end_orphans()
+
+    def _load_registries(self, on_turn: Callable[[Turn], None] | None) -> None:
+        def end_if_large() -> None:
+            if on_turn is not None and self.turn_size > TURN_BYTES:
+                # Not `end_turn`, which would overwrite the stored time before `downtime` has read it.
+                on_turn(self.turn.finish())
+
+        previous, self.turn.end_if_large = self.turn.end_if_large, end_if_large
+        for registry in self._registries:
+            registry.load()
+        self.turn.end_if_large = previous
 
     # --- time and turns ---
 

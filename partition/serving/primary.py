@@ -318,7 +318,7 @@ class Primary:
         reply = self._intake.run(execute)
         turn = self._finish_turn()
         turn.replies.append(reply)
-        self._enqueue(turn)
+        self.enqueue(turn)
         self._flush.mark()
 
     # --- ticks ---
@@ -374,13 +374,14 @@ class Primary:
     def _end_turn(self) -> None:
         turn = self._finish_turn()
         if not turn.empty:
-            self._enqueue(turn)
+            self.enqueue(turn)
 
     def _end_large_turn(self) -> None:
         if self.group.turn_size > TURN_BYTES:
             self._end_turn()
 
-    def _enqueue(self, turn: Turn) -> None:
+    def enqueue(self, turn: Turn) -> None:
+        """Queue a finished turn for the log. Turns must be queued in the order in which they ended."""
         payload = self._encoder.encode(turn.entry) if turn.entry is not None else b""
         if len(payload) > ENTRY_BYTES:
             # The log cannot store it, and it cannot be rolled back either. After the abort the request that
@@ -515,7 +516,7 @@ class Primary:
                 error = str(refusal)
             turn = self._finish_turn()
             turn.replies.append(AdminReply(number, None if error else result, error))
-            self._enqueue(turn)
+            self.enqueue(turn)
             self._flush.mark()
 
         def give_up() -> None:

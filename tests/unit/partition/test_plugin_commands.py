@@ -7,16 +7,23 @@ from collections.abc import Callable
 from pathlib import Path
 from unittest.mock import Mock
 
+import pytest
+
+from connserver.cluster.activity_page import RunningNote
 from connserver.cluster.admin_api.plugins import ChangePlugin, CheckPluginChange
-from connserver.cluster.messages import AdminReply, AdminRequest, Image
+from connserver.cluster.feature_levels import KNOWN
+from connserver.cluster.messages import AdminReply, AdminRequest, Entry, Image
 from connserver.config import load_cluster
 from connserver.errors import ClusterError
 from connserver.plugin.package import pack
 from partition.objects.store import Store
 from partition.plugin_commands import PluginCommands
+from partition.promotion import promote
+from partition.serving.backup import Backup
 from partition.testing import TestWorld
 from partition.versions.version_manager import VersionManager, new_version_manager
 from tests.support.plugin_folders import plugin_folder
+from tests.unit.partition.primary import Archive, Log, Loop
 
 RINKS = ("rink:north", "rink:south", "rink:west")
 
@@ -115,6 +122,28 @@ class Primary:
         world._cluster._replace(0, store.images())
         return world
 
+    def promote(self, images: list[Image]) -> list[Entry]:
+        """Promote a backup that has applied these images, and return the entries that it submits."""
+        store, loop, log, archive = Store(), Loop(), Log(), Archive()
+        store.load(images)
+        services = Mock(
+            loop=loop,
+            config=load_cluster(self.folder / "cluster.toml"),
+            group=0,
+            plugins=self.start_versions(store),
+            clock=lambda: self.world.now,
+            note=RunningNote(self.folder / "w-0.running"),
+            memory=None,
+            archive=None,
+        )
+        role = Mock(level=KNOWN, grant=1, view=1)
+        active = promote(services, Backup(store, 0, 1, 10, archive), Mock(archived_op=0), log, role)
+        loop.run()
+        while not active.primary.queue.all_committed:
+            active.primary.committed(10 + len(log.entries))
+        active.stop()
+        return log.entries
+
 
 def test_a_crash_after_any_log_entry_of_a_reload_loses_no_value(tmp_path: Path) -> None:
     primary = Primary(tmp_path)
@@ -131,6 +160,27 @@ def test_a_crash_after_any_log_entry_of_a_reload_loses_no_value(tmp_path: Path) 
     for entries, images in enumerate(logs):
         rinks = primary.recover(images).all("rink")
         assert list(rinks.values()) == [{"discs" if entries else "pucks": {"first": 7}}] * len(RINKS)
+
+
+def test_the_next_primary_splits_the_rest_of_a_reload_over_log_entries(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    crashed = Primary(tmp_path)
+    images, turns = list(crashed.group.store.images()), []
+    crashed.group.turn.end_if_large = lambda: turns.append(crashed.group.end_turn())
+    assert crashed.reload(STORED_AND_RENAMED).error == ""
+    images += next(turn.entry.images for turn in turns if turn.entry)  # only the plugin set has committed
+
+    monkeypatch.setattr("partition.group.group.TURN_BYTES", 0)  # as if each partition filled a log entry
+    monkeypatch.setattr("partition.promotion.gc", Mock())
+    monkeypatch.setattr("partition.promotion.use_secrets", Mock())
+    entries = crashed.promote(images)
+
+    rinks_per_entry = [sum(image.kind == "rink" for image in entry.images) for entry in entries]
+    assert [count for count in rinks_per_entry if count] == [1] * len(RINKS)
+    for entry in entries:
+        images += entry.images
+        assert list(crashed.recover(images).all("rink").values()) == [{"discs": {"first": 7}}] * len(RINKS)
 
 
 def test_a_reload_is_refused_whole_if_a_waiting_input_creates_an_unreadable_object(tmp_path: Path) -> None:
