@@ -6,12 +6,11 @@ Arguments are copied and checked here, so that the traceback of an error points 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Collection, Mapping
 from math import isfinite, isnan
 from random import Random
-from typing import Any, Protocol, TypeVar, cast
+from typing import Any, TypeVar, cast
 
-from msgspec import Struct
 from msgspec.structs import replace
 
 from connserver.cluster.feature_levels import Level
@@ -34,7 +33,6 @@ from partition.callbacks.arguments import NAME_ARGUMENT, outgoing_argument
 from partition.callbacks.context_objects import RunObjects
 from partition.callbacks.context_rooms import RunBot, RunRoom, checked_room_name
 from partition.callbacks.context_views import (
-    Smoothing,
     checked_follow,
     checked_smoothing,
     checked_view,
@@ -58,6 +56,7 @@ from partition.callbacks.effects import (
     UpdateProfile,
     carried_bytes,
 )
+from partition.callbacks.environment import CallbackEnvironment, OnLog, People
 from partition.callbacks.exports import export_user
 from partition.callbacks.missing_objects import MAX_NAME_CHARS
 from partition.callbacks.plugin_table import Method, PluginTable
@@ -70,83 +69,6 @@ NOTHING_ELSE = (
     "a callback that returns the Reply of ctx.background must do nothing else, because it runs again if the "
     "worker crashes meanwhile; do the rest in `then`"
 )
-
-OnLog = Callable[[str, str, str, dict[str, Any]], None]
-"""(level, plugin, text, facts)."""
-
-
-class People(Protocol):
-    """Who is connected: the sessions and rooms of the dispatcher's group."""
-
-    def is_online(self, user: int) -> bool:
-        """Whether a client of this user is connected."""
-
-    def members(self, room: str) -> list[Member]:
-        """The members of a room that has an object, in the order of their names."""
-
-    def member(self, room: str, user: int) -> Member | None:
-        """A user as a member of such a room; None if it is none."""
-
-    def spectators(self, room: str) -> list[Member]:
-        """Those of such a room, in the order of their names."""
-
-    def roles(self, user: int) -> frozenset[str]:
-        """The roles that a user has in its sessions, and from operators."""
-
-    def claims(self, session: int) -> Message:
-        """What the login of a session says about its user."""
-
-    def address(self, caller: Caller) -> str:
-        """The IP address of the client that caused a callback, or ""."""
-
-    def rewind(self, room: Object, smoothing: Smoothing, at: float, now: float) -> dict[str, Any]:
-        """Copies of the entries of a room's fast field, as its clients drew them at a time."""
-
-
-class Nobody:
-    """The `People` of a dispatcher without a group."""
-
-    def is_online(self, user: int) -> bool:
-        """Always false."""
-        return False
-
-    def members(self, room: str) -> list[Member]:
-        """None."""
-        return []
-
-    def member(self, room: str, user: int) -> Member | None:
-        """None."""
-        return None
-
-    def spectators(self, room: str) -> list[Member]:
-        """None."""
-        return []
-
-    def roles(self, user: int) -> frozenset[str]:
-        """None."""
-        return frozenset()
-
-    def claims(self, session: int) -> Message:
-        """Nothing."""
-        return {}
-
-    def address(self, caller: Caller) -> str:
-        """Unknown."""
-        return ""
-
-    def rewind(self, room: Object, smoothing: Smoothing, at: float, now: float) -> dict[str, Any]:
-        """The present entries, because nothing was published."""
-        return cast("dict[str, Any]", copied(getattr(room, smoothing.field)))
-
-
-class CallbackEnvironment(Struct, frozen=True):
-    """What all calls of a dispatcher share."""
-
-    plugins: PluginTable
-    random: Random
-    on_log: OnLog
-    people: People
-    level: int
 
 
 class RunContext(Context):

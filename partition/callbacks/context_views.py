@@ -19,7 +19,7 @@ from partition.objects.kinds import USER, Kind
 from partition.objects.references import oid_of
 
 if TYPE_CHECKING:
-    from partition.callbacks.context import People
+    from partition.callbacks.environment import People
 
 
 class Smoothing(Struct, frozen=True):

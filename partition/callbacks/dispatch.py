@@ -9,45 +9,43 @@ from __future__ import annotations
 
 import time
 import traceback
-from collections.abc import Callable, Container, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from functools import partial
-from math import inf
 from random import Random
 from typing import Any
 
-from msgspec import Struct, field
 from msgspec.structs import replace
 
 from connserver.cluster.admin_api.objects import ObjectPage, StoredObject
 from connserver.cluster.feature_levels import KNOWN
 from connserver.cluster.messages import Image
-from connserver.cluster.messages.inputs import MAX_INPUT_DELAY_S
 from connserver.errors import ClientError, InvalidName
 from connserver.limits import SLOW_CALLBACK_MS
-from connserver.plugin.declarations import Presence
-from connserver.plugin.http import Envelope, HttpRequest, HttpResponse
-from connserver.plugin.results import Reply, Result
+from connserver.plugin.http import Envelope, HttpRequest
+from connserver.plugin.results import Result
 from connserver.plugin.rooms import Member
-from connserver.plugin.values import outgoing, outgoing_fields, unreserved
+from connserver.plugin.values import outgoing
 from connserver.protocol.ids import format_oid, named_id, partition_of
 from connserver.protocol.model import Message, Value
 from connserver.protocol.names import new_user_problem
 from connserver.protocol.objects import Object
 from connserver.runtime.metrics import Histogram
-from connserver.util.backoff import Backoff
 from partition.callbacks import object_administration
 from partition.callbacks.arguments import NAME_ARGUMENT
 from partition.callbacks.batches import Batch
 from partition.callbacks.causes import Causes, is_payment, is_reward, new_payment
-from partition.callbacks.context import CallbackEnvironment, Nobody, OnLog, People, RunContext
+from partition.callbacks.context import RunContext
 from partition.callbacks.context_objects import NOBODY, id_of_named
 from partition.callbacks.deadline import HandlerTimeout, TimeLimits
 from partition.callbacks.effects import OPERATOR, SYSTEM_CALLER, Caller, Outcome
+from partition.callbacks.environment import CallbackEnvironment, Nobody, OnLog, People
 from partition.callbacks.hang_guard import HangGuard
-from partition.callbacks.http_results import http_result, is_error_response, without_envelope
+from partition.callbacks.http_results import is_error_response, without_envelope
 from partition.callbacks.incidents import Incidents
-from partition.callbacks.plugin_table import Every, HttpRoute, Method, PluginTable
+from partition.callbacks.plugin_table import HttpRoute, Method, PluginTable
 from partition.callbacks.rate_limits import MethodRates
+from partition.callbacks.return_values import read_return_value, reply_fields_of
+from partition.callbacks.task_schedule import TaskSchedule
 from partition.objects.kinds import USER
 from partition.objects.memory import MemoryLimit, MemoryLimitReached
 from partition.objects.store import Store
@@ -57,17 +55,6 @@ from partition.objects.transaction import Transaction
 
 MEASURED_METHODS = 256
 OTHER_METHODS = "other"
-
-
-TIMEOUT_PAUSE_S = Backoff(2.0, 60.0)
-"""Pause of an `Every` callback after each time limit that it has exceeded in a row."""
-
-
-class _Schedule(Struct):
-    """When an `Every` runs next and when it last ran, in Unix seconds."""
-
-    due: float = 0.0
-    last_run: float = field(default=float("-inf"))
 
 
 class CallbackTimes(dict[str, Histogram]):
@@ -116,11 +103,9 @@ class Dispatcher:
         self._rates = MethodRates()
         self.hang_guard = HangGuard()
         self.times = CallbackTimes()
-        self._schedules: dict[str, _Schedule] = {}
+        self.schedule = TaskSchedule(store)
         self._people: People = Nobody()
         self._level: int = KNOWN
-        self.aligns_ticks = False
-        """Whether frequent ticks are due at multiples of their period, when gateways expect them."""
         self.use(plugins)
 
     def use(self, plugins: PluginTable) -> None:
@@ -131,12 +116,7 @@ class Dispatcher:
         self._environment = CallbackEnvironment(plugins, self.random, self._on_log, self._people, self._level)
         for problem in self.store.bind(plugins.kinds):
             self.report(problem)
-        self._schedules = {name: self._schedules.get(name, _Schedule()) for name in plugins.periodic_tasks}
-        self._timeouts: dict[tuple[str, int, int | None], tuple[int, float]] = {}
-        """For `Every` callbacks that were interrupted: how often in a row, and when they run again."""
-        self._room_ticks: dict[str, list[_Schedule]] = {}
-        for name, every in plugins.periodic_tasks.items():
-            self._room_ticks.setdefault(every.method.room, []).append(self._schedules[name])
+        self.schedule.use(plugins.periodic_tasks)
 
     def serve(self, people: People) -> None:
         """Let callbacks ask these who is connected."""
@@ -302,7 +282,7 @@ class Dispatcher:
         if error is not None or result.value is None:
             return Outcome(error=error)
         try:
-            return Outcome(result=_fields_of(result.value, caller.http))
+            return Outcome(result=reply_fields_of(result.value, caller.http))
         except ValueError as fault:
             incident = self._incidents.report_unheard(
                 f"{function} returned a value that cannot be sent: {fault}"
@@ -323,18 +303,6 @@ class Dispatcher:
     def report(self, text: str) -> None:
         """Report what is wrong with a plugin and no caller is told."""
         self._incidents.report_unheard(text)
-
-    def presence(self, hook: Presence, me: int, caller: Caller, now: float) -> Outcome:
-        """Execute the `on_join`, `on_leave` or `on_expire` callbacks of all plugins, each as a transaction.
-
-        The outcome has no error: one that fails is an incident, and does not stop the user or the others.
-        """
-        combined = Outcome()
-        for method in self.plugins.hooks.get(hook, ()):
-            outcome = self.hook(method, me, caller, now)
-            combined.images += outcome.images
-            combined.effects += outcome.effects
-        return combined
 
     def hook(self, method: Method, me: int, caller: Caller, now: float, **offered: Value) -> Outcome:
         """Execute a hook on a user object. It receives those `offered` arguments that it declares."""
@@ -373,67 +341,18 @@ class Dispatcher:
         """Execute an `admit` callback: the outcome has an error if the user must not log in."""
         return _refusing_login(self.about_user(method, name, now))
 
-    # --- @plugin.every ---
-
-    def due(self, now: float, busy: Container[str] = ()) -> list[tuple[str, list[int], float]]:
-        """The `Every` callbacks to run now: (name, partitions, seconds since the last run).
-
-        Those that are `busy` have not run everywhere since they were due last.
-
-        Missed runs are skipped, not repeated. Those of rooms have no partitions here: the group knows which
-        rooms have members.
-        """
-        found = []
-        for name, every in self.plugins.periodic_tasks.items():
-            schedule = self._schedules[name]
-            if name in busy or schedule.last_run <= now < schedule.due:
-                continue
-            passed = now - schedule.last_run
-            behind = not 0 <= now - schedule.due < every.period_s
-            schedule.due = (now if behind else schedule.due) + every.period_s
-            if self.aligns_ticks and every.method.room and every.period_s <= MAX_INPUT_DELAY_S:
-                schedule.due = round(schedule.due / every.period_s) * every.period_s
-            dt = passed if 0 < passed < float("inf") else every.period_s
-            schedule.last_run = now
-            partitions = [] if every.method.room else every.partitions(self.store)
-            if partitions or every.method.room:
-                found.append((name, partitions, dt))
-        return found
-
-    def next_run(self, names: Iterable[str]) -> float:
-        """When the first of these `Every` callbacks is due; infinity if there is none."""
-        return min((self._schedules[name].due for name in names), default=inf)
-
-    def next_room_tick(self, kind: str) -> float:
-        """When the rooms of a kind tick next; infinity if they have no tick."""
-        due = inf
-        for schedule in self._room_ticks.get(kind, ()):
-            if schedule.due < due:
-                due = schedule.due
-        return due
-
-    def has_timed_out(self, name: str, partition: int, me: int | None) -> bool:
-        """Whether the last run of an `Every` callback exceeded the time limit."""
-        return (name, partition, me) in self._timeouts
-
     def every(self, name: str, partition: int, dt: float, now: float, me: int | None = None) -> Outcome:
-        """Execute an `Every` callback in one partition, or on one object of it.
-
-        One that was interrupted by the time limit has a pause there, so that others can run.
-        """
-        every: Every = self.plugins.periodic_tasks[name]
-        key = (name, partition, me)
-        timeouts, until = self._timeouts.get(key, (0, now))
-        if timeouts and now < until:
+        """Execute a periodic task in one partition or on one object, unless it is paused after a timeout."""
+        schedule = self.schedule
+        has_timed_out = schedule.has_timed_out(name, partition, me)
+        if has_timed_out and schedule.is_paused((name, partition, me), now):
             return Outcome()
-        outcome = self._run(every.method, partition, me, SYSTEM_CALLER, now, [], {}, dt=dt)
+        method = self.plugins.periodic_tasks[name].method
+        outcome = self._run(method, partition, me, SYSTEM_CALLER, now, [], {}, dt=dt)
         if outcome.error is not None and outcome.error.error == "timeout":
-            ended = [one for one, (_, due) in self._timeouts.items() if now - due > TIMEOUT_PAUSE_S.longest]
-            for one in ended:  # their objects are gone
-                del self._timeouts[one]
-            self._timeouts[key] = timeouts + 1, now + TIMEOUT_PAUSE_S.delay(timeouts + 1)
-        elif timeouts:
-            del self._timeouts[key]
+            schedule.pause((name, partition, me), now)
+        elif has_timed_out:
+            schedule.clear_timeouts((name, partition, me))
         return outcome
 
     # --- users and operators ---
@@ -536,7 +455,7 @@ class Dispatcher:
             # the time limit must not interrupt the server's own code, which follows
             self._context = None
             result, error, deferred = (
-                (None, None, False) if value is None else _read_return(value, context, caller.http)
+                (None, None, False) if value is None else read_return_value(value, context, caller.http)
             )
             context.check_size()
             before = (self.store.image(me) or Image(me, "", 0, None)) if caller.http and me else None
@@ -551,11 +470,7 @@ class Dispatcher:
                 partition=partition,
             )
             if caller.action and is_payment(caller.action):
-                outcome.caller = caller
-                for target in targets:
-                    is_user = target.oid == named_id(USER, target.named)
-                    if is_user and not is_reward(caller.action) and _delivers(outcome):
-                        outcome.payer = target.oid
+                _mark_payment(outcome, caller, targets)
             return outcome if self.causes is None else self._recorded(outcome, caller, method.name)
         except BaseException as error:
             self._context = None
@@ -567,15 +482,7 @@ class Dispatcher:
             transaction.roll_back()
             if isinstance(error, KeyboardInterrupt):
                 raise
-            if batch is not None:
-                batch.fail(error)
-                if not batch.is_reported:
-                    return Outcome(failed=True)
-            if isinstance(error, InvalidName) and (caller.user or runs_again or context.address):
-                return Outcome(error=ClientError("bad_argument", str(error), code=InvalidName.CODE))
-            failed = not isinstance(error, ClientError) or isinstance(error, MemoryLimitReached)
-            refusal = self._client_error(context.method, error, context.started)
-            return Outcome(error=refusal, failed=failed, partition=partition)
+            return self._failure(context, error, caller, batch)
         finally:
             context.closed = True
             self.hang_guard.leave_callback()
@@ -585,6 +492,21 @@ class Dispatcher:
             self.times[context.method.name].observe(elapsed_s)
             if elapsed_s * 1000 >= SLOW_CALLBACK_MS:
                 self._on_slow(context.method, elapsed_s * 1000)
+
+    def _failure(
+        self, context: RunContext, error: BaseException, caller: Caller, batch: Batch | None
+    ) -> Outcome:
+        """Return the outcome of a callback that has raised `error` and has been rolled back."""
+        if batch is not None:
+            batch.fail(error)
+            if not batch.is_reported:
+                return Outcome(failed=True)
+        if isinstance(error, InvalidName) and (caller.user or context.runs_again or context.address):
+            # The name probably came from a client, which must not be able to cause incidents.
+            return Outcome(error=ClientError("bad_argument", str(error), code=InvalidName.CODE))
+        failed = not isinstance(error, ClientError) or isinstance(error, MemoryLimitReached)
+        refusal = self._client_error(context.method, error, context.started)
+        return Outcome(error=refusal, failed=failed, partition=context.partition)
 
     def _recorded(self, outcome: Outcome, caller: Caller, called: str) -> Outcome:
         """Add the cause of an outcome to the history, if one is kept."""
@@ -652,6 +574,15 @@ def _with_stored_cause(outcome: Outcome) -> Outcome:
     return outcome
 
 
+def _mark_payment(outcome: Outcome, caller: Caller, targets: Iterable[Object]) -> None:
+    """Pass a payment's ID on to the effects, and name the payer once the payment has reached a user."""
+    outcome.caller = caller
+    for target in targets:
+        is_user = target.oid == named_id(USER, target.named)
+        if is_user and not is_reward(caller.action) and _delivers(outcome):
+            outcome.payer = target.oid
+
+
 def _delivers(outcome: Outcome) -> bool:
     """Whether a step of a payment has accepted it. A step that waits for a verification has not."""
     if outcome.error is not None or is_error_response(outcome.result):
@@ -677,33 +608,6 @@ def _refusing_login(outcome: Outcome) -> Outcome:
             "unauthorized", refusal.reason, code=refusal.code, retry_after_ms=refusal.retry_after_ms
         )
     return outcome
-
-
-def _read_return(
-    value: Any, context: RunContext, is_http: bool
-) -> tuple[Message | None, ClientError | None, bool]:
-    """(result, error, deferred) for what a callback returned; ValueError if it cannot be sent."""
-    if isinstance(value, Reply):
-        context.defer(value)
-        return None, None, True
-    if isinstance(value, Result):
-        if not value.ok:
-            return None, value.failure(), False
-        value = value.value
-        if value is None:
-            return None, None, False
-    return _fields_of(value, is_http), None, False
-
-
-def _fields_of(value: Any, is_http: bool) -> Message:
-    """The fields of the reply for a returned value; ValueError if it cannot be sent."""
-    if is_http:
-        return http_result(value)
-    if isinstance(value, HttpResponse):
-        value = value.to_message()
-    if isinstance(value, Mapping):
-        return unreserved(outgoing_fields(value, "the returned map"), "the returned map")
-    return {"result": outgoing(value)}
 
 
 def _id_taken(oid: int, name: str) -> ClientError:

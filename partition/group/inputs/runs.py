@@ -41,6 +41,7 @@ class InputRuns:
         self._rooms = rooms
         self._outcomes = outcomes
         self._dispatcher = outcomes.dispatcher
+        self._schedule = outcomes.dispatcher.schedule
         self._router = router
         self._turn = turn
 
@@ -53,7 +54,7 @@ class InputRuns:
         queue, runs_now = room.inputs, False
         if queue is None:
             queue = room.inputs = InputQueue(self._turn.now, room.departures)
-            runs_now = self._dispatcher.next_room_tick(room.kind) - queue.since > MAX_INPUT_DELAY_S
+            runs_now = self._schedule.next_room_tick(room.kind) - queue.since > MAX_INPUT_DELAY_S
         if number:
             queue.acks[viewer.binding] = number
         if step is not None:

@@ -59,6 +59,7 @@ class PeriodicTasks:
         self._updates = updates
         self._outcomes = outcomes
         self._dispatcher = outcomes.dispatcher
+        self._schedule = outcomes.dispatcher.schedule
         self._router = router
         self._turn = turn
         self._queue: dict[str, tuple[deque[_Target], float]] = {}
@@ -72,7 +73,7 @@ class PeriodicTasks:
         """Run the tasks that are due, until the time slice ends."""
         if not self._queue:
             self._updates.hold()
-        for name, partitions, dt in self._dispatcher.due(self._turn.now, self._queue):
+        for name, partitions, dt in self._schedule.take_due(self._turn.now, self._queue):
             every = self._dispatcher.plugins.periodic_tasks[name]
             part = min(1.0, every.period_s / dt)
             self._rates[name] = part if name not in self._rates else 0.9 * self._rates[name] + 0.1 * part
@@ -103,11 +104,11 @@ class PeriodicTasks:
 
     def _run_on(self, every: Every, target: _Target, dt: float, guard: CrashGuard) -> None:
         """Run a task on one target, unless its object was deleted or its room emptied since it was queued."""
-        dispatcher, method, oid = self._dispatcher, every.method, target.oid
+        method, oid = every.method, target.oid
         room = None
         if oid is not None:
             room = self._rooms.of_object(oid) if method.room else None
-            if (method.room and (room is None or not room.users)) or oid not in dispatcher.store:
+            if (method.room and (room is None or not room.users)) or oid not in self._dispatcher.store:
                 return
         name, now = method.name, self._turn.now
         if target.key:
@@ -122,14 +123,14 @@ class PeriodicTasks:
             self._inputs.release(room)
         if room is not None and room.inputs is not None:
             tick = None
-            if may_run and not dispatcher.has_timed_out(name, target.partition, oid):
+            if may_run and not self._schedule.has_timed_out(name, target.partition, oid):
                 tick = Step(method, SYSTEM_CALLER, (), NO_KEYWORDS, 0.0, dt, partial(guard.enter, key))
             guard.enter(0)  # a crash in an input must not put the room's tick in quarantine
             has_run = self._inputs.run(room, tick)
             may_run = may_run and bool(room.users)
         if may_run and not has_run:
             guard.enter(key)
-            self._outcomes.apply(dispatcher.every(name, target.partition, dt, now, oid), SYSTEM_CALLER)
+            self._outcomes.apply(self._dispatcher.every(name, target.partition, dt, now, oid), SYSTEM_CALLER)
         self._router.deliver_local()  # while the crash guard still has its key
         if room is not None:
             self._updates.add(room)
@@ -144,7 +145,7 @@ class PeriodicTasks:
 
     def next_due(self) -> float:
         """Return when `run` is next needed: 0 for immediately, infinity if nothing is scheduled."""
-        return 0.0 if self._queue else self._dispatcher.next_run(self._waiting())
+        return 0.0 if self._queue else self._schedule.next_run(self._waiting())
 
     def _waiting(self) -> dict[str, Every]:
         """Return the active tasks. A room's task is active only while a room of its kind has members."""

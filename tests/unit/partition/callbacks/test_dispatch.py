@@ -15,6 +15,7 @@ from connserver.protocol.ids import format_oid, named_id, object_id, partition_o
 from partition.callbacks.assembly import assemble
 from partition.callbacks.deadline import HandlerTimeout, TimeLimits
 from partition.objects.store import Store
+from partition.testing import TestWorld
 from tests.unit.partition.stages import ANN, HERE, Stage, caller
 
 plugin = Plugin("stage", version="1.2")
@@ -318,13 +319,15 @@ def test_the_first_call_on_a_named_object_creates_it(stage: Stage) -> None:
 
 
 def test_every_runs_where_there_are_objects_and_skips_missed_runs(stage: Stage) -> None:
-    assert stage.run.due(1.0) == []
+    assert stage.run.schedule.take_due(1.0) == []
     for partition in (5, 3):
         stage.store.put(Image(object_id(partition, 1 << 21), "thing", 1, b"\x81\xa3npc\xc3"))
     stage.store.put(Image(object_id(9, 1 << 21), "thing", 1, b"\x80"))
 
     def due(now: float) -> dict[str, Any]:
-        return {name: (partitions, pytest.approx(dt)) for name, partitions, dt in stage.run.due(now)}
+        return {
+            name: (partitions, pytest.approx(dt)) for name, partitions, dt in stage.run.schedule.take_due(now)
+        }
 
     assert due(1.05) == {}
     assert due(1.1) == {"stage.tick": ([3, 5, 9], 0.1)}
@@ -343,11 +346,11 @@ def test_every_runs_where_there_are_objects_and_skips_missed_runs(stage: Stage) 
 # --- users ---
 
 
-def test_a_failing_on_join_callback_does_not_stop_the_others(stage: Stage) -> None:
-    outcome = stage.run.presence("on_join", ANN, caller(), 1.0)
-    assert outcome.error is None and len(outcome.effects) == 1
-    assert stage.stored()["seen"] == ["joined"] and len(stage.incidents) == 1
-    assert stage.run.presence("on_expire", ANN, caller(), 1.0).images == []
+def test_a_failing_on_join_callback_does_not_stop_the_login_or_the_other_callbacks() -> None:
+    world = TestWorld([plugin])
+    ann = world.login("ann")
+    assert [event["msg"] for event in ann.events()] == ["welcome"]
+    assert world.fields(ann)["seen"] == ["joined"] and len(world.incidents) == 1
 
 
 def test_user_objects_are_created_once_and_keep_their_name(stage: Stage) -> None:

@@ -167,7 +167,9 @@ def test_a_former_primary_applies_entries_with_a_newer_schema() -> None:
 
     backup, oid = Backup(Store(), 0, 1, 10, Collected()), object_id(0, 1 << 20)
     backup.store.put(Image(oid, "thing", 1, pack({"npc": True})))
-    assert Dispatcher(backup.store, assemble([old]), random=random.Random(1), on_incident=print).due(1.0)
+    assert Dispatcher(
+        backup.store, assemble([old]), random=random.Random(1), on_incident=print
+    ).schedule.take_due(1.0)
     backup.resume(10)  # it has handed over in order; the new primary's plugin has schema 2
     newer = Image(oid, "thing", 2, pack({"npc": True, "hp": 1}))
     assert backup.deliver(Deliver(0, 1, 11, [encode(Entry([newer]))]))

@@ -89,7 +89,7 @@ def test_fast_calls_that_wait_are_executed_before_a_handoff(race: PrimaryHarness
 def test_ticks_are_due_at_multiples_of_their_period(race: PrimaryHarness) -> None:
     race.loop.now += 0.137  # a stall
     race.loop.run(0.2)
-    periods = race.group.dispatcher.next_room_tick("race") / 0.05
+    periods = race.group.dispatcher.schedule.next_room_tick("race") / 0.05
     assert periods == pytest.approx(round(periods), abs=1e-3)
 
 

@@ -103,7 +103,7 @@ def run_at(world: TestWorld, time: float) -> None:
 
 def run_ticks(world: TestWorld, tick_hz: float, lateness: list[float]) -> None:
     """Run a tick at each of the next multiples of its period, late by these fractions of the period."""
-    world._cluster.groups[0].dispatcher.aligns_ticks = True
+    world._cluster.groups[0].dispatcher.schedule.aligns_ticks = True
     start = int(world.now) + 2
     run_at(world, start - 1 / tick_hz + 1e-4)
     for client in world._cluster.clients.values():
