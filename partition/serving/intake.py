@@ -25,7 +25,7 @@ from partition.group.inputs.budgets import InputBudgets
 from partition.group.messaging.operations import read_operation
 from partition.group.sessions.pending_requests import pack_reply
 from partition.group.turn import TURN_BYTES
-from partition.serving.batch_queue import Portions
+from partition.serving.slice_queue import Portions
 
 T = TypeVar("T")
 

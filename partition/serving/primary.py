@@ -34,7 +34,6 @@ from connserver.protocol.ids import Groups
 from connserver.runtime.timers import ROUNDING_S
 from partition.group.group import Group
 from partition.group.turn import TURN_BYTES, Turn
-from partition.serving.batch_queue import BatchQueue, Portions
 from partition.serving.commit_queue import CommitQueue, Released
 from partition.serving.committed_outbox import CommittedOutbox, OutboxByGroup
 from partition.serving.end_of_turn import EndOfTurn
@@ -44,6 +43,7 @@ from partition.serving.inbound_streams import WORK, InboundStream, InboundStream
 from partition.serving.intake import Intake
 from partition.serving.pending_split import PendingSplit
 from partition.serving.retained_outputs import Receipts, RetainedOutputs
+from partition.serving.slice_queue import BatchQueue, Portions
 
 TICK_S = 0.02
 """Time between two ticks while they may not run."""
