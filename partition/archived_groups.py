@@ -39,7 +39,11 @@ def regroup(
     with connection.cursor() as cursor:
         cursor.executemany(
             WRITE,
-            [(to_bigint(one.oid), one.kind, one.schema, one.data) for one in changes if one.data is not None],
+            [
+                (to_bigint(image.oid), image.kind, image.schema, image.data)
+                for image in changes
+                if image.data is not None
+            ],
         )
 
 

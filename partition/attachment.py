@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from connserver.cluster.messages import NO_STATE, Attach
 
-ATTEMPTS_APART_S = 0.25
+MIN_ATTACH_INTERVAL_S = 0.25
 """Minimum time between two attempts."""
 
 
@@ -44,11 +44,11 @@ class Attachment:
         era, applied, after = self._state
         return Attach(self._group, self._pid, self._endpoint, self._attempt, era, applied, after)
 
-    def may_begin_again(self, now: float) -> bool:
+    def may_retry(self, now: float) -> bool:
         """Whether the minimum time since the present attempt has passed."""
-        return now - self._began >= ATTEMPTS_APART_S
+        return now - self._began >= MIN_ATTACH_INTERVAL_S
 
     def is_lost(self, gossip: int, now: float) -> bool:
         """Whether the replica of this gossip boot cannot have received the attempt; else it may still process
         it."""
-        return gossip != self._gossip or now - self._began >= 2 * ATTEMPTS_APART_S
+        return gossip != self._gossip or now - self._began >= 2 * MIN_ATTACH_INTERVAL_S

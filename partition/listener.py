@@ -20,7 +20,7 @@ from connserver.transport import channels, sockets
 from partition.promotion import ActivePrimary
 from partition.serving.inbound_streams import source_of
 
-EARLY_STREAMS = 4_096
+MAX_EARLY_STREAMS = 4_096
 """Most streams that wait for a grant."""
 
 log = telemetry.get_logger(__name__)
@@ -90,10 +90,10 @@ class WorkerListener:
 
     def _keep_early(self, identity: bytes, opening: OpenStream) -> None:
         """Let a stream wait for its grant, unless a later attempt has overtaken it, or too many wait."""
-        former = self._early_streams.get(identity)
-        if former is None and len(self._early_streams) >= EARLY_STREAMS:
+        previous = self._early_streams.get(identity)
+        if previous is None and len(self._early_streams) >= MAX_EARLY_STREAMS:
             return
-        if former is None or opening.attempt >= former.attempt:
+        if previous is None or opening.attempt >= previous.attempt:
             self._early_streams[identity] = opening
 
     def _hears(self, identity: bytes) -> None:

@@ -162,7 +162,7 @@ def promote(
         set_reading=services.set_reading,
         deliver=lambda outbox_messages: _deliver(services.group, outbox_messages, primary, delivery),
         has_lease=partial(services.note.has_lease, role.grant),
-        given=lambda: backup.given,
+        split_off=lambda: backup.split_off,
     )
     while loading_turns:  # first, because the group's current turn builds on them
         primary.enqueue(loading_turns.pop(0))
@@ -230,9 +230,9 @@ def _deliver(
 def _dispatcher(services: WorkerServices, backup: Backup) -> Dispatcher:
     def on_log(level: str, plugin: str, text: str, facts: dict[str, Any]) -> None:
         version = dispatcher.plugins.plugins.get(plugin, "")
-        more = {f"x_{name}": value for name, value in facts.items()}
+        fields = {f"x_{name}": value for name, value in facts.items()}
         write = getattr(log, level, log.info)
-        write("plugin.says", plugin=plugin, version=version, text=text, **more)
+        write("plugin.says", plugin=plugin, version=version, text=text, **fields)
 
     dispatcher = Dispatcher(
         backup.store,
@@ -244,8 +244,12 @@ def _dispatcher(services: WorkerServices, backup: Backup) -> Dispatcher:
         on_log=on_log,
         memory=services.memory,
     )
-    weakly = ref(dispatcher)  # a weak reference, so that the objects are released when the grant ends
-    services.log_attribution.running = lambda: found.running if (found := weakly()) is not None else None
+    weak_dispatcher = ref(
+        dispatcher
+    )  # a weak reference, so that the objects are released when the grant ends
+    services.log_attribution.running = lambda: (
+        alive.running if (alive := weak_dispatcher()) is not None else None
+    )
     return dispatcher
 
 

@@ -54,7 +54,7 @@ def regrouped(
     """
     store = Store()
     store.load(stored)
-    before = max((begun, *_divided_groups(store)), key=len)
+    before = max((begun, *_split_groups(store)), key=len)
     is_same = before == after
     code = {} if is_same else read_code(store)
     changed = {
@@ -74,13 +74,13 @@ def regrouped(
             objects.write(object_id(first, ROUND_LOCAL), ROUND, {"round": round_})
         if is_split:
             objects.write(object_id(first, GROUPS_LOCAL), GROUPS, {"firsts": [*after.firsts]})
-        former = _overlapping(before, *after.partitions(group))
-        suspects = (image for image in store.images(SUSPECT) if before.of(image.oid) in former)
+        previous = _overlapping(before, *after.partitions(group))
+        suspects = (image for image in store.images(SUSPECT) if before.of(image.oid) in previous)
         for suspect in inherited(suspects, first):
             objects.place(suspect)
-        if (secrets := store.image(object_id(before.firsts[min(former)], SECRETS_LOCAL))) is not None:
+        if (secrets := store.image(object_id(before.firsts[min(previous)], SECRETS_LOCAL))) is not None:
             objects.place(replace(secrets, oid=object_id(first, SECRETS_LOCAL)))
-        plugin_set = None if is_same else _common_plugins(store, before, code, former)
+        plugin_set = None if is_same else _common_plugins(store, before, code, previous)
         if plugin_set is not None:
             write_plugin_set(objects, first, plugin_set, code)
         outbox = Outbox(objects, first)
@@ -90,22 +90,25 @@ def regrouped(
     return list(changed.values())
 
 
-def _divided_groups(store: Store) -> Iterator[Groups]:
+def _split_groups(store: Store) -> Iterator[Groups]:
     """What the groups of a world know of each other, if one was divided."""
-    for _, kept in readable(store.images(GROUPS)):
-        yield Groups(tuple(kept["firsts"]))
+    for _, record in readable(store.images(GROUPS)):
+        yield Groups(tuple(record["firsts"]))
 
 
 def _overlapping(groups: Groups, first: int, last: int) -> set[int]:
     """The groups that have some of these partitions."""
-    return {groups.of(object_id(first, 0)), *(one for one in groups if first <= groups.firsts[one] <= last)}
+    return {
+        groups.of(object_id(first, 0)),
+        *(group for group in groups if first <= groups.firsts[group] <= last),
+    }
 
 
 def _common_plugins(
-    store: Store, groups: Groups, code: Mapping[str, bytes], former: set[int]
+    store: Store, groups: Groups, code: Mapping[str, bytes], previous: set[int]
 ) -> PluginSet | None:
-    """The plugins that all the `former` groups run; None if they have not chosen any."""
-    chosen, *others = (read_plugin_set(store, groups.firsts[group]) for group in sorted(former))
+    """The plugins that all the `previous` groups run; None if they have not chosen any."""
+    chosen, *others = (read_plugin_set(store, groups.firsts[group]) for group in sorted(previous))
     if any((plugin_set and plugin_set.plugins) != (chosen and chosen.plugins) for plugin_set in others):
         raise ClusterError(f"its groups run different plugins, so there must be {len(groups)} of them again")
     if chosen is not None and chosen.digests - code.keys():
@@ -116,12 +119,12 @@ def _common_plugins(
 def calls_on_their_way(store: Store, groups: Groups) -> Iterator[tuple[int, bytes]]:
     """The calls between groups that have not had their effect, as (target, body), in order."""
     received: dict[tuple[int, int], int] = {
-        (kept["source"], groups.of(image.oid)): kept["number"]
-        for image, kept in readable(store.images(CURSOR))
+        (record["source"], groups.of(image.oid)): record["number"]
+        for image, record in readable(store.images(CURSOR))
     }
     outbox_messages: list[tuple[int, int, int, bytes]] = [
-        (groups.of(image.oid), kept["target"], kept["number"], kept["body"])
-        for image, kept in readable(store.images(OUTBOX_MESSAGE))
+        (groups.of(image.oid), record["target"], record["number"], record["body"])
+        for image, record in readable(store.images(OUTBOX_MESSAGE))
     ]
     for source, group, number, body in sorted(outbox_messages):
         if number > received.get((source, group), 0):

@@ -28,11 +28,11 @@ from partition.serving.snapshots import SnapshotReceiver
 RETRY_S = 0.5
 """Time between attempts."""
 
-SOON_S = 0.02
+FAST_RETRY_S = 0.02
 """The same for CHANGING_S after a route has changed: a group may have been divided, and its worker is writing
 the state of the new one to the archive."""
 
-CHANGING_S = 1.0
+FAST_RETRY_WINDOW_S = 1.0
 
 ARCHIVE_TIMEOUT_S = 1.0
 """After this time without a result from the archive the primary is asked too. An archive that hangs fails
@@ -105,11 +105,11 @@ class StateLoader:
         """Wait for the next attempt."""
         self._routed = self._loop.create_future()
         is_changing = self._loop.time() < self._changing_until
-        await asyncio.wait([self._routed], timeout=SOON_S if is_changing else RETRY_S)
+        await asyncio.wait([self._routed], timeout=FAST_RETRY_S if is_changing else RETRY_S)
 
     def routed(self) -> None:
         """A route has changed."""
-        self._changing_until = self._loop.time() + CHANGING_S
+        self._changing_until = self._loop.time() + FAST_RETRY_WINDOW_S
         if self._routed is not None and not self._routed.done():
             self._routed.set_result(None)
 
@@ -129,9 +129,9 @@ class StateLoader:
         done, _ = await asyncio.wait([reading], timeout=ARCHIVE_TIMEOUT_S)
         if not done:
             reading.add_done_callback(_ignore_outcome)
-            found = await self._from_primary()
-            if found is not None:
-                return found
+            snapshot = await self._from_primary()
+            if snapshot is not None:
+                return snapshot
         self.is_foreign = False
         try:
             return await reading

@@ -47,7 +47,7 @@ from connserver.runtime.metrics import MetricsSocket, Sample
 from connserver.runtime.process import RESTART_STATUS, Lifeline, ProcessOptions
 from connserver.storage.ownership import ArchiveAccess
 from connserver.transport.driver import open_context, process_loop
-from partition.attachment import ATTEMPTS_APART_S, Attachment
+from partition.attachment import MIN_ATTACH_INTERVAL_S, Attachment
 from partition.callbacks.deadline import Watchdog
 from partition.callbacks.incident_file import IncidentFile
 from partition.callbacks.log_attribution import LogAttribution
@@ -85,7 +85,7 @@ STOP_POLL_INTERVAL_S = 0.01
 """Between two looks at that."""
 
 
-LISTEN_AGAIN_S = 0.1
+LISTEN_RETRY_S = 0.1
 """Until a worker whose port is taken tries again."""
 
 log = telemetry.get_logger(__name__)
@@ -148,11 +148,11 @@ class Worker:
             if error.errno != EADDRINUSE:
                 raise
             self._lifeline.waiting(f"another process uses {endpoint.removeprefix('tcp://')}, its address")
-            self._loop.call_later(LISTEN_AGAIN_S, self._listen)
+            self._loop.call_later(LISTEN_RETRY_S, self._listen)
             return
         except ClusterError as error:
             self._lifeline.waiting(str(error))
-            self._loop.call_later(LISTEN_AGAIN_S, self._listen)
+            self._loop.call_later(LISTEN_RETRY_S, self._listen)
             return
         self._connect()
 
@@ -339,17 +339,17 @@ class Worker:
         self._gossip.send(self._attachment.begin(backup.era, backup.applied, after, gossip, now))
 
     def _attach_again(self) -> None:
-        if self._attachment.may_begin_again(self._loop.time()):
+        if self._attachment.may_retry(self._loop.time()):
             self._attach()
 
     def _attach_when_possible(self) -> None:
         """Attach again as soon as the last attempt is old enough, unless it has succeeded meanwhile."""
         if self._active is not None or self._stopping or self._state.backup is None:
             return  # a state that is being loaded is attached by `_on_loaded`
-        if self._attachment.may_begin_again(self._loop.time()):
+        if self._attachment.may_retry(self._loop.time()):
             self._attach()
         else:
-            self._loop.call_later(ATTEMPTS_APART_S, self._attach_when_possible)
+            self._loop.call_later(MIN_ATTACH_INTERVAL_S, self._attach_when_possible)
 
     def _repeat_attach(self, role: Role) -> None:
         if self._attachment.is_lost(role.gossip, self._loop.time()):

@@ -201,11 +201,11 @@ class WorkerState:
         knows other groups now."""
         assert self.backup is not None
         store = self.backup.store
-        found = next(store.images(GROUPS), None)
-        if found is self._groups:
+        image = next(store.images(GROUPS), None)
+        if image is self._groups:
             return False
-        self._groups = found
-        self.backup.divided(*known_groups(store, self._config.groups).partitions(self._group))
+        self._groups = image
+        self.backup.keep_partitions(*known_groups(store, self._config.groups).partitions(self._group))
         return True
 
     def _archived(self, archiver: Archiver, outcome: outcomes.Outcome) -> None:

@@ -170,7 +170,9 @@ class _Callbacks:
     def _hook(self, declared: HookDeclaration, what: str, *parameters: str) -> Method:
         """A callback on the user object that has no other parameters than these."""
         method = self._method(declared.name, declared.function, declared.source, internal=False)
-        if method.signature.rest or any(one.name not in parameters for one in method.signature.parameters):
+        if method.signature.rest or any(
+            parameter.name not in parameters for parameter in method.signature.parameters
+        ):
             expected = ", ".join(["ctx", "me", *parameters])
             declared.source.refuse(f"{declared.name}: a {what} callback has the parameters ({expected}) only")
         return method
@@ -210,7 +212,7 @@ class _Callbacks:
         )
 
     def _method(
-        self, name: str, function: Callable[..., Any], source: SourceLine, *, internal: bool, **more: Any
+        self, name: str, function: Callable[..., Any], source: SourceLine, *, internal: bool, **options: Any
     ) -> Method:
         signature = read_signature(function, name, source, me=True, internal=internal)
         cls = signature.me
@@ -228,7 +230,7 @@ class _Callbacks:
             function=function,
             source=source,
             signature=signature,
-            **more,
+            **options,
         )
 
 

@@ -64,7 +64,7 @@ class Causes:
         self._random = random
         self._clock = clock
         self._last = 0
-        self._found: list[Cause] = []
+        self._causes: list[Cause] = []
         self.size = 0
         """Upper estimate of their bytes."""
         store.formers = {}
@@ -78,9 +78,9 @@ class Causes:
             whole, patches = self._differences(formers)
             if whole or patches:
                 cause = Cause(action, caller.depth, now, caller.user, caller.name, called, whole, patches)
-                self._found.append(cause)
-                self.size += CAUSE_BYTES + sum(CHANGE_BYTES + len(one.data or b"") for one in whole)
-                self.size += sum(CHANGE_BYTES + sum(map(len, one.insert)) for one in patches)
+                self._causes.append(cause)
+                self.size += CAUSE_BYTES + sum(CHANGE_BYTES + len(change.data or b"") for change in whole)
+                self.size += sum(CHANGE_BYTES + sum(map(len, change.insert)) for change in patches)
         return replace(caller, action=action, depth=caller.depth + 1)
 
     def _begin_action(self, now: float) -> bytes:
@@ -90,24 +90,24 @@ class Causes:
 
     def take(self, max_bytes: int) -> list[Cause]:
         """The causes for the entry of this turn; none if they are larger, so that the history has a gap."""
-        found, size = self._found, self.size
-        self._found, self.size = [], 0
-        return found if size <= max_bytes else []
+        causes, size = self._causes, self.size
+        self._causes, self.size = [], 0
+        return causes if size <= max_bytes else []
 
     def _differences(self, formers: dict[int, Image | None]) -> tuple[list[Image], list[Patch]]:
         whole, patches = [], []
-        for oid, former in formers.items():
-            present = self._store.image(oid)
-            if former is None:
-                if present is not None:
-                    whole.append(Image(oid, present.kind, present.schema, None))
+        for oid, previous in formers.items():
+            current = self._store.image(oid)
+            if previous is None:
+                if current is not None:
+                    whole.append(Image(oid, current.kind, current.schema, None))
                 continue
             patch = None
-            if present is not None and former.data is not None and len(former.data) >= PATCHED_BYTES:
-                is_large = len(former.data) >= LARGE_BYTES
-                patch = make_patch(present, former) if is_large else make_short_patch(present, former)
+            if current is not None and previous.data is not None and len(previous.data) >= PATCHED_BYTES:
+                is_large = len(previous.data) >= LARGE_BYTES
+                patch = make_patch(current, previous) if is_large else make_short_patch(current, previous)
             if patch is None:
-                whole.append(former)
+                whole.append(previous)
             else:
                 patches.append(patch)
         return whole, patches

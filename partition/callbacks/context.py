@@ -201,9 +201,9 @@ class RunContext(Context):
     def require_members(self, room: str) -> None:
         """Refused if fewer members are connected than the room needs to start."""
         self.require_own(room, "start")
-        least = self.plugins.room_kind(room).declared.min_members
-        if sum(member.online for member in self._environment.people.members(room)) < least:
-            raise Refused("too_few", f"{least} members are needed to start")
+        minimum = self.plugins.room_kind(room).declared.min_members
+        if sum(member.online for member in self._environment.people.members(room)) < minimum:
+            raise Refused("too_few", f"{minimum} members are needed to start")
 
     def require_own(self, room: str, what: str) -> None:
         """ValueError if this is not the room that `me` is."""
@@ -211,19 +211,19 @@ class RunContext(Context):
             raise ValueError(f"ctx.room({room!r}).{what}(): this is only possible in the methods of the room")
 
     def online(self, user: Target) -> bool:
-        return self._environment.people.is_online(self._near(user, "ctx.online", "online"))
+        return self._environment.people.is_online(self._local_user(user, "ctx.online", "online"))
 
     def roles_of(self, user: Target) -> frozenset[str]:
-        return self._environment.people.roles(self._near(user, "ctx.roles_of", "roles"))
+        return self._environment.people.roles(self._local_user(user, "ctx.roles_of", "roles"))
 
-    def _near(self, user: Target, asked: str, known: str) -> int:
+    def _local_user(self, user: Target, function: str, member_attribute: str) -> int:
         """The id of a user of this partition, whose sessions are known here; WrongPartition for others."""
         oid = oid_of(user)
         if oid >> 48 != self.transaction.partition:
             raise WrongPartition(
-                f"{asked}: user {oid:016x} is in partition {oid >> 48}, and this callback may only use "
+                f"{function}: user {oid:016x} is in partition {oid >> 48}, and this callback may only use "
                 f"partition {self.partition}: ask in a method of the user, called with ctx.call; the members "
-                f"of a room have `{known}`"
+                f"of a room have `{member_attribute}`"
             )
         return oid
 
@@ -421,12 +421,12 @@ class RunContext(Context):
     def take_back(self, reply: Reply) -> Call:
         """Remove the `ctx.call` that gave this reply from the effects, and return it."""
         replies = self._replies or []
-        position = next((at for made, at in replies if made is reply), None)
+        position = next((at for issued, at in replies if issued is reply), None)
         call = None if position is None else self.effects[position]
         if position is None or not isinstance(call, Call) or call.then:
             raise ValueError("an export can contain only the Reply of a ctx.call without `then`")
         del self.effects[position]
-        self._replies = [(made, at - (at > position)) for made, at in replies if made is not reply]
+        self._replies = [(issued, at - (at > position)) for issued, at in replies if issued is not reply]
         return call
 
     def continuation(self, then: Callback | None) -> Method | None:
@@ -493,8 +493,8 @@ class RunContext(Context):
 
     def defer(self, reply: Reply) -> None:
         """The callback returned this Reply, so the result of its call is the reply to the client."""
-        for made, position in self._replies or ():
-            if made is reply:
+        for issued, position in self._replies or ():
+            if issued is reply:
                 effect = cast("Call | RoomJoin | Background", self.effects[position])
                 if isinstance(effect, Background):
                     self._await_thread()

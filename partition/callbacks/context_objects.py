@@ -36,8 +36,8 @@ class RunObjects(Objects):
 
     def get(self, target: Target, kind: type[Any] | None = None) -> Any:
         self._context.require_open()
-        found = self._transaction.get(oid_of(target))
-        return found if kind is None or isinstance(found, kind) else None
+        live = self._transaction.get(oid_of(target))
+        return live if kind is None or isinstance(live, kind) else None
 
     def create(self, kind: type[K], /, *, near: Target | None = None, **fields: Any) -> K:
         self._context.require_open()

@@ -53,7 +53,7 @@ from partition.objects.stored_form import DamagedObject
 from partition.objects.text_search import TextSearch
 from partition.objects.transaction import Transaction
 
-MEASURED_METHODS = 256
+MAX_MEASURED_METHODS = 256
 OTHER_METHODS = "other"
 
 
@@ -62,10 +62,10 @@ class CallbackTimes(dict[str, Histogram]):
     are counted together."""
 
     def __missing__(self, method: str) -> Histogram:
-        if len(self) >= MEASURED_METHODS and method != OTHER_METHODS:
+        if len(self) >= MAX_MEASURED_METHODS and method != OTHER_METHODS:
             return self[OTHER_METHODS]
-        found = self[method] = Histogram("connserver_callback_seconds")
-        return found
+        histogram = self[method] = Histogram("connserver_callback_seconds")
+        return histogram
 
 
 class Dispatcher:
@@ -152,17 +152,17 @@ class Dispatcher:
 
     def call(self, method: str, fields: Message, *, me: int, caller: Caller, now: float) -> Outcome:
         """Execute a client's call. `fields`: those of the message, without `msg` and `id`."""
-        found = self.plugins.methods.get(method)
-        if found is None:
+        callback = self.plugins.methods.get(method)
+        if callback is None:
             return Outcome(error=ClientError("unknown_method", f"there is no method {method}"))
-        refusal = self.refusal(found, caller, now)
+        refusal = self.refusal(callback, caller, now)
         if refusal is not None:
             return Outcome(error=refusal)
         try:
-            positional, keywords = found.signature.bind(fields)
+            positional, keywords = callback.signature.bind(fields)
         except ClientError as error:
             return Outcome(error=error)
-        return self._run(found, partition_of(me), me, caller, now, positional, keywords, runs_again=True)
+        return self._run(callback, partition_of(me), me, caller, now, positional, keywords, runs_again=True)
 
     def refusal(self, method: Method, caller: Caller, now: float) -> ClientError | None:
         """Why a client may not call a method now: a missing role, its rate limit, or a guard."""
@@ -251,19 +251,19 @@ class Dispatcher:
 
         `runs_again`: see RunContext.
         """
-        found = self.plugins.internals.get(method)
-        if found is None:
+        callback = self.plugins.internals.get(method)
+        if callback is None:
             reason = f"no attached plugin has the internal method {method}"
             return Outcome(error=ClientError("unknown_method", reason), failed=True)
         if result is not None and isinstance(result.value, Envelope):
-            found, result = without_envelope(found, result.value)
+            callback, result = without_envelope(callback, result.value)
         try:
-            positional, keywords = found.signature.bind_internal(arguments, result)
+            positional, keywords = callback.signature.bind_internal(arguments, result)
         except ClientError as error:
             return Outcome(error=error, failed=True)
-        named = arguments.get(NAME_ARGUMENT) if found.create else None
+        named = arguments.get(NAME_ARGUMENT) if callback.create else None
         outcome = self._run(
-            found,
+            callback,
             partition_of(me),
             me,
             caller,
@@ -375,7 +375,7 @@ class Dispatcher:
         outcome = object_administration.create(
             self.store, self.plugins, self.plugins.kind_of_user(), oid, name, {}
         )
-        return self._recorded(outcome, caller, "login")
+        return self._record_cause(outcome, caller, "login")
 
     def user_name(self, oid: int) -> str | None:
         """The name of a user object or another named object; None if there is no such object."""
@@ -403,17 +403,17 @@ class Dispatcher:
         `caller`, `called`: the cause, for the history.
         """
         outcome = object_administration.put(self.store, self.plugins, oid, kind, fields, near)
-        return self._recorded(outcome, caller, called)
+        return self._record_cause(outcome, caller, called)
 
     def admin_delete(self, oid: int, caller: Caller = OPERATOR, called: str = "object.delete") -> Outcome:
         """Delete an object; only those of plugins, not the server's own. `caller`, `called`: as above."""
         outcome = object_administration.delete(self.store, self.plugins, oid)
-        return self._recorded(outcome, caller, called)
+        return self._record_cause(outcome, caller, called)
 
     def admin_reverse(self, oid: int, *change: Any, caller: Caller) -> Outcome:
         """Take a change of an object back; see `object_administration.reverse`."""
         outcome = object_administration.reverse(self.store, self.plugins, oid, *change)
-        return self._recorded(outcome, caller, "undo")
+        return self._record_cause(outcome, caller, "undo")
 
     # --- execution ---
 
@@ -471,7 +471,7 @@ class Dispatcher:
             )
             if caller.action and is_payment(caller.action):
                 _mark_payment(outcome, caller, targets)
-            return outcome if self.causes is None else self._recorded(outcome, caller, method.name)
+            return outcome if self.causes is None else self._record_cause(outcome, caller, method.name)
         except BaseException as error:
             self._context = None
             if transaction.is_applied:
@@ -508,7 +508,7 @@ class Dispatcher:
         refusal = self._client_error(context.method, error, context.started)
         return Outcome(error=refusal, failed=failed, partition=context.partition)
 
-    def _recorded(self, outcome: Outcome, caller: Caller, called: str) -> Outcome:
+    def _record_cause(self, outcome: Outcome, caller: Caller, called: str) -> Outcome:
         """Add the cause of an outcome to the history, if one is kept."""
         if self.causes is not None and (outcome.images or outcome.effects):
             outcome.caller = self.causes.add(caller, called)
@@ -541,11 +541,11 @@ class Dispatcher:
                 raise ClientError("not_found", f"{format_oid(me)} is not the id of {kind.name} {named!r}")
             target = transaction.create(kind, values or {}, me, named)
         if not isinstance(target, cls):
-            known = self.plugins.kinds.by_class.get(cls)
-            wanted = known.name if known else cls.__name__
+            declared = self.plugins.kinds.by_class.get(cls)
+            expected = declared.name if declared else cls.__name__
             raise ClientError(
                 "not_found",
-                f"{method.name}: object {format_oid(me)} is not of kind {wanted}",
+                f"{method.name}: object {format_oid(me)} is not of kind {expected}",
             )
         if named and target.named != named:
             raise _id_taken(me, named)

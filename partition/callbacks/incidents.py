@@ -14,7 +14,7 @@ from connserver.limits import TRACEBACK_CHARS
 from partition.callbacks.log_attribution import log_as
 from partition.callbacks.plugin_table import Method
 
-FAILING_METHODS = 8
+MAX_FAILING_METHODS = 8
 """Longest list of failing methods; those that failed last are kept."""
 FAILING_S = 600.0
 """A method is listed as failing for this time after its last failure."""
@@ -65,7 +65,7 @@ class Incidents:
         key = method.plugin, method.version, method.name
         first, _ = self._failing.pop(key, (incident, 0.0))
         self._failing[key] = first, self._clock()
-        if len(self._failing) > FAILING_METHODS:
+        if len(self._failing) > MAX_FAILING_METHODS:
             del self._failing[next(iter(self._failing))]
 
     def failing(self) -> list[dict[str, str]]:

@@ -22,11 +22,11 @@ def refuse_moved_routes(new: PluginTable, in_use: Collection[str]) -> None:
     abandoned = sorted(set(in_use) - _key_scopes(new))
     for route in new.https.values():
         if abandoned and route.run.payment and not route.declares_scope and route.key_scope not in in_use:
-            former = " or ".join(f'key_scope="{scope}"' for scope in abandoned)
+            previous = " or ".join(f'key_scope="{scope}"' for scope in abandoned)
             route.run.source.refuse(
                 f"{route.run.name}: {route.key_scope} would not know the idempotency keys of "
                 f"{' and '.join(abandoned)}, so a redelivered payment would count twice; if the route has "
-                f'moved, add {former} to it, and if it is unrelated, key_scope="{route.key_scope}"'
+                f'moved, add {previous} to it, and if it is unrelated, key_scope="{route.key_scope}"'
             )
 
 

@@ -84,9 +84,9 @@ def add_kind(declared: KindDeclaration, plugin: Plugin, kinds: dict[str, tuple[K
 def add_migrations_down(newer: Plugin, kinds: dict[str, tuple[Kind, SourceLine]]) -> None:
     """Add the migrations down of a newer version; those of the attached version take precedence."""
     for declared in newer.kinds:
-        found = kinds.get(declared.name)
-        if found is not None and found[0].plugin == newer.name:
-            found[0].down = {**_migrations(newer, declared, down=True), **found[0].down}
+        kind = kinds.get(declared.name)
+        if kind is not None and kind[0].plugin == newer.name:
+            kind[0].down = {**_migrations(newer, declared, down=True), **kind[0].down}
 
 
 def _check_class(cls: type[Object], declared: KindDeclaration) -> None:
@@ -172,19 +172,19 @@ def type_of_default(default: Any) -> str:
 def _default(cls: type[Object], name: str) -> Any:
     for base in cls.__mro__:
         if name in base.__dict__:
-            found = base.__dict__[name]
+            value = base.__dict__[name]
             # an earlier `assemble` has replaced the default by a ContainerField
-            return found.default if isinstance(found, ContainerField) else found
+            return value.default if isinstance(value, ContainerField) else value
     return REQUIRED
 
 
 def _migrations(plugin: Plugin, declared: KindDeclaration, *, down: bool) -> dict[int, Migration]:
-    found: dict[int, Migration] = {}
+    migrations: dict[int, Migration] = {}
     for migration in plugin.migrations:
         if migration.down != down or migration.kind not in (declared.name, declared.cls):
             continue
         to = migration.to
-        if to in found:
+        if to in migrations:
             direction = "down " if down else ""
             migration.source.refuse(f"kind {declared.name} has two migrations {direction}to schema {to}")
         if to > declared.schema and not down:
@@ -192,8 +192,8 @@ def _migrations(plugin: Plugin, declared: KindDeclaration, *, down: bool) -> dic
                 f"kind {declared.name} has schema={declared.schema}, and this migration leads to schema "
                 f"{to}; declare the kind with schema={to}"
             )
-        found[to] = migration.function
-    return found
+        migrations[to] = migration.function
+    return migrations
 
 
 def require_defaults(kind: Kind, source: SourceLine, why: str, given: Container[str] = ()) -> None:

@@ -118,13 +118,15 @@ def _import_failure(manifest: Manifest, error: BaseException) -> str:
 
 
 def _plugin_of(module: ModuleType, manifest: Manifest) -> Plugin:
-    found: dict[int, Any] = {id(value): value for value in vars(module).values() if isinstance(value, Plugin)}
-    if len(found) != 1:
+    plugins: dict[int, Any] = {
+        id(value): value for value in vars(module).values() if isinstance(value, Plugin)
+    }
+    if len(plugins) != 1:
         manifest.refuse(
-            f"{manifest.entry} must create exactly one Plugin, and it creates {len(found)}; write "
+            f"{manifest.entry} must create exactly one Plugin, and it creates {len(plugins)}; write "
             f'plugin = Plugin("{manifest.name}", version="{manifest.version}")'
         )
-    plugin: Plugin = next(iter(found.values()))
+    plugin: Plugin = next(iter(plugins.values()))
     _check_names(plugin, manifest)
     return plugin
 

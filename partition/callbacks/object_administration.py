@@ -82,7 +82,7 @@ def list_objects(
         matches = store.page(kind, after, limit + 1)
         last = matches[limit - 1].oid if len(matches) > limit else None
     else:
-        for images in store.portions(kind, after):
+        for images in store.batches(kind, after):
             matches += search.among(images, masking)
             last = matches[limit - 1].oid if len(matches) > limit else images[-1].oid
             if len(matches) > limit or search.cost >= SEARCH_COST:

@@ -81,28 +81,28 @@ class Every(Struct, frozen=True, kw_only=True, eq=False):
 
     def partitions(self, store: Store) -> list[int]:
         """The partitions in which it runs, in ascending order."""
-        found: set[int] = set()
+        partitions: set[int] = set()
         for kind in self.kinds:
             if not self.where:
-                found.update(store.partitions(kind.name))
+                partitions.update(store.partitions(kind.name))
                 continue
             index = store.index(kind)
-            found.update(
+            partitions.update(
                 set.intersection(*(set(index.partitions(name, value)) for name, value in self.where.items()))
             )
-        return sorted(found)
+        return sorted(partitions)
 
     def objects(self, store: Store, partition: int) -> list[int]:
         """The objects of a partition on which it runs, in ascending order."""
-        found: set[int] = set()
+        oids: set[int] = set()
         for kind in self.kinds:
             if not self.where:
-                found.update(store.of_kind(kind, partition))
+                oids.update(store.of_kind(kind, partition))
                 continue
             index = store.index(kind)
             holders = (set(index.holders(name, value, partition)) for name, value in self.where.items())
-            found.update(set.intersection(*holders))
-        return sorted(found)
+            oids.update(set.intersection(*holders))
+        return sorted(oids)
 
 
 class RoomKind(Struct, frozen=True, kw_only=True, eq=False):
@@ -260,9 +260,9 @@ class PluginTable(Struct, kw_only=True, eq=False):
 
     def client_methods(self) -> list[Method]:
         """All that clients can call, sorted by name: a method of several kinds of rooms once for each."""
-        found = [method for method in self.methods.values() if not method.room]
-        found += [method for room in self.rooms.values() for method in room.methods.values()]
-        return sorted(found, key=lambda method: (method.name, method.room))
+        methods = [method for method in self.methods.values() if not method.room]
+        methods += [method for room in self.rooms.values() for method in room.methods.values()]
+        return sorted(methods, key=lambda method: (method.name, method.room))
 
     def describe(self, roles: frozenset[str]) -> list[Message]:
         """The methods that a session with these roles can call, as in `client_methods`."""
@@ -276,22 +276,22 @@ class PluginTable(Struct, kw_only=True, eq=False):
         """The internal method with this function or full name; TypeError if there is none."""
         owner = getattr(callback, "__self__", None)
         if isinstance(callback, str):
-            found = self.internals.get(callback)
+            method = self.internals.get(callback)
         elif isinstance(owner, RoomObject):
-            found = self.by_function.get((type(owner), getattr(callback, "__func__", None)))
+            method = self.by_function.get((type(owner), getattr(callback, "__func__", None)))
         else:
-            found = self.by_function.get(callback)
-        if found is None and isinstance(owner, RoomObject):
+            method = self.by_function.get(callback)
+        if method is None and isinstance(owner, RoomObject):
             raise TypeError(
                 f"the server cannot call {getattr(callback, '__name__', callback)}: its parameters must be "
                 "(self, ctx, …), with types that can be stored"
             )
-        if found is None:
+        if method is None:
             name = callback if isinstance(callback, str) else getattr(callback, "__name__", repr(callback))
             raise TypeError(
                 f"{name} is not an internal method of an attached plugin; declare it with @plugin.internal"
             )
-        return found
+        return method
 
     def background_of(self, function: Callable[..., Any] | str) -> str:
         """The full name of the background function with this function or name; TypeError if there is none."""

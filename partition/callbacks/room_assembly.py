@@ -33,9 +33,9 @@ def add_room(declared: RoomDeclaration, plugin: Plugin, table: PluginTable) -> N
     kind = table.kinds.of_class(declared.cls)
     why = f"rooms of kind {declared.name} are created when a user joins"
     require_defaults(kind, declared.source, why, given=declared.by)
-    made = _Methods(declared, plugin)
+    builder = _Methods(declared, plugin)
     methods = {
-        method.name: made.method(
+        method.name: builder.method(
             method.name,
             function,
             source_of(function),
@@ -55,15 +55,15 @@ def add_room(declared: RoomDeclaration, plugin: Plugin, table: PluginTable) -> N
         declared=declared,
         kind=kind,
         by=tuple(_criterion(declared, kind, name) for name in declared.by),
-        join=made.join(create=False),
-        create=made.join(create=True),
-        hooks={hook: made.hook(hook) for hook in HOOKS if has_hook(declared.cls, hook)},
+        join=builder.join(create=False),
+        create=builder.join(create=True),
+        hooks={hook: builder.hook(hook) for hook in HOOKS if has_hook(declared.cls, hook)},
         methods=methods,
     )
     for tick, function in declared.ticks:
         name = f"{declared.name}.{function.__name__}"
         source = source_of(function)
-        run = made.method(name, function, source, member=False)
+        run = builder.method(name, function, source, member=False)
         _refuse_parameters(run, source, "(self, ctx)")
         if name in table.periodic_tasks:
             source.refuse(f"{name}: two callbacks that run regularly have this name; rename one")
@@ -71,17 +71,17 @@ def add_room(declared: RoomDeclaration, plugin: Plugin, table: PluginTable) -> N
             method=run, period_s=tick.period_s, kinds=(kind,), where={}, each=True
         )
 
-    _add_own_methods(declared, made, table)
+    _add_own_methods(declared, builder, table)
 
 
-def _add_own_methods(declared: RoomDeclaration, made: _Methods, table: PluginTable) -> None:
+def _add_own_methods(declared: RoomDeclaration, builder: _Methods, table: PluginTable) -> None:
     """Let timers, calls and `then` run the methods of the class, as far as they can have such parameters."""
     for base in declared.cls.__mro__[: declared.cls.__mro__.index(RoomObject)]:
         for attribute, function in vars(base).items():
             if not inspect.isfunction(function) or getattr(declared.cls, attribute) is not function:
                 continue
             try:
-                method = made.internal(attribute, function, base)
+                method = builder.internal(attribute, function, base)
             except PluginLoadError:
                 continue
             if table.internals.setdefault(method.name, method) is method:
@@ -149,14 +149,19 @@ class _Methods:
         self._plugin = plugin
 
     def method(
-        self, name: str, function: Callable[..., Any], source: SourceLine, *, member: bool, **more: Any
+        self, name: str, function: Callable[..., Any], source: SourceLine, *, member: bool, **options: Any
     ) -> Method:
         """A method of the class as a callback `(ctx, me, …)`."""
         signature = read_room_signature(function, name, source, self._declared.cls, member=member)
-        return self._method(name, function, source, signature, room=self._declared.name, **more)
+        return self._method(name, function, source, signature, room=self._declared.name, **options)
 
     def _method(
-        self, name: str, function: Callable[..., Any], source: SourceLine, signature: Signature, **more: Any
+        self,
+        name: str,
+        function: Callable[..., Any],
+        source: SourceLine,
+        signature: Signature,
+        **options: Any,
     ) -> Method:
         return Method(
             name=name,
@@ -166,7 +171,7 @@ class _Methods:
             unbound=function,
             source=source,
             signature=signature,
-            **more,
+            **options,
         )
 
     def internal(self, name: str, function: Callable[..., Any], owner: type) -> Method:
@@ -185,10 +190,10 @@ class _Methods:
         """A hook that the class overrides."""
         function, member = getattr(self._declared.cls, hook), hook not in WITHOUT_MEMBER
         source = source_of(function)
-        made = self.method(f"{self._declared.name}.{hook}", function, source, member=member)
+        callback = self.method(f"{self._declared.name}.{hook}", function, source, member=member)
         if hook not in WITH_ARGUMENTS:
-            _refuse_parameters(made, source, "(self, ctx, member)" if member else "(self, ctx)")
-        return made
+            _refuse_parameters(callback, source, "(self, ctx, member)" if member else "(self, ctx)")
+        return callback
 
     def join(self, *, create: bool) -> Method:
         """`on_join`, with `create` after `on_create` on the new object."""
@@ -199,6 +204,6 @@ class _Methods:
             on_create(me, ctx)
             on_join(me, ctx, member, *positional, **keywords)
 
-        made = self.method(f"{self._declared.name}.on_join", on_join, source_of(on_join), member=True)
-        signature = replace(made.signature, also=self._declared.by)
-        return replace(made, signature=signature, function=join if create else made.function)
+        callback = self.method(f"{self._declared.name}.on_join", on_join, source_of(on_join), member=True)
+        signature = replace(callback.signature, also=self._declared.by)
+        return replace(callback, signature=signature, function=join if create else callback.function)

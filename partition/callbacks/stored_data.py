@@ -97,16 +97,16 @@ def examine(new: PluginTable, stored: StoredData) -> list[InvisibleField]:
         if kind is None:
             continue
         looked[kind.name] += 1
-        found = kind.load(image)._invisible
-        if found is not None:
-            invisible[kind.name].update(set(found.paths()))
-    former = {one.kind: one for one in stored.declared}
+        invisible_fields = kind.load(image)._invisible
+        if invisible_fields is not None:
+            invisible[kind.name].update(set(invisible_fields.paths()))
+    previous = {declared_kind.kind: declared_kind for declared_kind in stored.declared}
     rows: list[InvisibleField] = []
-    for name in sorted(former.keys() | invisible.keys()):
+    for name in sorted(previous.keys() | invisible.keys()):
         objects = sum(stored.counts.get(name, {}).values())
         if name == new.user_kind:
             objects += sum(stored.counts.get(USER, {}).values())
-        old, kind = former.get(name), new.kinds.by_name.get(name)
+        old, kind = previous.get(name), new.kinds.by_name.get(name)
         if kind is not None and objects:
             rows += _fields(kind, old, invisible[name], all_seen=looked[name] >= objects)
         elif kind is None and old is not None and objects and old.plugin in new.plugins:
@@ -131,14 +131,14 @@ def find_resets(new: PluginTable, stored: StoredData) -> list[ResetField]:
 
 
 def _fields(
-    kind: Kind, old: Declared | None, found: Counter[str], *, all_seen: bool
+    kind: Kind, old: Declared | None, invisible_counts: Counter[str], *, all_seen: bool
 ) -> Iterable[InvisibleField]:
-    """What becomes invisible of a kind. `found`: what is invisible in the objects that were looked at."""
+    """What becomes invisible of a kind. `invisible_counts`: what is invisible in the objects that were looked at."""
     new = declared_paths(kind)
     if old is None:
-        gone, successors = set(found), {}
+        gone, successors = set(invisible_counts), {}
     else:
-        gone = {path for path in found if _has(old.paths, path)}
+        gone = {path for path in invisible_counts if _has(old.paths, path)}
         if not all_seen and kind.schema == old.schema:
             gone |= {path for path in old.paths if not _has(new, path) and _has(new, _parent(path))}
         successors = {path: of for path, of in new.items() if not _has(old.paths, path)}
@@ -150,7 +150,7 @@ def _fields(
             for successor, of in successors.items()
             if old and of == old.paths.get(path) and _parent(successor) == _parent(path)
         ]
-        objects = found[path] if all_seen else None
+        objects = invisible_counts[path] if all_seen else None
         yield InvisibleField(kind.name, path, objects, kind.schema, same[0] if len(same) == 1 else "")
 
 

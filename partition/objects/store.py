@@ -43,7 +43,7 @@ _WITH_BOOKKEEPING = frozenset({COUNTER, TIMER})
 """The system kinds for which the store maintains more than the image."""
 
 BATCH_OBJECTS = 1_000
-"""The approximate size of the batches that `Store.portions` yields."""
+"""The approximate size of the batches that `Store.batches` yields."""
 
 FIRST_LOCAL = 1 << 20
 """The first local id that is allocated. Lower ones are reserved for system objects with fixed ids."""
@@ -85,7 +85,7 @@ class Store:
         self.formers: dict[int, Image | None] | None = None
         """The previous images of changed plugin objects and timers; None if no history is kept."""
         self._scan: tuple[str, int, Iterator[list[Image]]] | None = None
-        """The unfinished scan of `portions`: its kind, the last id returned, and the remaining batches."""
+        """The unfinished scan of `batches`: its kind, the last id returned, and the remaining batches."""
         self._suspect_images: dict[int, bool | None] = {}
         """Objects whose image is not exactly one map → whether it is damaged, or None until checked."""
 
@@ -152,7 +152,7 @@ class Store:
                 break
         return [self._images[oid] for oid in page_ids]
 
-    def portions(self, kind: str, after: int) -> Iterator[list[Image]]:
+    def batches(self, kind: str, after: int) -> Iterator[list[Image]]:
         """Yield the images of a kind with ids above `after`, in batches. "" means all plugin kinds.
 
         The caller can stop, and resume later after the last id that it received. Resuming is free because the

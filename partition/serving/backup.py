@@ -41,9 +41,9 @@ class Backup:
         self.applied = applied
         self.after, self.archived = 0, applied
         self.retained = RetainedOutputs()
-        self.given: list[Image] = []
+        self.split_off: list[Image] = []
         """What the group has given to another one, until the archive has it."""
-        self._given_at = 0
+        self._split_off_at = 0
         self._first_partition = first_partition
         self._archive = archive
 
@@ -52,17 +52,17 @@ class Backup:
         """Up to this op nothing is missing."""
         return self.after or min(self.applied, self.archived)
 
-    def divided(self, first: int, last: int) -> None:
+    def keep_partitions(self, first: int, last: int) -> None:
         """The group was divided, and has only these partitions now."""
-        given = self.store.keep(first, last)
-        if given:
-            self.given, self._given_at = given, self.applied
+        split_off = self.store.keep(first, last)
+        if split_off:
+            self.split_off, self._split_off_at = split_off, self.applied
 
     def archived_upto(self, op: int) -> None:
         """The archive and all gateways have everything up to here."""
         self.archived = op
-        if op >= self._given_at:
-            self.given = []
+        if op >= self._split_off_at:
+            self.split_off = []
 
     def deliver(self, message: Deliver, step: Callable[[], None] = lambda: None) -> bool:
         """Apply committed entries; False if earlier ones are missing, ValueError if one cannot be decoded.

@@ -90,22 +90,22 @@ class CommitQueue:
             if now < self._retry_at or self._sent == self.head:
                 return self._stalled(now)
             self._retry_at = now + RETRY_S
-            return self._portion(1, now)
+            return self._take_batch(1, now)
         if self._sent < self.head:
-            return self._portion(SUBMIT_BYTES, now)
+            return self._take_batch(SUBMIT_BYTES, now)
         return self._stalled(now)
 
-    def _portion(self, limit: int, now: float) -> tuple[int, list[bytes]]:
+    def _take_batch(self, limit: int, now: float) -> tuple[int, list[bytes]]:
         if self._sent == self.commit:
             self._progress_at = now
-        first, size, portion = self._sent + 1, 0, []
+        first, size, batch = self._sent + 1, 0, []
         while self._sent < self.head and size < limit:
-            portion.append(self._payloads[self._sent - self.commit])
-            size += len(portion[-1])
+            batch.append(self._payloads[self._sent - self.commit])
+            size += len(batch[-1])
             self._sent += 1
         if not self._timed[0]:
             self._timed = (first, now)
-        return first, portion
+        return first, batch
 
     def _stalled(self, now: float) -> tuple[int, list[bytes]] | None:
         """The last entry again, if the log does not respond. It ignores an entry that it has, and replies

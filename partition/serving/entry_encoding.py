@@ -20,7 +20,7 @@ PATCHED_BYTES = 4_096
 """Smaller images are always written whole: finding the difference takes longer than writing them."""
 
 
-Former = Callable[[int], Image | None]
+PreviousImage = Callable[[int], Image | None]
 """Finds the image that an object had before an entry."""
 
 
@@ -35,10 +35,10 @@ class EntryEncoder:
         """The payload of the log's next entry."""
         images, patches = [], []
         for image in entry.images:
-            former = self._written.pop(image.oid, None)
+            previous = self._written.pop(image.oid, None)
             if image.data is not None and len(image.data) >= PATCHED_BYTES:
                 self._written[image.oid] = image
-            patch = None if former is None else make_patch(former, image)
+            patch = None if previous is None else make_patch(previous, image)
             if patch is None:
                 images.append(image)
             else:
@@ -50,16 +50,16 @@ class EntryEncoder:
         return encode(PatchedEntry(images, patches, entry.outputs, entry.received, entry.suspects))
 
 
-def decode_entry(payload: bytes, former: Former | None) -> Entry:
+def decode_entry(payload: bytes, previous: PreviousImage | None) -> Entry:
     """The entry with whole images; ValueError or WireError if that is impossible.
 
-    `former(oid)`: an object's image before this entry. Without it the images are left out.
+    `previous(oid)`: an object's image before this entry. Without it the images are left out.
     """
     try:
         entry = decode(payload)
     except WireError:
-        return _decode_joined(payload, former)
-    return _whole(entry, former)
+        return _decode_joined(payload, previous)
+    return _apply_patches(entry, previous)
 
 
 def causes_of(entry: Entry) -> list[Cause] | None:
@@ -67,20 +67,20 @@ def causes_of(entry: Entry) -> list[Cause] | None:
     return entry.causes if isinstance(entry, RecordedEntry) else None
 
 
-def _whole(entry: Any, former: Former | None) -> Entry:
+def _apply_patches(entry: Any, previous: PreviousImage | None) -> Entry:
     if not isinstance(entry, Entry | PatchedEntry):
         raise ValueError(f"it is a {type(entry).__name__}, not an Entry")
-    if former is None:
+    if previous is None:
         return Entry([], entry.outputs, entry.received, entry.suspects)
     if isinstance(entry, Entry) and not (isinstance(entry, RecordedEntry) and entry.patches):
         return entry
-    patched = [apply_patch(former(patch.oid), patch) for patch in entry.patches]
+    patched = [apply_patch(previous(patch.oid), patch) for patch in entry.patches]
     if isinstance(entry, RecordedEntry):
         return replace(entry, images=entry.images + patched, patches=[])
     return Entry(entry.images + patched, entry.outputs, entry.received, entry.suspects)
 
 
-def _decode_joined(payload: bytes, former: Former | None) -> Entry:
+def _decode_joined(payload: bytes, previous: PreviousImage | None) -> Entry:
     """An entry behind others that were never submitted by themselves.
 
     A worker of an earlier version wrote this after a MemoryError. It had executed all of them, so they are
@@ -90,11 +90,11 @@ def _decode_joined(payload: bytes, former: Former | None) -> Entry:
     joined = Entry([], [])
     changed: dict[int, Image] = {}
 
-    def present(oid: int) -> Image | None:
-        return changed[oid] if oid in changed or former is None else former(oid)
+    def current(oid: int) -> Image | None:
+        return changed[oid] if oid in changed or previous is None else previous(oid)
 
-    for part in (*(one for one in earlier if isinstance(one, Entry | PatchedEntry)), last):
-        entry = _whole(part, present if former else None)
+    for part in (*(message for message in earlier if isinstance(message, Entry | PatchedEntry)), last):
+        entry = _apply_patches(part, current if previous else None)
         changed |= {image.oid: image for image in entry.images}
         joined.outputs.extend(entry.outputs)
         joined.received.extend(entry.received)

@@ -19,7 +19,7 @@ from partition.serving.inbound_streams import InboundStreams
 from partition.serving.missing_gateways import MissingGateways
 from partition.serving.retained_outputs import Receipts, RetainedOutputs
 
-RECEIPTS_S = 1.0
+RECEIPT_INTERVAL_S = 1.0
 """If no other entry has carried receipts for this time, an entry is made only for them."""
 
 log = telemetry.get_logger(__name__)
@@ -106,7 +106,7 @@ class GatewayOutputs:
 
     def add_receipts(self, entry: Entry | None, now: float) -> Entry | None:
         """Add the pending receipts to a turn's entry. Without an entry one is made only every RECEIPTS_S."""
-        due = self._receipts.pending and now - self._receipts_at >= RECEIPTS_S
+        due = self._receipts.pending and now - self._receipts_at >= RECEIPT_INTERVAL_S
         if entry is None and not due:
             return None
         if due:

@@ -143,7 +143,7 @@ class InboundStreams:
             stream.duplex.sender.acknowledged(message.acked, now)
             self._acknowledged(stream, message.acked)
 
-    def ask_gateways(self) -> None:
+    def probe_gateways(self) -> None:
         """Ask all gateways that have not acknowledged everything to do it now."""
         for stream in self._by_boot.values():
             if stream.unacknowledged:
@@ -155,14 +155,14 @@ class InboundStreams:
         if message.grant != self.grant:
             self._send(identity, encode(WrongGrant(message.grant, self.grant)))
             return None
-        former = self._by_identity.get(identity)
-        if former is not None and message.attempt < former.attempt:
+        previous = self._by_identity.get(identity)
+        if previous is not None and message.attempt < previous.attempt:
             return None
         duplex = Duplex(self.grant, lambda data: self._send(identity, data), now)
         self._serials += 1
         stream = InboundStream(identity, message.sender, message.boot, duplex, self._serials, message.attempt)
-        if former is not None:
-            self.close(former)
+        if previous is not None:
+            self.close(previous)
         self._by_identity[identity] = stream
         source = source_of(message.sender)
         if source is not None:

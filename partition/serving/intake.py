@@ -25,11 +25,11 @@ from partition.group.inputs.budgets import InputBudgets
 from partition.group.messaging.operations import read_operation
 from partition.group.sessions.pending_requests import pack_reply
 from partition.group.turn import TURN_BYTES
-from partition.serving.slice_queue import Portions
+from partition.serving.slice_queue import SlicedInput
 
 T = TypeVar("T")
 
-PORTION_S = 0.02
+TIME_SLICE_S = 0.02
 """Longest time in which input is executed without a break; outputs are sent in between."""
 
 OVERLOADED = ClientError(
@@ -72,7 +72,7 @@ class Intake:
         group.scheduler.ticks.crash_guard = quarantine
         group.scheduler.ticks.clock = group.sync.publishing.clock = stopwatch
 
-    def requests(self, boot: int, items: Requests, turn_full: Callable[[], None]) -> Portions:
+    def requests(self, boot: int, items: Requests, turn_full: Callable[[], None]) -> SlicedInput:
         """The requests of a gateway, to be executed in order."""
         rows = zip(items.connections, items.kinds, items.sequences, items.bodies, strict=False)
         return partial(self._requests, boot, rows, turn_full)
@@ -85,7 +85,7 @@ class Intake:
         now = self.clock()
         group.set_time(now)
         receive_input = group.inputs.receive
-        until = time.monotonic() + PORTION_S
+        until = time.monotonic() + TIME_SLICE_S
         note.enter(0, 0, 0)
         with note, self._deadline:
             for connection, kind, sequence, body in rows:
@@ -132,7 +132,7 @@ class Intake:
                 refusals.bodies.append(answer)
         return refusals, rest
 
-    def outbox_messages(self, items: OutboxBatch, turn_full: Callable[[], None]) -> Portions:
+    def outbox_messages(self, items: OutboxBatch, turn_full: Callable[[], None]) -> SlicedInput:
         """The parcels of another group, to be executed in order."""
         rows = zip(items.numbers, items.bodies, strict=False)
         return partial(self._outbox_messages, items.source, rows, turn_full)
@@ -141,7 +141,7 @@ class Intake:
         self, source: int, rows: Iterator[tuple[int, bytes]], turn_full: Callable[[], None]
     ) -> bool:
         now = self.clock()
-        until = time.monotonic() + PORTION_S
+        until = time.monotonic() + TIME_SLICE_S
         with self._note, self._deadline:
             for number, body in rows:
                 quarantined = self._quarantined(source, number, body) if self._quarantine.any else None

@@ -12,7 +12,13 @@ from collections.abc import Callable
 
 from connserver.cluster.messages import RouteEntry
 from connserver.transport import sockets
-from partition.serving.outbox_streams import Confirmed, CursorReceived, OutboxStream, Present, Unconfirmed
+from partition.serving.outbox_streams import (
+    Confirmed,
+    CursorReceived,
+    OutboxStream,
+    RoundAndGroupCount,
+    Unconfirmed,
+)
 
 TICK_S = 0.1
 """Interval of acknowledgements that no parcel carries, and of looking for lost messages."""
@@ -43,7 +49,7 @@ class OutboxDelivery:
         unconfirmed: Unconfirmed,
         on_confirmed: Confirmed,
         on_cursor: CursorReceived,
-        present: Present,
+        round_and_group_count: RoundAndGroupCount,
     ) -> None:
         self._loop = loop
         self._context = context
@@ -53,7 +59,7 @@ class OutboxDelivery:
         self._unconfirmed = unconfirmed
         self._on_confirmed = on_confirmed
         self._on_cursor = on_cursor
-        self._present = present
+        self._round_and_group_count = round_and_group_count
         self._streams: dict[int, OutboxStream] = {}
         self._is_idle = False
         self._used_at: dict[int, float] = {}
@@ -96,9 +102,9 @@ class OutboxDelivery:
             stream.close()
 
     def _connect(self, entry: RouteEntry) -> None:
-        former = self._streams.get(entry.group)
-        if former is not None:
-            former.close()
+        previous = self._streams.get(entry.group)
+        if previous is not None:
+            previous.close()
         self._used_at[entry.group] = self._loop.time()
         self._streams[entry.group] = OutboxStream(
             self._loop,
@@ -109,7 +115,7 @@ class OutboxDelivery:
             self._unconfirmed,
             self._on_confirmed,
             self._on_cursor,
-            self._present,
+            self._round_and_group_count,
         )
         self._tick_in(CONNECTING_TICK_S)
 

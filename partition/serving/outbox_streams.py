@@ -36,7 +36,7 @@ HEARTBEAT_S = 1.0
 MAX_OUTBOX_BATCH = 512
 """Bounds the size of messages after an outage."""
 
-VOLATILE_MESSAGES = 1_024
+MAX_VOLATILE_MESSAGES = 1_024
 """Most volatile parcels that wait until a stream begins; older ones are dropped."""
 
 Unconfirmed = Callable[[int], list[tuple[int, bytes]]]
@@ -46,7 +46,7 @@ Confirmed = Callable[[int, int, int], None]
 CursorReceived = Callable[[int, int, int, list[int]], None]
 """The same for the first confirmation of a stream, which reports the group's cursor; and the groups that it
 knows."""
-Present = Callable[[], tuple[int, int]]
+RoundAndGroupCount = Callable[[], tuple[int, int]]
 """The round that this group is in, and how many groups it knows."""
 
 
@@ -63,7 +63,7 @@ class OutboxStream:
         unconfirmed: Unconfirmed,
         on_confirmed: Confirmed,
         on_cursor: CursorReceived,
-        present: Present,
+        round_and_group_count: RoundAndGroupCount,
     ) -> None:
         self.route = route
         self._loop = loop
@@ -72,11 +72,11 @@ class OutboxStream:
         self._unconfirmed = unconfirmed
         self._on_confirmed = on_confirmed
         self._on_cursor = on_cursor
-        self._present = present
+        self._round_and_group_count = round_and_group_count
         self._duplex: Duplex | None = None
         self._has_cursor = False
         self._groups: list[int] = []
-        self._volatile: deque[tuple[int, bytes]] = deque(maxlen=VOLATILE_MESSAGES)
+        self._volatile: deque[tuple[int, bytes]] = deque(maxlen=MAX_VOLATILE_MESSAGES)
         """Parcels without a number that are sent when the stream begins. Others are kept in the outbox."""
         self._opening_at = float("-inf")
         self._created_at = loop.time()
@@ -97,7 +97,13 @@ class OutboxStream:
             numbers, bodies = [number for number, _ in part], [body for _, body in part]
             within = self._duplex.send(
                 lambda number, acked, numbers=numbers, bodies=bodies: OutboxBatch(  # type: ignore[misc]
-                    self.route.grant, number, acked, self._group, numbers, bodies, *self._present()
+                    self.route.grant,
+                    number,
+                    acked,
+                    self._group,
+                    numbers,
+                    bodies,
+                    *self._round_and_group_count(),
                 ),
                 self._loop.time(),
             )
@@ -165,5 +171,5 @@ class OutboxStream:
         self._on_cursor(message.target, message.upto, message.round, self._groups)
         # begin with all unconfirmed parcels; later ones follow through `send`
         self._has_cursor = True
-        volatile, self._volatile = list(self._volatile), deque(maxlen=VOLATILE_MESSAGES)
+        volatile, self._volatile = list(self._volatile), deque(maxlen=MAX_VOLATILE_MESSAGES)
         self.send([*self._unconfirmed(self.route.group), *volatile])

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 POLL_INTERVAL_S: Final = 0.004
-PATIENCE_S: Final = 0.2
+SPLIT_TIMEOUT_S: Final = 0.2
 """After this time the group goes on as before: clients must not wait longer."""
 
 
@@ -31,19 +31,19 @@ class PendingSplit:
         self._ask = ask
         self._split = split
         self._give_up = give_up
-        self._until = loop.time() + PATIENCE_S
-        self._timer = loop.call_soon(self._look)
+        self._deadline = loop.time() + SPLIT_TIMEOUT_S
+        self._timer = loop.call_soon(self._poll)
 
-    def _look(self) -> None:
+    def _poll(self) -> None:
         if self._is_ready():
             self._split()
-        elif self._loop.time() >= self._until:
+        elif self._loop.time() >= self._deadline:
             self._give_up()
         else:
             self._ask()
-            self._timer = self._loop.call_later(POLL_INTERVAL_S, self._look)
+            self._timer = self._loop.call_later(POLL_INTERVAL_S, self._poll)
 
-    def call_off(self) -> None:
+    def cancel(self) -> None:
         """Something else comes first."""
         self.stop()
         self._give_up()

@@ -43,7 +43,7 @@ from partition.serving.inbound_streams import WORK, InboundStream, InboundStream
 from partition.serving.intake import Intake
 from partition.serving.pending_split import PendingSplit
 from partition.serving.retained_outputs import Receipts, RetainedOutputs
-from partition.serving.slice_queue import BatchQueue, Portions
+from partition.serving.slice_queue import SlicedInput, SliceQueue
 
 TICK_S = 0.02
 """Time between two ticks while they may not run."""
@@ -51,14 +51,14 @@ TICK_S = 0.02
 IDLE_TICK_S = 0.75
 """Longest time between two ticks. Normally an idle group ticks earlier, with each `pulse`."""
 
-JOINT_SENDS = 1.2
+SHARE_TICK_INTERVALS = 1.2
 """New timed work, such as sending a change, waits for the next tick if that comes within so many send
 intervals: 60 ms by default."""
 
-GATHER_SENDS = 0.4
+GATHER_INTERVALS = 0.4
 """Otherwise it gets a tick of its own after at least so many."""
 
-MAX_LOOKS = 8
+MAX_TICK_CHECKS = 8
 """After so many requests in that time, a tick costs less than asking after each whether one is needed."""
 
 PULSE_S = 0.25
@@ -68,7 +68,7 @@ TICK_BATCH_S = 0.025
 """While more rooms are due, the outputs of ticks gather for at most this long, so that they share one commit
 and one wake-up of each gateway. A request that arrives meanwhile sends them at once, with its reply."""
 
-ARCHIVED_S = 0.2
+ARCHIVED_REPORT_INTERVAL_S = 0.2
 """Minimum time between two messages that tell the log which entries it can drop."""
 
 log = telemetry.get_logger(__name__)
@@ -108,7 +108,7 @@ class Archive(Protocol):
 
 class Primary:
     """Executes for a group under one grant. `applied`: the committed op after which the group's state is.
-    `given()`: see `Backup.given`.
+    `split_off()`: see `Backup.split_off`.
 
     `draining`: a handoff is in progress, so no more input is accepted.
     """
@@ -129,10 +129,10 @@ class Primary:
         set_reading: Callable[[bool], object],
         deliver: Deliver,
         has_lease: Callable[[], bool] = lambda: False,
-        given: Callable[[], list[Image]] = list,
+        split_off: Callable[[], list[Image]] = list,
     ) -> None:
         self.group = group
-        self._given = given
+        self._split_off = split_off
         self.queue = CommitQueue(applied, applied, has_lease)
         self.draining = False
         self._encoder = EntryEncoder()
@@ -158,7 +158,7 @@ class Primary:
         self._archived = 0
         self._archived_at = loop.time()
         self._flush = EndOfTurn(loop.call_soon, self._end_loop_turn)
-        self._portions = BatchQueue(
+        self._slices = SliceQueue(
             loop.call_soon, self._set_reading, self._flush.mark, self._drain_if_requested
         )
         self._gateways = GatewayOutputs(
@@ -175,9 +175,9 @@ class Primary:
         self._idle = False
         self._busy_since = inf
         self._ticked_at = self._tick_at = loop.time()
-        self._looked_at = 0.0
+        self._tick_checked_at = 0.0
         """The group's time when it was last looked for an earlier tick."""
-        self._looks: deque[float] = deque([-inf] * MAX_LOOKS, MAX_LOOKS)
+        self._tick_checks: deque[float] = deque([-inf] * MAX_TICK_CHECKS, MAX_TICK_CHECKS)
         """The loop's times of the latest looks."""
         group.turn.end_if_large = self._end_large_turn
         group.sync.initial_state_rates.begin(lambda: self.queue.bytes, self._intake.clock())
@@ -219,8 +219,8 @@ class Primary:
                 self._streams.outputs(refusals, self._view, self.queue.commit, now)
             self._execute(self._intake.requests(stream.boot, items, self._end_turn))
 
-    def _execute(self, portions: Portions) -> None:
-        self._portions.execute(portions)
+    def _execute(self, run_slice: SlicedInput) -> None:
+        self._slices.execute(run_slice)
         self._flush.mark()
 
     def _set_reading(self, reading: bool) -> None:
@@ -356,7 +356,7 @@ class Primary:
         self._ticker = self._loop.call_later(wait, self._tick)
 
     def _report_archived(self, now: float) -> None:
-        if now - self._archived_at < ARCHIVED_S:
+        if now - self._archived_at < ARCHIVED_REPORT_INTERVAL_S:
             return
         op = self._gateways.not_needed_upto(min(self._archive.archived_op, self.queue.commit))
         if op > self._archived:
@@ -400,20 +400,23 @@ class Primary:
         now = self._loop.time()
         if self.draining or not (self.queue.is_committing and self.group.turn.has_changes):
             self._end_turn()
-        while (portion := self.queue.next_payloads(now)) is not None:
-            self._log.submit(*portion)
+        while (batch := self.queue.next_payloads(now)) is not None:
+            self._log.submit(*batch)
         token = self.queue.next_barrier(now)
         if token:
             self._log.request_barrier(token)
         self._release_all(self.queue.ready())
         interval_s = self.group.send_interval_s
-        if self._tick_at - now > JOINT_SENDS * interval_s and self._looked_at != self.group.now:
+        if (
+            self._tick_at - now > SHARE_TICK_INTERVALS * interval_s
+            and self._tick_checked_at != self.group.now
+        ):
             # something was executed, which may have set a timer or changed values
-            self._looked_at = self.group.now
-            wait = GATHER_SENDS * interval_s
-            if now - self._looks[0] >= wait:
+            self._tick_checked_at = self.group.now
+            wait = GATHER_INTERVALS * interval_s
+            if now - self._tick_checks[0] >= wait:
                 wait = max(self.group.scheduler.ticks.next_after_request() - self.group.now, wait)
-            self._looks.append(now)
+            self._tick_checks.append(now)
             if wait < self._tick_at - now:
                 self._ticker.cancel()
                 self._tick_in(wait)
@@ -475,7 +478,7 @@ class Primary:
     def take_snapshot(self, on_snapshot: OnSnapshot) -> None:
         """Pass the present state of the group to `on_snapshot`, as soon as it has committed."""
         self._end_turn()
-        self._snapshots.append((self.queue.head, [*self.group.store, *self._given()], on_snapshot))
+        self._snapshots.append((self.queue.head, [*self.group.store, *self._split_off()], on_snapshot))
         self._flush.mark()
         if self.queue.all_committed:
             self._pass_snapshots(self.queue.commit)
@@ -532,18 +535,18 @@ class Primary:
 
     def _is_quiet(self) -> bool:
         """Whether nothing is being executed, committed or sent."""
-        is_quiet = not self._portions and self.queue.is_empty and self.group.outbox.all_confirmed
+        is_quiet = not self._slices and self.queue.is_empty and self.group.outbox.all_confirmed
         return is_quiet and self._gateways.have_everything
 
     def _ask_for_confirmations(self) -> None:
-        self._streams.ask_gateways()
+        self._streams.probe_gateways()
         self._flush.mark()
 
     # --- the end of the grant ---
 
     def drain(self) -> None:
         """Accept no more input, for a handoff; `Log.drained` is called when all entries have committed."""
-        if self._portions:
+        if self._slices:
             self._drain_requested = True  # accepted input must be executed, as its senders do not repeat it
         elif not self.draining:
             self._drain()
@@ -560,7 +563,7 @@ class Primary:
     def _drain(self) -> None:
         self._drain_requested = False
         if self._pending_split is not None:
-            self._pending_split.call_off()
+            self._pending_split.cancel()
         self._intake.run_inputs()
         self.group.scheduler.delayed_writes.write_all()
         self.draining, self._drained = True, False
@@ -585,6 +588,6 @@ class Primary:
         self._stopped = True
         if self._pending_split is not None:
             self._pending_split.stop()
-        self._portions.stop()
+        self._slices.stop()
         self._ticker.cancel()
         self._snapshots.clear()

@@ -14,11 +14,11 @@ from msgspec import Struct, field
 
 from connserver.cluster.messages import OutputBatch
 
-RETAINED_BATCHES = 16_384
+MAX_RETAINED_BATCHES = 16_384
 """Most batches that are kept for one gateway: those of some seconds in a busy group, until a gateway times
 out."""
 
-RETAINED_BYTES = 64 << 20
+MAX_RETAINED_BYTES = 64 << 20
 """Largest total size of the batches that are kept for one gateway."""
 
 JOINED_BYTES = 1 << 20
@@ -45,13 +45,13 @@ class RetainedOutputs:
         """Keep the outputs of entry `op`; returns the gateways for which too many are kept."""
         overflowed = []
         for batch in batches:
-            kept = self._by_boot.get(batch.gateway)
-            if kept is None:
-                kept = self._by_boot[batch.gateway] = _Unconfirmed()
+            unconfirmed = self._by_boot.get(batch.gateway)
+            if unconfirmed is None:
+                unconfirmed = self._by_boot[batch.gateway] = _Unconfirmed()
             size = _size(batch)
-            kept.batches.append((op, batch, size))
-            kept.size += size
-            if len(kept.batches) > RETAINED_BATCHES or kept.size > RETAINED_BYTES:
+            unconfirmed.batches.append((op, batch, size))
+            unconfirmed.size += size
+            if len(unconfirmed.batches) > MAX_RETAINED_BATCHES or unconfirmed.size > MAX_RETAINED_BYTES:
                 overflowed.append(batch.gateway)
         return overflowed
 
@@ -61,23 +61,27 @@ class RetainedOutputs:
         Call it before `add` with the outputs of the same entry.
         """
         for boot, op in pairs:
-            kept = self._by_boot.get(boot)
-            if kept is None:
+            unconfirmed = self._by_boot.get(boot)
+            if unconfirmed is None:
                 continue
-            while kept.batches and kept.batches[0][0] <= op:
-                kept.size -= kept.batches.popleft()[2]
-            if not kept.batches:
+            while unconfirmed.batches and unconfirmed.batches[0][0] <= op:
+                unconfirmed.size -= unconfirmed.batches.popleft()[2]
+            if not unconfirmed.batches:
                 del self._by_boot[boot]
 
     def after(self, boot: int, op: int) -> list[tuple[int, OutputBatch]]:
         """The outputs after `op` for a gateway, in order and joined into large batches: (last op, batch)."""
-        kept = self._by_boot.get(boot)
-        return _joined(boot, [row for row in kept.batches if row[0] > op]) if kept is not None else []
+        unconfirmed = self._by_boot.get(boot)
+        return (
+            _joined(boot, [row for row in unconfirmed.batches if row[0] > op])
+            if unconfirmed is not None
+            else []
+        )
 
     def has_upto(self, boot: int, op: int) -> bool:
         """Whether outputs up to `op` are kept for a gateway."""
-        kept = self._by_boot.get(boot)
-        return kept is not None and kept.batches[0][0] <= op
+        unconfirmed = self._by_boot.get(boot)
+        return unconfirmed is not None and unconfirmed.batches[0][0] <= op
 
     @property
     def oldest(self) -> int:
@@ -86,11 +90,11 @@ class RetainedOutputs:
 
     def oldest_after(self, dropped: Mapping[int, int]) -> int:
         """The same without the outputs up to `dropped[boot]`."""
-        found = (
-            next((op for op, _, _ in kept.batches if op > dropped.get(boot, 0)), 0)
-            for boot, kept in self._by_boot.items()
+        oldest_ops = (
+            next((op for op, _, _ in unconfirmed.batches if op > dropped.get(boot, 0)), 0)
+            for boot, unconfirmed in self._by_boot.items()
         )
-        return min(filter(None, found), default=0)
+        return min(filter(None, oldest_ops), default=0)
 
     @property
     def boots(self) -> frozenset[int]:
@@ -99,10 +103,10 @@ class RetainedOutputs:
 
     def check_invariants(self) -> None:
         """The outputs are in order, and their total size is right."""
-        for kept in self._by_boot.values():
-            ops = [op for op, _, _ in kept.batches]
+        for unconfirmed in self._by_boot.values():
+            ops = [op for op, _, _ in unconfirmed.batches]
             assert ops and ops == sorted(ops)
-            assert kept.size == sum(size for _, _, size in kept.batches)
+            assert unconfirmed.size == sum(size for _, _, size in unconfirmed.batches)
 
 
 class Receipts:
@@ -144,17 +148,17 @@ def _size(batch: OutputBatch) -> int:
 
 
 def _joined(boot: int, rows: list[tuple[int, OutputBatch, int]]) -> list[tuple[int, OutputBatch]]:
-    found: list[tuple[int, OutputBatch]] = []
+    batches: list[tuple[int, OutputBatch]] = []
     size = JOINED_BYTES
-    for op, batch, more in rows:
-        if size + more > JOINED_BYTES:
-            found.append((op, OutputBatch(boot, [], [], [], [])))
+    for op, batch, batch_size in rows:
+        if size + batch_size > JOINED_BYTES:
+            batches.append((op, OutputBatch(boot, [], [], [], [])))
             size = 0
-        size += more
-        joined = found[-1][1]
+        size += batch_size
+        joined = batches[-1][1]
         joined.targets.extend(batch.targets)
         joined.kinds.extend(batch.kinds)
         joined.answers.extend(batch.answers)
         joined.bodies.extend(batch.bodies)
-        found[-1] = (op, joined)
-    return found
+        batches[-1] = (op, joined)
+    return batches

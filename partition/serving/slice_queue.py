@@ -5,14 +5,14 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 
-Portions = Callable[[], bool]
+SlicedInput = Callable[[], bool]
 """Executes the next portion of some input; returns whether it was the last one."""
 
 
-class BatchQueue:
+class SliceQueue:
     """While input is left, nothing more is read from the sockets, so that new messages wait at their senders.
 
-    `set_reading(reading)`: stops and resumes reading. `on_portion()`: called after each later portion.
+    `set_reading(reading)`: stops and resumes reading. `on_slice()`: called after each later portion.
     `on_empty()`: called when all input is executed, before reading resumes.
     """
 
@@ -20,22 +20,22 @@ class BatchQueue:
         self,
         call_soon: Callable[[Callable[[], object]], object],
         set_reading: Callable[[bool], None],
-        on_portion: Callable[[], None],
+        on_slice: Callable[[], None],
         on_empty: Callable[[], None],
     ) -> None:
         self._call_soon = call_soon
         self._set_reading = set_reading
-        self._on_portion = on_portion
+        self._on_slice = on_slice
         self._on_empty = on_empty
-        self._queue: deque[Portions] = deque()
+        self._queue: deque[SlicedInput] = deque()
 
     def __len__(self) -> int:
         return len(self._queue)
 
-    def execute(self, portions: Portions) -> None:
+    def execute(self, run_slice: SlicedInput) -> None:
         """Execute the first portion now, or after the input that is left."""
-        if self._queue or not portions():
-            self._queue.append(portions)
+        if self._queue or not run_slice():
+            self._queue.append(run_slice)
             self._set_reading(False)
             if len(self._queue) == 1:
                 self._call_soon(self._next)
@@ -52,7 +52,7 @@ class BatchQueue:
             else:
                 self._on_empty()
                 self._set_reading(True)
-            self._on_portion()
+            self._on_slice()
 
     def stop(self) -> None:
         """Drop the input that is left."""

@@ -50,24 +50,24 @@ class SnapshotSender:
 
     def requested(self, identity: bytes, message: GetSnapshot, now: float) -> SnapshotPart | bool:
         """The part to send. True: take a snapshot of the state and call `begin`; False: send nothing now."""
-        for old, transfer in list(self._transfers.items()):
-            if now - transfer.requested_at > TRANSFER_TIMEOUT_S:
+        for old, old_transfer in list(self._transfers.items()):
+            if now - old_transfer.requested_at > TRANSFER_TIMEOUT_S:
                 del self._transfers[old]
-        found = self._transfers.get(identity)
-        if found is None or found.number != message.request:
-            if message.part or (found is None and len(self._transfers) >= MAX_TRANSFERS):
+        transfer = self._transfers.get(identity)
+        if transfer is None or transfer.number != message.request:
+            if message.part or (transfer is None and len(self._transfers) >= MAX_TRANSFERS):
                 return False
             self._transfers[identity] = _Transfer(message.request, now)
             return True
-        found.requested_at = now
-        if not found.ready:
+        transfer.requested_at = now
+        if not transfer.ready:
             return False
-        sent = found.sent
+        sent = transfer.sent
         if sent is not None and message.part == sent.part:
             return sent
         if message.part != (0 if sent is None else sent.part + 1) or (sent is not None and sent.last):
             return False
-        return self._next_part(found, message.part)
+        return self._next_part(transfer, message.part)
 
     def begin(
         self, identity: bytes, number: int, op: int, era: int, archived: int, images: list[Image]

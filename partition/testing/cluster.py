@@ -258,7 +258,7 @@ class Cluster:
 
         Returns the stored fields that they do not show any more.
         """
-        found = [
+        invisible_fields = [
             examine(plugins, stored_data(group.store, self.plugins, remembered=self._fixed, now=self.now))
             for group in self.groups
         ]
@@ -267,7 +267,7 @@ class Cluster:
         for group in self.groups:
             group.use(plugins)
         self.settle()
-        return merged(chain.from_iterable(found))
+        return merged(chain.from_iterable(invisible_fields))
 
     # --- between the groups ---
 
@@ -399,10 +399,10 @@ class Cluster:
 
     def _crash_gateway(self) -> None:
         """The clients resume through another gateway; the outputs that the first one had are lost."""
-        former, self._gateway = self._gateway, self._gateway + 1
+        previous, self._gateway = self._gateway, self._gateway + 1
         for number, group in enumerate(self.groups):
             self._causes[number].others.append("gateway lost")
-            group.gateway_lost(former, self.now)
+            group.gateway_lost(previous, self.now)
             group.room_services.downtime.gateway_connected(self._gateway)
         self._resume_all()
 

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 
 @dataclass(slots=True)
-class Asked:
+class PendingRequest:
     """A request without an answer. `group`: which has it."""
 
     call: HttpCall
@@ -33,49 +33,49 @@ class HttpClients:
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
-        self._asked: dict[int, Asked] = {}
+        self._pending: dict[int, PendingRequest] = {}
         self._answers: dict[int, Message] = {}
 
     def ask(self, call: HttpCall) -> Message:
         """Send a request; returns the reply. TimeoutError if there is none before time passes."""
-        asked = Asked(call, 0)
-        self._send(self._cluster.new_connection(), asked)
+        pending = PendingRequest(call, 0)
+        self._send(self._cluster.new_connection(), pending)
         self._cluster.settle()
-        connection = next((number for number, one in self._asked.items() if one is asked), 0)
-        self._asked.pop(connection, None)
+        connection = next((number for number, other in self._pending.items() if other is pending), 0)
+        self._pending.pop(connection, None)
         if not self._answers:
             raise TimeoutError(f"{call.method} {call.target}: no answer; if it needs time, call advance()")
         return self._answers.popitem()[1]
 
-    def _send(self, connection: int, asked: Asked) -> None:
-        self._asked[connection] = asked
-        what = f"{asked.call.method} {asked.call.target.partition('?')[0]}"
-        data = pack_record(asked.call)
-        self._cluster.request(asked.group, connection, RequestKind.HTTP, asked.sequence, data, what)
+    def _send(self, connection: int, pending: PendingRequest) -> None:
+        self._pending[connection] = pending
+        what = f"{pending.call.method} {pending.call.target.partition('?')[0]}"
+        data = pack_record(pending.call)
+        self._cluster.request(pending.group, connection, RequestKind.HTTP, pending.sequence, data, what)
 
     def receive(self, connection: int, reply: Message) -> None:
         """A worker has replied."""
-        asked = self._asked.pop(connection, None)
-        if asked is None:
+        pending = self._pending.pop(connection, None)
+        if pending is None:
             return
         if "elsewhere" not in reply:
             self._answers[connection] = reply
             return
-        call = asked.call
+        call = pending.call
         if reply.get("other_name"):
             names: Any = call.login["other_names"]
             call = replace(call, login={**call.login, "user": names[0], "other_names": names[1:]})
-        self._send(connection, Asked(call, int(str(reply["elsewhere"])), asked.sequence + 1))
+        self._send(connection, PendingRequest(call, int(str(reply["elsewhere"])), pending.sequence + 1))
 
     def worker_crashed(self, group: int) -> None:
         """Repeat the requests that this group has not answered."""
-        for connection, asked in list(self._asked.items()):
-            if asked.group == group:
-                self._send(connection, asked)
+        for connection, pending in list(self._pending.items()):
+            if pending.group == group:
+                self._send(connection, pending)
 
     def gateway_crashed(self) -> None:
         """Send all requests again, through another gateway."""
-        former, self._asked = self._asked, {}
-        for asked in former.values():
-            asked.group, asked.sequence = 0, 1
-            self._send(self._cluster.new_connection(), asked)
+        previous, self._pending = self._pending, {}
+        for pending in previous.values():
+            pending.group, pending.sequence = 0, 1
+            self._send(self._cluster.new_connection(), pending)

@@ -60,9 +60,9 @@ class Causes:
 
     def take(self) -> tuple[str, ...]:
         """The causes of a commit; clears them for the next one."""
-        found = self.callbacks or self.others or ["confirmed"]
+        causes = self.callbacks or self.others or ["confirmed"]
         self.callbacks, self.others = [], []
-        return tuple(dict.fromkeys(found))
+        return tuple(dict.fromkeys(causes))
 
 
 @contextmanager

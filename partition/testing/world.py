@@ -224,7 +224,7 @@ class TestWorld:
             arguments = read_http_arguments(data, self._cluster.limits, is_call=bool(call))
         except ClientError as error:
             return answer_of({**error.fields()})
-        asked = HttpCall(
+        http_call = HttpCall(
             method=method,
             target=target,
             headers={name.lower(): value for name, value in (headers or {}).items()},
@@ -234,7 +234,7 @@ class TestWorld:
             address=address,
             arguments=arguments,
         )
-        return answer_of(self._cluster.http.ask(asked))
+        return answer_of(self._cluster.http.ask(http_call))
 
     # --- time and crashes ---
 
@@ -293,11 +293,11 @@ class TestWorld:
         start = cluster.checkpoint()
         cluster.restore(start)
         action()
-        found = [
+        action_steps = [
             Step(number, step.group, step.causes)
             for number, step in enumerate(cluster.steps[start.steps :], start=1)
         ]
-        for step in found:
+        for step in action_steps:
             cluster.restore(start)
             self.crash_after(step.number, gateway=gateway)
             try:
@@ -313,16 +313,16 @@ class TestWorld:
 
     def fields(self, target: Target | Client) -> dict[str, Any]:
         """Return all fields of an object, including transient ones. Raises `KeyError` if it is missing."""
-        found = self._cluster.store(_oid(target)).live(_oid(target))
-        if found is None:
+        live = self._cluster.store(_oid(target)).live(_oid(target))
+        if live is None:
             raise KeyError(f"there is no object {_oid(target):016x}")
-        return dict(found.__dict__)
+        return dict(live.__dict__)
 
     def all(self, kind: type[Object] | str) -> dict[str, dict[str, Any]]:
         """Return the fields of every object of a kind (given as a class or a name), by object ID."""
         name = self._kind(kind)
-        found = [image.oid for group in self._cluster.groups for image in group.store.images(name)]
-        return {format_oid(oid): self.fields(oid) for oid in found}
+        oids = [image.oid for group in self._cluster.groups for image in group.store.images(name)]
+        return {format_oid(oid): self.fields(oid) for oid in oids}
 
     def put(self, target: Target | Client, /, **fields: Any) -> None:
         """Set fields of an object, as an operator would. Raises `ClientError` if a value is invalid."""
@@ -367,8 +367,8 @@ class TestWorld:
         object, or move an HTTP route without its idempotency keys. For each stored field that they no longer
         declare, a warning explains how to rename or drop it.
         """
-        for found in self._cluster.use(_table(plugins)):
-            warnings.warn(str(found), stacklevel=2)
+        for invisible in self._cluster.use(_table(plugins)):
+            warnings.warn(str(invisible), stacklevel=2)
 
     def check(self) -> None:
         """Assert that no handler has failed and that the state is consistent.

@@ -10,6 +10,6 @@ from partition.serving import intake
 
 
 @pytest.fixture(autouse=True)
-def whole_portions(monkeypatch: pytest.MonkeyPatch) -> None:
+def unlimited_time_slices(monkeypatch: pytest.MonkeyPatch) -> None:
     """Portions end by the real clock. So on a busy machine, a worker would stop reading at any request."""
-    monkeypatch.setattr(intake, "PORTION_S", inf)
+    monkeypatch.setattr(intake, "TIME_SLICE_S", inf)

@@ -3,7 +3,7 @@
 import pytest
 
 from connserver.cluster.messages import NO_STATE, Attach
-from partition.attachment import ATTEMPTS_APART_S, Attachment
+from partition.attachment import MIN_ATTACH_INTERVAL_S, Attachment
 
 
 def test_a_repeated_attach_has_the_same_number() -> None:
@@ -22,15 +22,15 @@ def test_entries_after_the_state_cannot_be_left_out() -> None:
 
 def test_attempts_have_a_minimum_interval() -> None:
     attachment = Attachment(3, 100, "ipc://w")
-    assert attachment.may_begin_again(0.0)
+    assert attachment.may_retry(0.0)
     attachment.begin(1, 40, 0, 9, 5.0)
-    assert not attachment.may_begin_again(5.0)
-    assert attachment.may_begin_again(5.0 + ATTEMPTS_APART_S)
+    assert not attachment.may_retry(5.0)
+    assert attachment.may_retry(5.0 + MIN_ATTACH_INTERVAL_S)
 
 
 def test_an_attempt_is_repeated_to_a_restarted_gossip_process() -> None:
     attachment = Attachment(3, 100, "ipc://w")
     attachment.begin(1, 40, 0, 9, 5.0)
-    assert not attachment.is_lost(9, 5.0 + ATTEMPTS_APART_S), "it may still be thinking"
+    assert not attachment.is_lost(9, 5.0 + MIN_ATTACH_INTERVAL_S), "it may still be thinking"
     assert attachment.is_lost(10, 5.0)
-    assert attachment.is_lost(9, 5.0 + 2 * ATTEMPTS_APART_S)
+    assert attachment.is_lost(9, 5.0 + 2 * MIN_ATTACH_INTERVAL_S)

@@ -30,7 +30,7 @@ def answer(reply: dict[str, Any]) -> dict[str, Any]:
     return {name: value for name, value in reply.items() if name not in ("msg", "id")}
 
 
-def test_every_field_is_text_as_classic_clients_write_it(tmp_path: Path) -> None:
+def test_every_field_is_a_string_as_classic_clients_write_it(tmp_path: Path) -> None:
     world = world_of(tmp_path, 'return {"got": " ".join(f"{k}={v}" for k, v in message.items())}')
     reply = world.login("ann").call("act", n2=5, yes=True, x=1.5, none=None, pos={"x": 1, "y": [2, "b"]})
     assert reply["got"] == "msg=act n2=5 yes=true x=1.5 none= pos.x=1 pos.y.0=2 pos.y.1=b"

@@ -52,7 +52,7 @@ def test_the_callback_after_background_work_has_a_time_limit(tmp_path: Path) -> 
     assert "HandlerTimeout" in worker.incidents[0]
 
 
-def test_a_new_primary_carries_out_parcels_of_its_group_to_itself(tmp_path: Path) -> None:
+def test_a_new_primary_executes_outbox_messages_of_its_group_to_itself(tmp_path: Path) -> None:
     first = PrimaryHarness(tmp_path)
     for _ in range(MAX_HOPS_PER_TURN + 2):
         first.group.router.send(named_id("room", "hall"), Send("hall", "x", {}))

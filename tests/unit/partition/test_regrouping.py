@@ -22,7 +22,7 @@ from tests.unit.partition.worlds import Kept
 
 
 @pytest.mark.parametrize("groups", [1, 3, 4, 7])
-def test_calls_on_their_way_run_once(groups: int) -> None:
+def test_calls_in_flight_run_once(groups: int) -> None:
     moved = 0
     for seed in range(12):
         bank = Bank(seed)

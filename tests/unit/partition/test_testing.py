@@ -238,7 +238,7 @@ def test_each_try_begins_with_everything_as_it_was(world: TestWorld) -> None:
     assert [event["text"] for event in bob.events()] == ["hey"]
 
 
-def test_an_action_that_fails_says_after_which_step(world: TestWorld) -> None:
+def test_an_action_that_fails_names_the_step(world: TestWorld) -> None:
     ann, bob = pair(world)
     runs: list[int] = []
 

@@ -43,7 +43,7 @@ class Seat(TypedDict):
         ),
     ],
 )
-def test_references_are_read_from_text(annotation: Any, name: str, given: Any, value: Any) -> None:
+def test_references_are_read_from_strings(annotation: Any, name: str, given: Any, value: Any) -> None:
     found = argument("x", annotation)
     assert found.type == name and found.convert(given) == value
 

@@ -152,7 +152,7 @@ def test_returning_a_reply_defers_its_call(stage: Stage) -> None:
     assert "another callback" in failure(stage, lambda ctx, me: kept[0])
 
 
-def test_references_and_objects_are_sent_as_text(stage: Stage) -> None:
+def test_references_and_objects_are_sent_as_strings(stage: Stage) -> None:
     def act(ctx: Context, me: Player) -> None:
         ctx.call(me, meet, friend=me, others=[me.ref, Ref(BOB)])
         ctx.call(me.oid, meet, friend=me.oid)

@@ -130,7 +130,7 @@ def test_crashes_are_counted_once_and_archived() -> None:
     assert [one.kind for one in archive.images] == [SUSPECT, SUSPECT]
 
 
-def test_a_former_primary_continues_from_its_commit() -> None:
+def test_a_previous_primary_continues_from_its_commit() -> None:
     backup, _ = started(10)
     backup.deliver(entries(11, 12))
     backup.resume(20)
@@ -155,7 +155,7 @@ def test_applying_many_entries_reports_progress() -> None:
     assert len(steps) == 4 and steps == sorted(set(steps))
 
 
-def test_a_former_primary_applies_entries_with_a_newer_schema() -> None:
+def test_a_previous_primary_applies_entries_with_a_newer_schema() -> None:
     old = Plugin("game", version="1")
 
     @old.kind("thing", index=["npc"])

@@ -5,7 +5,7 @@ from partition.serving.committed_outbox import CommittedOutbox, OutboxByGroup
 from tests.unit.partition.worlds import Kept
 
 
-def test_uncommitted_parcels_are_not_sent() -> None:
+def test_uncommitted_outbox_messages_are_not_sent() -> None:
     outbox = Outbox(Kept().objects, 0)
     outbox_messages = CommittedOutbox(outbox)
     outbox.send(1, b"a")
@@ -17,13 +17,13 @@ def test_uncommitted_parcels_are_not_sent() -> None:
     assert outbox_messages.unconfirmed(1) == [(1, b"a")] and outbox_messages.unconfirmed(2) == []
 
 
-def test_parcels_in_the_loaded_state_have_committed() -> None:
+def test_outbox_messages_in_the_loaded_state_have_committed() -> None:
     outbox = Outbox(Kept().objects, 0)
     outbox.send(1, b"a")
     assert CommittedOutbox(outbox).unconfirmed(1) == [(1, b"a")]
 
 
-def test_renumbered_parcels_are_not_sent_under_their_old_number() -> None:
+def test_renumbered_outbox_messages_are_not_sent_under_their_old_number() -> None:
     outbox = Outbox(Kept().objects, 0)
     outbox_messages = CommittedOutbox(outbox)
     outbox.send(1, b"a")

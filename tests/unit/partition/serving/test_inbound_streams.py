@@ -71,7 +71,7 @@ def test_a_stream_for_another_grant_is_refused() -> None:
     assert wire.taken() == [(b"gw", WrongGrant(4, 5)), (b"gw", WrongGrant(5, 5))]
 
 
-def test_a_late_opening_does_not_begin_the_numbers_of_a_later_stream_again() -> None:
+def test_a_late_opening_does_not_restart_the_numbering_of_a_later_stream() -> None:
     """The gateway would take the next outputs for repeated ones, and its clients would never get them."""
     streams, wire = opened()
     batch = OutputBatch(77, [[1]], [0], [0], [b"\x80"])
@@ -176,7 +176,7 @@ def test_a_new_stream_of_a_gateway_begins_with_new_numbers() -> None:
     assert streams.tick(0.6) == [] and len(streams) == 1
 
 
-def test_parcels_are_confirmed_after_the_cursor_has_committed() -> None:
+def test_outbox_messages_are_confirmed_after_the_cursor_has_committed() -> None:
     wire = Wire()
     streams = InboundStreams(5, wire)
     stream = streams.open(b"g3", OpenStream("group:3", 78, 5, 0), 0.0)
@@ -210,7 +210,7 @@ def test_a_gateway_with_a_newer_stream_does_not_time_out() -> None:
     assert ticked(streams, STREAM_TIMEOUT_S + 1, 3 * STREAM_TIMEOUT_S) == [77]
 
 
-def test_a_late_stream_of_a_former_primary_does_not_replace_the_new_ones() -> None:
+def test_a_late_stream_of_a_previous_primary_does_not_replace_the_new_ones() -> None:
     """Outbox messages are confirmed on both streams, also when one has timed out."""
     wire = Wire()
     streams = InboundStreams(5, wire)

@@ -11,7 +11,7 @@ def test_each_gateway_has_the_full_time() -> None:
     assert missing.overdue({1, 2}, set(), 2.0 + OPEN_TIMEOUT_S) == {1, 2}
 
 
-def test_the_time_begins_again_after_a_connection() -> None:
+def test_the_timeout_restarts_after_a_connection() -> None:
     missing = MissingGateways(0.0)
     missing.overdue({1}, set(), 1.0)
     missing.overdue({1}, {1}, 2.0)

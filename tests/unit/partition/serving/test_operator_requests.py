@@ -151,7 +151,7 @@ def test_spectators_are_counted_apart_from_members_and_each_user_once() -> None:
     assert ask(world, home, "worker.close", room="stage") == {"members": 1}
 
 
-def test_members_of_a_closed_room_are_told() -> None:
+def test_members_of_a_closed_room_are_notified() -> None:
     world = shards()
     world.login(1, "alice")
     world.call(1, "room.join", room="attic")

@@ -8,7 +8,7 @@ import pytest
 
 from connserver.cluster.messages import OpenStream, OutboxBatch, StreamAck, StreamOpened, StreamProbe
 from connserver.protocol.ids import Groups, even_groups
-from partition.serving.pending_split import PATIENCE_S
+from partition.serving.pending_split import SPLIT_TIMEOUT_S
 from tests.unit.partition.primary import GRANT, PrimaryHarness, name_in
 
 HALVES = Groups((0, 32_768))
@@ -46,11 +46,11 @@ def test_it_waits_until_the_gateways_have_everything(primary: PrimaryHarness) ->
     assert [(reply.result, reply.error) for reply in primary.log.replies] == [({"group": 1}, "")]
 
 
-def test_it_goes_on_if_a_gateway_is_silent(primary: PrimaryHarness) -> None:
+def test_the_split_is_abandoned_if_a_gateway_is_silent(primary: PrimaryHarness) -> None:
     ended = split(primary)
     primary.call("count.new", id=1)
     assert primary.worker.queue.all_committed, "nothing new is executed"
-    primary.loop.run(PATIENCE_S + 0.01)
+    primary.loop.run(SPLIT_TIMEOUT_S + 0.01)
     (reply,) = primary.log.replies
     assert "a gateway has not confirmed in time" in reply.error and not ended
     primary.open(received=primary.worker.queue.commit)
@@ -77,7 +77,7 @@ def test_other_groups_must_know_it_before_they_send_something(tmp_path: Path) ->
     assert after.group.outbox.cursor(1) == 0, "it is not even read"
 
 
-def test_a_repeated_request_divides_nothing_again(tmp_path: Path) -> None:
+def test_a_repeated_request_splits_nothing_again(tmp_path: Path) -> None:
     """A new worker serves the rest of the group. What the new group has written since then must stay."""
     pair = PrimaryHarness(tmp_path)
     pair.open()

@@ -36,11 +36,11 @@ from partition.objects.store import Store
 from partition.serving import retained_outputs
 from partition.serving.backup import Backup
 from partition.serving.commit_queue import RETRY_S
-from partition.serving.gateway_outputs import RECEIPTS_S
+from partition.serving.gateway_outputs import RECEIPT_INTERVAL_S
 from partition.serving.inbound_streams import STREAM_TIMEOUT_S
 from partition.serving.missing_gateways import OPEN_TIMEOUT_S
 from partition.serving.operator_requests import operate_in_turn
-from partition.serving.primary import ARCHIVED_S, IDLE_TICK_S, MAX_LOOKS, TICK_S
+from partition.serving.primary import ARCHIVED_REPORT_INTERVAL_S, IDLE_TICK_S, MAX_TICK_CHECKS, TICK_S
 from tests.unit.partition.primary import GRANT, Archive, PrimaryHarness, name_in
 
 HALL = named_id("room", "hall")
@@ -223,7 +223,7 @@ def closed(primary: PrimaryHarness) -> list[int]:
 
 def given_up(primary: PrimaryHarness, monkeypatch: pytest.MonkeyPatch) -> int:
     """Too many outputs wait for the gateway; returns the op up to which it has received all."""
-    monkeypatch.setattr(retained_outputs, "RETAINED_BATCHES", 2)
+    monkeypatch.setattr(retained_outputs, "MAX_RETAINED_BATCHES", 2)
     has = primary.worker.queue.commit
     for number in range(5):
         primary.call("count.new", id=number + 1)
@@ -278,7 +278,7 @@ def test_a_receipt_is_written_with_the_next_entry(primary: PrimaryHarness) -> No
 def test_an_idle_group_writes_an_entry_for_a_receipt_once(primary: PrimaryHarness) -> None:
     login = primary.worker.queue.commit
     primary.ack(1)
-    primary.loop.run(RECEIPTS_S + IDLE_TICK_S)
+    primary.loop.run(RECEIPT_INTERVAL_S + IDLE_TICK_S)
     assert [entry.received for entry in primary.log.entries[1:]] == [[[70, login]]]
     primary.commit()
     assert primary.backup.retained.oldest == 0
@@ -307,7 +307,7 @@ def test_outputs_for_a_gateway_that_never_connects_are_dropped(tmp_path: Path) -
     assert made.log.archives == [10]
     made.loop.run(2.0)
     made.commit()
-    made.loop.run(ARCHIVED_S + IDLE_TICK_S)
+    made.loop.run(ARCHIVED_REPORT_INTERVAL_S + IDLE_TICK_S)
     assert made.log.entries[-1].received == [[71, 11]]
     assert made.log.archives[-1] == 11
 
@@ -443,7 +443,7 @@ def pair(tmp_path: Path) -> PrimaryHarness:
     return made
 
 
-def test_parcels_are_sent_when_they_have_committed(pair: PrimaryHarness) -> None:
+def test_outbox_messages_are_sent_when_they_have_committed(pair: PrimaryHarness) -> None:
     pair.call("count.elsewhere", name=name_in(1, 2), id=1)
     assert pair.delivered == [] and pair.worker.unconfirmed_outbox(1) == []
     pair.commit()
@@ -451,14 +451,14 @@ def test_parcels_are_sent_when_they_have_committed(pair: PrimaryHarness) -> None
     assert number == 1 and [one for one, _ in pair.worker.unconfirmed_outbox(1)] == [1]
 
 
-def test_parcels_of_an_earlier_grant_have_committed(pair: PrimaryHarness, tmp_path: Path) -> None:
+def test_outbox_messages_of_an_earlier_grant_have_committed(pair: PrimaryHarness, tmp_path: Path) -> None:
     pair.call("count.elsewhere", name=name_in(1, 2), id=1)
     pair.backup.resume(pair.commit())
     again = PrimaryHarness(tmp_path, groups=2, backup=pair.backup)
     assert [number for number, _ in again.worker.unconfirmed_outbox(1)] == [1]
 
 
-def test_renumbered_parcels_are_sent_when_their_numbers_have_committed(pair: PrimaryHarness) -> None:
+def test_renumbered_outbox_messages_are_sent_when_their_numbers_have_committed(pair: PrimaryHarness) -> None:
     for number in (1, 2):
         pair.call("count.elsewhere", name=name_in(1, 2), id=number)
     pair.worker.cursor_received(1, 40)
@@ -530,18 +530,18 @@ def test_ticks_show_progress_and_an_idle_worker_notes_no_request(
     reader.close()
 
 
-def test_a_burst_of_requests_gets_a_tick_instead_of_a_look_after_each(
+def test_a_burst_of_requests_gets_a_tick_instead_of_a_check_after_each(
     primary: PrimaryHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     ticks, events = primary.group.scheduler.ticks, list[str]()
     primary.loop.run(0.1)
     monkeypatch.setattr(ticks, "next_after_request", lambda: events.append("look") or float("inf"))
     monkeypatch.setattr(ticks, "run", lambda: events.append("tick"))
-    for number in range(2 * MAX_LOOKS):
+    for number in range(2 * MAX_TICK_CHECKS):
         primary.call("methods", id=number + 1)
         primary.loop.run(TICK_S / 100)
     primary.loop.run(2 * TICK_S)
-    assert events.index("tick") == MAX_LOOKS
+    assert events.index("tick") == MAX_TICK_CHECKS
 
 
 def test_a_request_is_noted_while_it_runs(

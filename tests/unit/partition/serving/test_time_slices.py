@@ -26,7 +26,7 @@ def primary(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> PrimaryHarness:
     made = PrimaryHarness(tmp_path)
     made.open()
     made.login()
-    monkeypatch.setattr(intake, "PORTION_S", -1.0)  # every item takes too long
+    monkeypatch.setattr(intake, "TIME_SLICE_S", -1.0)  # every item takes too long
     return made
 
 
@@ -50,7 +50,7 @@ def test_replies_are_sent_while_more_of_the_same_message_waits(primary: PrimaryH
     assert primary.reading[-1] is True
 
 
-def test_a_groups_own_parcels_wait_for_unfinished_input(primary: PrimaryHarness) -> None:
+def test_a_groups_own_outbox_messages_wait_for_unfinished_input(primary: PrimaryHarness) -> None:
     calls(primary, 2, 50)
     executed: list[int] = []
     primary.group.outbox_message = lambda source, number, *_: executed.append(number)  # type: ignore[method-assign]
