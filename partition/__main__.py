@@ -1,4 +1,4 @@
-"""A worker started by itself, where the supervisor cannot fork: `python -P -m partition …`."""
+"""Entry point of a worker when the supervisor cannot fork: `python -P -m partition …`."""
 
 from connserver.runtime.process import run_spawned
 from partition.worker import main

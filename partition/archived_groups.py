@@ -1,7 +1,7 @@
-"""Changes the partition groups of the world in the archive.
+"""Changes the partition groups of the archived world.
 
-`recover` can go back to a moment before a group was divided. The tables then have a group that the objects do
-not have. The first worker that finds this divides them again, before any group continues.
+`recover` can go back to a time before a group was split. The tables then list a group that the objects do not
+know. The first worker to notice repeats the split, before any group continues.
 """
 
 from __future__ import annotations
@@ -27,9 +27,9 @@ WRITE: Final = (
 def regroup(
     connection: BoundedConnection, begun: int, after: Groups, round_: int, *, is_split: bool = False
 ) -> None:
-    """Give the world in `objects` these groups, in the present transaction; see `regrouped`.
+    """Give the world in `objects` these groups, in the current transaction; see `regrouped`.
 
-    `begun`: how many groups its cluster had at first.
+    `begun` is the cluster's initial number of groups.
     """
     rows = connection.execute(READ_KINDS, (list(KINDS),))
     images = (Image(from_bigint(oid), *rest) for oid, *rest in rows)
@@ -48,7 +48,7 @@ def regroup(
 
 
 def split_again(access: ArchiveAccess) -> None:
-    """Divide the objects as the tables say, if no other worker has done it meanwhile."""
+    """Split the objects to match the tables, unless another worker has already done so."""
     with (
         access.connect("division", WHOLE_BOUNDS) as connection,
         storage_errors(access.dsn),

@@ -1,8 +1,8 @@
-"""The Attach messages by which a worker asks its node's replica for log entries.
+"""The Attach messages with which a worker asks its node's replica for log entries.
 
-Each attempt has a new number, so the replica recognises a repeat, and the worker does not mistake entries for
-an earlier attempt for those of the present one. Between attempts there is a minimum time, so that a new one
-does not discard entries that are already on their way. Pure; times in monotonic seconds.
+Attempts are numbered, so that the replica recognizes a retry and the worker ignores entries sent for an
+earlier attempt. They are also rate-limited, so that a new attempt does not discard entries that are in
+flight. No I/O; times are in monotonic seconds.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ MIN_ATTACH_INTERVAL_S = 0.25
 
 
 class Attachment:
-    """The present attempt: when it began, and to which boot of the gossip process it was sent."""
+    """The current attempt: when it started, and to which boot of the gossip process it was sent."""
 
     def __init__(self, group: int, pid: int, endpoint: str) -> None:
         self._group = group
@@ -26,12 +26,11 @@ class Attachment:
         self._gossip = 0
 
     def hello(self) -> Attach:
-        """The message of a worker without a state, or whose gossip process is silent."""
+        """Return the message for a worker that has no state, or whose gossip process is silent."""
         return Attach(self._group, self._pid, self._endpoint, 0, 0, NO_STATE, 0)
 
     def begin(self, era: int, applied: int, after: int, gossip: int, now: float) -> Attach:
-        """Begin a new attempt, with the state after op `applied`; the replica sends the entries after
-        `after`."""
+        """Start a new attempt with the state as of op `applied`, asking for the entries after `after`."""
         if not 0 <= after <= applied:
             raise ValueError(f"cannot continue after {after}: the state has only the entries up to {applied}")
         self._attempt += 1
@@ -40,15 +39,14 @@ class Attachment:
         return self.current()
 
     def current(self) -> Attach:
-        """The message of the present attempt, to be sent again."""
+        """Return the message of the current attempt, for resending."""
         era, applied, after = self._state
         return Attach(self._group, self._pid, self._endpoint, self._attempt, era, applied, after)
 
     def may_retry(self, now: float) -> bool:
-        """Whether the minimum time since the present attempt has passed."""
+        """Whether MIN_ATTACH_INTERVAL_S has passed since the current attempt started."""
         return now - self._began >= MIN_ATTACH_INTERVAL_S
 
     def is_lost(self, gossip: int, now: float) -> bool:
-        """Whether the replica of this gossip boot cannot have received the attempt; else it may still process
-        it."""
+        """Whether the replica of this gossip boot cannot have received the current attempt."""
         return gossip != self._gossip or now - self._began >= 2 * MIN_ATTACH_INTERVAL_S

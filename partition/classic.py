@@ -31,7 +31,7 @@ ENCODED: Final = {"msg:": Encoding.CLASSIC, "<msg": Encoding.XML, "{": Encoding.
 """How an encoded message begins, by encoding."""
 
 Content = str | Mapping[str, Any]
-"""What a module can send: a text, or a map of fields."""
+"""What a module can send: a string, or a map of fields."""
 
 
 def load_module(manifest: Manifest) -> Plugin:
@@ -93,7 +93,7 @@ class FieldMissing(ClientError, KeyError):
 
 
 class Fields(dict[str, str]):
-    """The fields of a client's message. All values are text, and nested ones have names with dots."""
+    """The fields of a client's message. All values are strings, and nested ones have names with dots."""
 
     def __init__(self, name: str, fields: Mapping[str, Value]) -> None:
         super().__init__(msg=name)
@@ -195,7 +195,7 @@ class Server:
 
     @property
     def time(self) -> float:
-        """The present time in Unix seconds."""
+        """The current time in Unix seconds."""
         return self._ctx.now
 
     def _fields(self, content: Content) -> tuple[str, Message]:
@@ -212,10 +212,10 @@ class Server:
         return msg, fields
 
     def _decode(self, text: str) -> Message | None:
-        """Decode a text that is an encoded message; None for any other text.
+        """Decode a string that is an encoded message; None for any other string.
 
-        A text that came from the client is not decoded; otherwise a client could choose `msg` and all fields
-        of what the module sends.
+        A string that came from the client is not decoded; otherwise a client could choose `msg` and all
+        fields of what the module sends.
         """
         stripped = text.strip("\0\r\n ")
         encoding = next((encoding for start, encoding in ENCODED.items() if stripped.startswith(start)), None)

@@ -27,10 +27,10 @@ from connserver.errors import WireError
 from connserver.transport.pipes import Pipe
 
 TIMEOUT_S = 3.0
-"""After this time without a message the gossip process does not know this worker; it sends two a second."""
+"""After this much silence the gossip process is assumed not to know this worker. It sends twice a second."""
 
 RESTART_S = 1.0
-"""The same after a lost connection."""
+"""The shorter timeout that applies after the connection was lost."""
 
 REPORT_S = 0.9
 """A Role is answered with a report if the last one is older."""

@@ -1,9 +1,8 @@
-"""Ends a worker process after an exception that nothing has handled.
+"""Terminates a worker process after an unhandled exception.
 
-Such an exception can leave anything half done: a turn that is in memory and not in the log, or an entry that
-is not applied completely. What is in the log is complete. So the process ends at once, sends and stores
-nothing more, and its successor continues from the log. A plugin's exception is handled, and ends only its
-call.
+Such an exception can leave memory inconsistent: a turn that is not in the log, or a partly applied entry. The
+log itself is consistent. The process therefore exits at once, without sending or storing anything, and its
+successor continues from the log. Exceptions in plugins are handled elsewhere, and fail only their call.
 """
 
 from __future__ import annotations
@@ -22,10 +21,10 @@ log = telemetry.get_logger(__name__)
 
 
 def end_after_exceptions(loop: asyncio.AbstractEventLoop, remove_limit: Callable[[], None]) -> None:
-    """End the process after an exception in a callback of this loop, or a MemoryError in a task.
+    """Exit the process after an exception in a callback of this loop, or a MemoryError in a task.
 
-    An OSError is only logged: it is about a connection, which is then made anew. `remove_limit` is called
-    first, so that there is memory for the log.
+    An OSError is only logged, because it concerns a connection that will be reestablished. `remove_limit` is
+    called first, so that there is enough memory for logging.
     """
     log_exception = loop.get_exception_handler()
     assert log_exception is not None
@@ -54,7 +53,7 @@ def end_after_exceptions(loop: asyncio.AbstractEventLoop, remove_limit: Callable
 
 
 def end_after_memory_errors(remove_limit: Callable[[], None]) -> None:
-    """End the process also if a thread has ended with a MemoryError, or one could not be raised."""
+    """Also exit the process after a MemoryError that ends a thread or is unraisable."""
 
     def ending(log_exception: Callable[[Any], object]) -> Callable[[Any], None]:
         def handle(details: Any) -> None:
@@ -72,7 +71,7 @@ def end_after_memory_errors(remove_limit: Callable[[], None]) -> None:
 
 
 def end(error: BaseException | None) -> None:
-    """End this process at once, for a new one."""
+    """Exit this process at once, so that it is restarted."""
     what = "there was no memory left" if isinstance(error, MemoryError) else "of the exception above"
     log.error("worker.ends", reason=f"{what}: the next worker continues from the log")
     exit_process(RESTART_STATUS)

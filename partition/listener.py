@@ -1,9 +1,8 @@
-"""The socket on which a worker receives messages of gateways and other workers, and passes them to its
-primary.
+"""The socket on which a worker receives messages from gateways and other workers for its primary.
 
-A route can be published before this worker receives its grant. Then a stream that is opened for the grant
-waits until the grant arrives. Streams for a grant that has ended are refused, and so are those of gateways
-of another cluster, or with another database.
+A route can be published before this worker receives its grant; a stream opened for that grant then waits for
+it. Streams for a grant that has ended are refused, as are those from gateways of another cluster or with
+another database.
 """
 
 from __future__ import annotations
@@ -21,15 +20,18 @@ from partition.promotion import ActivePrimary
 from partition.serving.inbound_streams import source_of
 
 MAX_EARLY_STREAMS = 4_096
-"""Most streams that wait for a grant."""
+"""How many streams can wait for a grant."""
 
 log = telemetry.get_logger(__name__)
 limited_log = telemetry.RateLimited(log, per_s=1.0, burst=20)
 
 
 class WorkerListener:
-    """`endpoint`: the address of the socket. `digest`: the hash of this worker's configuration. `active()`:
-    the primary, None on a backup. `is_lost(grant)`: the grant has ended, and does not come back."""
+    """Listens at `endpoint`. `digest` is the hash of this worker's configuration.
+
+    `active()` returns the primary, or None on a backup. `is_lost(grant)` returns whether a grant has ended
+    for good.
+    """
 
     def __init__(
         self,

@@ -1,4 +1,4 @@
-"""What a worker shows at /metrics while it is primary."""
+"""The metrics that a worker exports at /metrics while it is the primary."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from partition.promotion import ActivePrimary
 
 
 def primary_samples(group: int, active: ActivePrimary, archiver: Archiver) -> list[Sample]:
-    """The group, its log and its archive, and how long callbacks ran."""
+    """Return the samples for the group, its log, its archive and the durations of its callbacks."""
     primary, label = active.primary, (str(group),)
     executed, queue = primary.group, primary.queue
     return [

@@ -15,10 +15,10 @@ _SPARE_BYTES = 100_000
 
 
 def limit_memory(mebibytes: int, what: str) -> tuple[MemoryLimit | None, Callable[[], None]]:
-    """Set the limit of this process; 0: none.
+    """Set the memory limit of this process; 0 means unlimited.
 
-    Returns what decides which calls fit, and a function that removes the limit, for the end of the process:
-    that must be logged also when nothing is left.
+    Returns the `MemoryLimit` that admits calls, and a function that lifts the limit, so that the process can
+    still log its exit when it is out of memory.
     """
     if not mebibytes:
         return None, lambda: None

@@ -1,7 +1,7 @@
-"""Builds everything that runs on a primary, when a worker receives its grant.
+"""Builds everything that runs on a primary when a worker receives its grant.
 
-This is part of the pause of a failover, so it must be short: plugins, objects and the archiver are ready
-before, and only what depends on the state at the moment of the grant is built here.
+This is part of the failover pause, so it must be fast. The plugins, objects and archiver are prepared in
+advance; only what depends on the state at the time of the grant is built here.
 """
 
 from __future__ import annotations
@@ -61,7 +61,7 @@ log = telemetry.get_logger(__name__)
 
 
 class WorkerServices(Struct, frozen=True):
-    """What exists once in a worker process, and is used by every primary in it."""
+    """The process-wide services that every primary in a worker uses."""
 
     loop: asyncio.AbstractEventLoop
     context: sockets.Context
@@ -86,7 +86,7 @@ class WorkerServices(Struct, frozen=True):
 
 
 class ActivePrimary(Struct, frozen=True):
-    """The primary, and all that runs with it under one grant. `gossip`: the boot that gave the grant."""
+    """The primary and its companions under one grant. `gossip` is the boot that issued the grant."""
 
     grant: int
     gossip: int

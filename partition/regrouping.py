@@ -1,8 +1,8 @@
-"""Gives a stored world another number of partition groups.
+"""Changes the number of partition groups of a stored world.
 
-Objects keep their ids, so only what belongs to a group as a whole changes: its plugins and their secrets, its
-round, and the calls between groups. A call that was on its way becomes one that the new group of its target
-has sent to itself. So it runs once, before all later ones, and the numbers of all calls begin again.
+Objects keep their IDs, so only group-wide state changes: the plugin set and its secrets, the round, and calls
+between groups. A call in flight becomes one that its target's new group has sent to itself. It therefore runs
+exactly once and before all later calls, and the numbering of calls restarts.
 """
 
 from __future__ import annotations
@@ -46,11 +46,15 @@ KINDS: Final = (*CALLS, *PLUGINS, StoredSecrets.KIND, SUSPECT, COUNTER)
 def regrouped(
     stored: Iterable[Image], begun: Groups, after: Groups, round_: int, *, is_split: bool = False
 ) -> list[Image]:
-    """What changes if the groups of a world are `after`; deleted objects have no data.
+    """Return the changes that give a world the groups `after`. Deleted objects have no data.
 
-    `stored`: all its objects of KINDS. `begun`: the groups with which its cluster began. `round_`: the one in
-    which the new groups begin. `is_split`: their cluster began with fewer. ClusterError if the groups
-    cannot change. If they are the same, they keep their plugins. Quarantined callbacks stay quarantined.
+    * `stored`: all its objects of KINDS.
+    * `begun`: the initial groups of its cluster.
+    * `round_`: the round in which the new groups start.
+    * `is_split`: whether their cluster started with fewer groups.
+
+    Raises ClusterError if the groups cannot change. Unchanged groups keep their plugins, and quarantined
+    callbacks stay quarantined.
     """
     store = Store()
     store.load(stored)
@@ -91,7 +95,7 @@ def regrouped(
 
 
 def _split_groups(store: Store) -> Iterator[Groups]:
-    """What the groups of a world know of each other, if one was divided."""
+    """Yield the group layouts that the groups have recorded after splits."""
     for _, record in readable(store.images(GROUPS)):
         yield Groups(tuple(record["firsts"]))
 
@@ -107,7 +111,7 @@ def _overlapping(groups: Groups, first: int, last: int) -> set[int]:
 def _common_plugins(
     store: Store, groups: Groups, code: Mapping[str, bytes], previous: set[int]
 ) -> PluginSet | None:
-    """The plugins that all the `previous` groups run; None if they have not chosen any."""
+    """Return the plugin set that all `previous` groups run, or None if they have not stored one."""
     chosen, *others = (read_plugin_set(store, groups.firsts[group]) for group in sorted(previous))
     if any((plugin_set and plugin_set.plugins) != (chosen and chosen.plugins) for plugin_set in others):
         raise ClusterError(f"its groups run different plugins, so there must be {len(groups)} of them again")
@@ -117,7 +121,7 @@ def _common_plugins(
 
 
 def calls_on_their_way(store: Store, groups: Groups) -> Iterator[tuple[int, bytes]]:
-    """The calls between groups that have not had their effect, as (target, body), in order."""
+    """Return the calls between groups that have not been applied yet, in order, as (target, body)."""
     received: dict[tuple[int, int], int] = {
         (record["source"], groups.of(image.oid)): record["number"]
         for image, record in readable(store.images(CURSOR))

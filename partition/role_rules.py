@@ -1,7 +1,7 @@
-"""Decides what a worker does when its node's replica sends it a `Role`: one table of rules, without effects.
+"""Decides what a worker does when its node's replica sends it a `Role`. No side effects.
 
-Invariants: a worker executes only under a grant that was given for exactly its state (`applied` is the commit
-of the Role). What ends a grant ends all execution under it.
+Invariants: a worker executes only under a grant that was issued for exactly its state (`applied` equals the
+Role's commit), and whatever ends a grant ends all execution under it.
 """
 
 from __future__ import annotations
@@ -29,11 +29,14 @@ class Action(Enum):
 
 
 class WorkerStatus(Struct, frozen=True):
-    """The state and the grant of a worker. `applied`: None while no state is loaded. `received`: see Backup.
-    `grant`: 0 on a backup.
+    """The state and the grant of a worker.
 
-    `gossip`: the boot of the gossip process that gave the grant. `lost_grant`: a grant that has ended, and
-    does not come back. `announced`: what had committed according to the Role before this one.
+    * `applied`: see `Backup`; None while no state is loaded.
+    * `received`: see `Backup`.
+    * `grant`: 0 on a backup.
+    * `gossip`: the boot of the gossip process that issued the grant.
+    * `lost_grant`: a grant that has ended for good.
+    * `announced`: the commit of the previous Role.
     """
 
     era: int = 0

@@ -1,10 +1,10 @@
-"""Loads the group's state when a worker starts: from the archive, or from the primary while that is down.
+"""Loads the group's state when a worker starts: from the archive or, if that is down, from the primary.
 
-If the archive belongs to another cluster and there is no primary, the group continues from its log, if that
-is complete: it begins with an empty group after op 0.
+If the archive belongs to another cluster and there is no primary, the group starts empty at op 0 and replays
+its log, provided that the log is complete.
 
-It tries until it succeeds. A state is complete and that after exactly one op. Objects are loaded in a thread,
-so that the event loop goes on.
+Loading is retried until it succeeds, and always yields the complete state as of one op. Objects are read in a
+thread, so that the event loop is not blocked.
 """
 
 from __future__ import annotations
@@ -29,14 +29,14 @@ RETRY_S = 0.5
 """Time between attempts."""
 
 FAST_RETRY_S = 0.02
-"""The same for CHANGING_S after a route has changed: a group may have been divided, and its worker is writing
-the state of the new one to the archive."""
+"""The retry interval for FAST_RETRY_WINDOW_S after a route change. A group may have been split, and its
+worker may be writing the new group's state to the archive.
+"""
 
 FAST_RETRY_WINDOW_S = 1.0
 
 ARCHIVE_TIMEOUT_S = 1.0
-"""After this time without a result from the archive the primary is asked too. An archive that hangs fails
-only after seconds."""
+"""If the archive has not answered by then, the primary is asked too: a hung archive takes seconds to fail."""
 
 TICK_S = 0.1
 
@@ -44,8 +44,7 @@ log = telemetry.get_logger(__name__)
 
 
 class LoadedState(Struct, frozen=True):
-    """The state after `op` of `era`. `archived`: the op up to which the archive has it; `view`: the
-    archive's."""
+    """The state as of `op` in `era`. The archive has it through op `archived`, and is in `view`."""
 
     store: Store
     op: int
@@ -90,7 +89,9 @@ class StateLoader:
         self._on_waiting = on_waiting
         self._on_prepared = on_prepared
         self._prepared = Store(), 0
-        """What was read before the division that the group comes from, and the round of that moment."""
+        """The objects that were read ahead of the split that creates this group, and the round at that
+        time.
+        """
         self._split_again = split_again
 
     async def load(self) -> LoadedState:
@@ -162,8 +163,7 @@ class StateLoader:
         return self._read_archive()
 
     def _read_objects(self, snapshot: Snapshot) -> Store:
-        """All objects. If most were read before the group came from a division, only those that have changed
-        since."""
+        """Read all objects or, if they were prefetched before a split, only those changed since then."""
         (store, since), self._prepared = self._prepared, (Store(), 0)
         if since <= snapshot.unknown_upto:
             store, since = Store(), 0
@@ -172,7 +172,7 @@ class StateLoader:
         return store
 
     def _prepare(self, store: Store, snapshot: Snapshot) -> None:
-        """Keep the objects of a group that will come from a division, and load its plugins."""
+        """Keep the prefetched objects of a group that a split will create, and load its plugins."""
         copied = snapshot.fixed()
         store.load(copied)
         self._on_prepared(store)

@@ -75,11 +75,14 @@ STOP_ARCHIVE_S = 5.0
 """How long it may then take to archive that."""
 
 STOP_QUICKLY_S = 3.0
-"""After this time the process exits in any case, if it stops because of an error. Other workers serve the
-group meanwhile, but none can replace them if they fail."""
+"""The exit deadline when stopping because of an error. Other workers serve the group meanwhile, but have no
+standby.
+"""
 
 STOP_S = STOP_COMMIT_S + STOP_ARCHIVE_S + 2.5
-"""The same for an ordinary stop; shorter than what a supervisor waits before it kills the process."""
+"""The exit deadline for a graceful stop. It is shorter than the supervisor's timeout for killing the
+process.
+"""
 
 STOP_POLL_INTERVAL_S = 0.01
 """Between two looks at that."""
@@ -92,7 +95,7 @@ log = telemetry.get_logger(__name__)
 
 
 class Worker:
-    """The parts of a worker process. `stopped`: its result is the exit status of the process."""
+    """A worker process. The future `stopped` resolves to its exit status."""
 
     def __init__(
         self,
@@ -115,7 +118,7 @@ class Worker:
         self._active: ActivePrimary | None = None
         self._lost_grant = 0
         self._unserved_since = 0.0
-        """Since when neither this worker nor another can load the group's plugins; 0: that is not so."""
+        """Since when no worker has been able to load the group's plugins, or 0."""
         self._stopping = self._is_committing = False
         self.stopped: asyncio.Future[int] = loop.create_future()
         self._lifeline = Lifeline(loop, options, lambda reason: self._stop(reason, 0))
@@ -330,7 +333,7 @@ class Worker:
         self._state.problem = why
 
     def _attach(self) -> None:
-        """Ask the replica for the entries that follow the present state."""
+        """Ask the replica for the entries that follow the current state."""
         backup = self._state.backup
         assert backup is not None
         backup.archived = self._role.archived
@@ -381,7 +384,7 @@ class Worker:
         self._gossip.report_now()
 
     def _end_grant(self, *, is_split: bool = False) -> None:
-        """Become a backup again. `is_split`: the next grant follows at once, for a part of the group.
+        """Become a backup again. If `is_split`, a grant for the rest of the group follows at once.
 
         If something was executed that has not committed, the process is replaced instead: plugins may have
         changed data in memory, which cannot be rolled back.
@@ -476,7 +479,7 @@ class Worker:
             self._reply(AdminReply.failure(request.number, Retryable(why)))
 
     def _split(self, primary: Primary, request: AdminRequest) -> None:
-        """Divide the group. Then this worker is a backup, and serves the rest under its next grant."""
+        """Split the group. This worker then becomes a backup, and serves the rest under its next grant."""
         if self._role.level < Level.SPLIT:
             why = "groups can be divided when the upgrade is finished: run `cs-cluster upgrade --finish`"
             self._reply(AdminReply(request.number, None, why))
@@ -514,7 +517,7 @@ class Worker:
                 self.stopped.set_result(status)
                 return
             if status:
-                self._listener.close()  # else the last replies are still to be sent
+                self._listener.close()  # otherwise the last replies are still to be sent
             log.info("worker.stopping", reason=reason, status=status)
             self._watchdog.exit_within(STOP_QUICKLY_S if status else STOP_S, status)
             self._loop.create_task(self._shut_down(status))

@@ -1,4 +1,4 @@
-"""The group's state in a worker process: loads it, has it archived, and loads it again if it is too old.
+"""Manages the group's state in a worker: loads it, archives it, and reloads it if it is too old.
 
 Invariant: there is one state at a time, with one archiver. Outcomes of an earlier archiver are ignored.
 """
@@ -68,7 +68,7 @@ class WorkerState:
         self._access = access
         self._group = group
         self._groups: Image | None = None
-        """What the state says about the groups, as it was followed last."""
+        """The stored group layout that `follow_split` last applied."""
         self._load_plugins = load_plugins
         self._on_loaded = on_loaded
         self._on_refused = on_refused
@@ -95,7 +95,7 @@ class WorkerState:
         return "foreign" if self._loader.is_foreign else "down"
 
     def load(self, era: int, op: int) -> None:
-        """Load a state of this era, not older than `op`. The present state, if any, is too old."""
+        """Load a state of this era that is no older than `op`, replacing the current one."""
         self._required = max(self._required, (era, op))
         if self.archiver is not None:
             log.warning("worker.state_too_old", era=era, op=op)
@@ -106,11 +106,13 @@ class WorkerState:
             self._task = self._loop.create_task(self._finish())
 
     def routed(self) -> None:
-        """A route has changed, so the state may be there now."""
+        """Retry loading soon, because a route has changed."""
         self._loader.routed()
 
     def _prepare(self, store: Store) -> None:
-        """Load the plugins before the group comes from a division. If that fails, it is tried again then."""
+        """Load the plugins ahead of the split that creates this group. A failure is retried after the
+        split.
+        """
         with suppress(PluginLoadError):
             self._load_plugins(store)
 
@@ -170,7 +172,7 @@ class WorkerState:
         enter_round: Callable[[int], None],
         wake_archivers: Callable[[], None],
     ) -> None:
-        """This worker is primary from now on, so it writes to the archive."""
+        """Start writing to the archive, because this worker has become the primary."""
         assert self.archiver is not None
         self.problem = ""
         self._take_snapshot, self._enter_round = take_snapshot, enter_round
@@ -178,10 +180,10 @@ class WorkerState:
         self.archiver.promote(max(view, self._view))
 
     def demoted(self, commit: int, *, is_split: bool) -> None:
-        """This worker is a backup from now on. Its state is that after op `commit`.
+        """Continue as a backup, with the state as of op `commit`.
 
-        `is_split`: a new group waits until the archive has that, so the archiver goes on. If another worker
-        becomes primary, the archive refuses this one.
+        If `is_split`, the archiver keeps running, because the new group waits for that state to be archived.
+        Should another worker become the primary, the archive fences this one off.
         """
         assert self.archiver is not None and self.backup is not None
         self._take_snapshot, self._enter_round = None, lambda number: None
@@ -193,12 +195,11 @@ class WorkerState:
 
     @property
     def known_groups(self) -> list[int]:
-        """The first partition of each group, if one was divided."""
+        """Return the first partition of each group, if any group has been split."""
         return [] if self._groups is None else [*groups_in(self._groups).firsts]
 
     def follow_split(self) -> bool:
-        """Forget the objects that do not belong to the group any more, if it was divided. Returns whether it
-        knows other groups now."""
+        """Drop the objects that a split has moved to another group. Return whether the layout has changed."""
         assert self.backup is not None
         store = self.backup.store
         image = next(store.images(GROUPS), None)
@@ -230,8 +231,9 @@ class WorkerState:
                 log.error("archive.ahead_of_us", archived=outcome.archived_op)
 
     async def stop(self, within_s: float, *, quickly: bool) -> None:
-        """Stop the archiver; on a primary write the rest first, unless `quickly`, as other replicas have it
-        too."""
+        """Stop the archiver. A primary flushes it first, unless `quickly`: the other replicas have the data
+        too.
+        """
         if self._task is not None:
             self._task.cancel()
         if self.archiver is None:

@@ -1,6 +1,7 @@
-"""Plugins and their callbacks: loaded, looked up by name, and run as transactions.
+"""Plugins and their callbacks: loading them, looking them up by name, and running them as transactions.
 
-Begin with `dispatch`, which executes one call and returns its `Outcome` (`effects`). `context` is the `ctx`
-of a callback, `arguments` converts a call's fields, `deadline` interrupts a callback that takes too long.
-`manifest`, `loader`, `assembly` and `plugin_table` go from a plugin's folder to the table of its methods.
+Start with `dispatch`, which executes one call and returns its `Outcome` (see `effects`). `context` is a
+callback's `ctx`, `arguments` and `return_values` convert what goes in and out, `task_schedule` says when
+periodic tasks are due, and `deadline` interrupts a callback that takes too long. `manifest`, `loader`,
+`assembly` and `plugin_table` lead from a plugin's directory to the table of its methods.
 """

@@ -75,10 +75,12 @@ def describe_arguments(parameters: Iterable[Parameter], rest: bool) -> Message:
 class Signature(Struct, frozen=True):
     """The parameters of a callback after `ctx` and `me`.
 
-    `label`: the callback's name in error messages. `me`: the class of the target object (`Object`: any
-    kind), None for callbacks without a target. `rest`: the callback has `**fields`. `takes_result`: it can
-    be a `then`. `leading`: the names of the parameters for `ctx` and `me`. `also`: what callers can pass
-    besides, which is used before the callback runs; for error messages.
+    * `label`: the callback's name in error messages.
+    * `me`: the class of the target object (`Object` for any kind), or None if there is no target.
+    * `rest`: whether the callback has `**fields`.
+    * `takes_result`: whether it can be a `then`.
+    * `leading`: the names of the parameters for `ctx` and `me`.
+    * `also`: further arguments that are consumed before the callback runs; only for error messages.
     """
 
     label: str
@@ -99,10 +101,10 @@ class Signature(Struct, frozen=True):
     def bind_internal(
         self, arguments: Mapping[str, Value], result: Result | None
     ) -> tuple[list[Any], dict[str, Any]]:
-        """The same for a call by a plugin.
+        """Convert the arguments of a call by a plugin to (positional, keyword) arguments.
 
-        The arguments travel to the called method and back to its `then`, and each uses those that it
-        declares; so unknown ones are ignored here.
+        The same arguments go to the called method and to its `then`, and each uses those that it declares, so
+        unknown ones are ignored here.
         """
         positional, keywords, _ = self._bind_declared(arguments)
         if self.takes_result:
@@ -210,7 +212,7 @@ def read_room_signature(
     member: bool,
     internal: bool = False,
 ) -> Signature:
-    """The same for a method of a room object: `(self, ctx)`, or with `member` `(self, ctx, member, …)`."""
+    """Inspect a method of a room object: `(self, ctx)`, or `(self, ctx, member, …)` if `member`."""
     leading = ("self", "ctx", "member") if member else ("self", "ctx")
     hints = type_hints(function, label, source, with_bounds=True)
     declared = _parameters(function, leading, label, source)
@@ -218,7 +220,7 @@ def read_room_signature(
 
 
 def read_http_signature(function: Callable[..., Any], label: str, source: SourceLine) -> Signature:
-    """The same for a callback that answers HTTP requests: `(ctx, request)` or `(ctx, me, request)`."""
+    """Inspect an HTTP handler: `(ctx, request)` or `(ctx, me, request)`."""
     hints = type_hints(function, label, source)
     has_me = len(inspect.signature(function).parameters) > 2
     leading = ("ctx", "me", "request") if has_me else ("ctx", "request")
@@ -321,7 +323,7 @@ def _parameter(
 
 
 def outgoing_argument(name: str, value: Any) -> Value:
-    """A copy of an argument as a call carries it, with references as text; TypeError if it cannot be sent."""
+    """Copy an argument for a call, with references as strings; TypeError if it cannot be sent."""
     if type(value) is int and value > 1 << 53:
         # too large for a message's integer, so it is an ObjectId, which is a plain int at run time
         return format_oid(ObjectId(value))

@@ -1,8 +1,8 @@
-"""Builds the `PluginTable` from the declarations of all attached plugins, and checks them together.
+"""Builds the `PluginTable` from the declarations of all attached plugins, and validates them together.
 
-Here a name that two plugins declare is found, a field that cannot be stored, or methods that annotate the
-user object differently. Invariant: a plugin that does not fit is refused as a whole, before any of it
-runs; the error has file and line.
+It detects, for example, a name that two plugins declare, a field that cannot be stored, or methods that
+disagree on the class of the user object. Invariant: an invalid plugin is refused as a whole before any of its
+callbacks runs, and the error names the file and line.
 """
 
 from __future__ import annotations
@@ -37,12 +37,11 @@ from partition.objects.kinds import USER, Kind, Kinds
 def assemble(
     plugins: Iterable[Plugin], newer: Iterable[Plugin] = (), running: Container[str] = ()
 ) -> PluginTable:
-    """The table of these plugins; PluginLoadError if they do not fit together.
+    """Build the table of these plugins; PluginLoadError if they are incompatible.
 
-    `newer`: newer versions that ran before a rollback. Only their migrations down are used: the older
-    version does not know the schema that came after it, and objects may still be stored in that.
-    `running`: names of plugins whose code runs in the cluster already. They are not refused for mistakes that
-    earlier releases did not find.
+    `newer` are the versions that ran before a rollback. Only their down migrations are used: objects may
+    still be stored in a schema that the older version does not know. `running` names the plugins that the
+    cluster already runs, which are not refused for mistakes that earlier releases did not detect.
     """
     listed = list(plugins)
     table = PluginTable()
@@ -336,7 +335,7 @@ def _add_every(declared: PeriodicDeclaration, plugin: Plugin, table: PluginTable
 def _kinds_of_every(
     declared: PeriodicDeclaration, me: type[Object] | None, plugin: Plugin, table: PluginTable
 ) -> tuple[Kind, ...]:
-    """The kinds in whose partitions, or with `me` on whose objects, a callback runs regularly."""
+    """The kinds in whose partitions, or with `me` on whose objects, a callback runs periodically."""
     cls = declared.kind or (me if me is not Object else None)
     if cls is not None:
         if cls not in table.kinds.by_class:

@@ -1,6 +1,6 @@
 """Runs the background functions of plugins (`ctx.background`) in threads.
 
-They may block, for example on a disk or another server, while the group's single thread goes on. The result
+They may block, for example on a disk or another server, while the group's single thread continues. The result
 comes back as an internal call. Each queue is bounded; further jobs fail with `overloaded`. The default queue
 is first come, first served, and named queues are fair between addresses and users.
 """
@@ -114,7 +114,7 @@ class BackgroundWork:
             return function.function(**work.arguments), None
         except ClientError as refusal:
             return None, refusal
-        except BaseException as failure:  # also SystemExit, which would end the thread without a result
+        except BaseException as failure:  # including SystemExit, which would end the thread without a result
             what = f"{function.name} of plugin {function.plugin} {function.version} failed in the background"
             incident = self._on_incident(what, failure)
             return None, ClientError("plugin_error", f"{function.name} failed", incident=incident)

@@ -20,7 +20,7 @@ from partition.callbacks.hang_guard import HangGuard
 from partition.callbacks.plugin_table import Method
 
 MAX_SHARED_EFFECTS: Final = 64
-"""A transaction ends after so many view changes, which leaves each step nearly its whole limit of effects."""
+"""A transaction ends after this many view changes, which leaves each step nearly its full effect limit."""
 
 
 class Step(Struct, gc=False):
@@ -58,7 +58,7 @@ class Batch(Struct, gc=False):
     is_reported: bool = False
 
     def fail(self, error: BaseException) -> None:
-        """Note that the transaction was rolled back. An input that has timed out is not tried again."""
+        """Record that the transaction was rolled back. An input that has timed out is not retried."""
         self.rolled_back = True
         has_timed_out = isinstance(error, HandlerTimeout) and self.steps[self.last].on_begin is None
         self.is_reported = self.last == self.first or has_timed_out

@@ -1,10 +1,10 @@
-"""Collects why objects change, for the history: each callback and command with what the objects were before.
+"""Records why objects change, for the history: each callback or command, with the objects' previous images.
 
-All callbacks that follow from one request, timer or command are one *action*. Its id travels with their
-caller, also to other groups. It begins with the time, so that the rows of the history are stored in order.
+All callbacks that follow from one request, timer or command form one *action*. Its ID travels with their
+caller, including to other groups. The ID starts with a timestamp, so that history rows are stored in order.
 
-The id of a *payment* is a UUID of version 8 instead of 7. That mark reaches other groups and the history
-without a field of its own, even through workers of a release that does not know it. Payments have an id
+The ID of a *payment* is a version 8 UUID instead of version 7. That mark reaches other groups and the history
+without a field of its own, even through workers of a release that does not know it. Payments have an ID
 whether or not a history is kept.
 """
 
@@ -22,7 +22,9 @@ from partition.objects.store import Store
 
 PATCHED_BYTES: Final = 128
 LARGE_BYTES: Final = 1_024
-"""Former images from this size on are kept as patches, and from that on as those with several parts."""
+"""Previous images are stored as a simple patch from PATCHED_BYTES, and as a multi-part patch from this
+size.
+"""
 CAUSE_BYTES: Final = 512
 CHANGE_BYTES: Final = 96
 """Sizes of a cause and of a changed object in it, besides the data (upper estimates)."""
@@ -38,13 +40,15 @@ def new_action(now: float, random: Random) -> int:
 
 
 def new_payment(now: float, random: Random, *, is_reward: bool = False) -> bytes:
-    """The id of a payment that begins now. `is_reward`: it is what an `on_payment` handler does."""
+    """Return the ID of a new payment. `is_reward` marks the action of an `on_payment` handler."""
     number = (new_action(now, random) + (1 << 76)) & ~_REWARD
     return (number | _REWARD if is_reward else number).to_bytes(16, "big")
 
 
 def is_reward(payment: bytes) -> bool:
-    """Whether a payment began with an `on_payment` handler, which it must not cause again."""
+    """Whether a payment was started by an `on_payment` handler, and so must not trigger that handler
+    again.
+    """
     return bool(int.from_bytes(payment, "big") & _REWARD)
 
 
@@ -54,9 +58,9 @@ def is_payment(action: bytes) -> bool:
 
 
 class Causes:
-    """The causes of the changes in the present turn.
+    """The causes of the changes in the current turn.
 
-    `random`: for the ids of actions; nothing else may use it. `clock`: the time of the turn, in Unix seconds.
+    `random` generates action IDs and must not be shared. `clock()` returns the turn's time in Unix seconds.
     """
 
     def __init__(self, store: Store, random: Random, clock: Callable[[], float]) -> None:
@@ -66,11 +70,11 @@ class Causes:
         self._last = 0
         self._causes: list[Cause] = []
         self.size = 0
-        """Upper estimate of their bytes."""
+        """An upper estimate of the causes' size in bytes."""
         store.formers = {}
 
     def add(self, caller: Caller, called: str) -> Caller:
-        """All that has changed since the last call has this cause. Returns the caller of what follows."""
+        """Attribute all changes since the previous call to this cause. Return the caller for its effects."""
         now = self._clock()
         action = caller.action or self._begin_action(now)
         formers, self._store.formers = self._store.formers, {}
@@ -89,7 +93,9 @@ class Causes:
         return self._last.to_bytes(16, "big")
 
     def take(self, max_bytes: int) -> list[Cause]:
-        """The causes for the entry of this turn; none if they are larger, so that the history has a gap."""
+        """Remove and return this turn's causes. If they exceed `max_bytes`, the history gets a gap
+        instead.
+        """
         causes, size = self._causes, self.size
         self._causes, self.size = [], 0
         return causes if size <= max_bytes else []

@@ -1,7 +1,8 @@
-"""`ctx`, the context of one callback: collects what the callback sends and calls, as effects in order.
+"""`ctx`, the context of one callback. It collects the callback's sends and calls as an ordered list of
+effects.
 
-Invariant: nothing is sent before the callback has succeeded; everything is an effect of its outcome.
-Arguments are copied and checked here, so that the traceback of an error points to the plugin's line.
+Invariant: nothing is sent until the callback has succeeded. Arguments are copied and validated here, so that
+the traceback of an error points to the plugin's line.
 """
 
 from __future__ import annotations
@@ -116,7 +117,7 @@ class RunContext(Context):
         self.input_time = 0.0
         """The room's time that the sender of an input claims to have seen: any float, or 0 if unknown."""
         self.runs_again = runs_again
-        """What has caused the callback is repeated if the worker crashes before there is a reply."""
+        """Whether the request that caused the callback is retried if the worker crashes before replying."""
 
     # --- what the callback reads ---
 
@@ -194,7 +195,7 @@ class RunContext(Context):
         return me.named
 
     def people_in(self, room: str) -> People:
-        """Who knows the members of a room, which must be the one that `me` is."""
+        """Return the source of a room's members. The room must be `me`."""
         self.require_own(room, "members")
         return self._environment.people
 
@@ -206,7 +207,7 @@ class RunContext(Context):
             raise Refused("too_few", f"{minimum} members are needed to start")
 
     def require_own(self, room: str, what: str) -> None:
-        """ValueError if this is not the room that `me` is."""
+        """Raise ValueError unless this room is `me`."""
         if room != self._own_room():
             raise ValueError(f"ctx.room({room!r}).{what}(): this is only possible in the methods of the room")
 
@@ -217,7 +218,7 @@ class RunContext(Context):
         return self._environment.people.roles(self._local_user(user, "ctx.roles_of", "roles"))
 
     def _local_user(self, user: Target, function: str, member_attribute: str) -> int:
-        """The id of a user of this partition, whose sessions are known here; WrongPartition for others."""
+        """Return a user's ID. Raises WrongPartition if the user's sessions are in another partition."""
         oid = oid_of(user)
         if oid >> 48 != self.transaction.partition:
             raise WrongPartition(
@@ -419,7 +420,7 @@ class RunContext(Context):
         return reply
 
     def take_back(self, reply: Reply) -> Call:
-        """Remove the `ctx.call` that gave this reply from the effects, and return it."""
+        """Remove the `ctx.call` that returned this reply from the effects, and return it."""
         replies = self._replies or []
         position = next((at for issued, at in replies if issued is reply), None)
         call = None if position is None else self.effects[position]
@@ -430,7 +431,7 @@ class RunContext(Context):
         return call
 
     def continuation(self, then: Callback | None) -> Method | None:
-        """The method that gets a result; TypeError or ValueError if it cannot."""
+        """Resolve `then` to a method. Raises TypeError or ValueError if it cannot receive a result."""
         if then is None:
             return None
         if self.me is None:
@@ -457,7 +458,7 @@ class RunContext(Context):
     # --- for the dispatcher, rooms and timers ---
 
     def add(self, effect: CallEffect) -> None:
-        """Add an effect, to be carried out after the callback has succeeded."""
+        """Add an effect, to be executed after the callback has succeeded."""
         self.require_open()
         if len(self.effects) >= CALLBACK_EFFECTS:
             raise ValueError(
@@ -492,7 +493,7 @@ class RunContext(Context):
         return replies[number][0]
 
     def defer(self, reply: Reply) -> None:
-        """The callback returned this Reply, so the result of its call is the reply to the client."""
+        """Make the result of this Reply's call the reply to the client, because the callback returned it."""
         for issued, position in self._replies or ():
             if issued is reply:
                 effect = cast("Call | RoomJoin | Background", self.effects[position])
@@ -506,7 +507,7 @@ class RunContext(Context):
         )
 
     def _await_thread(self) -> None:
-        """The client's reply comes from a thread, which a crash ends: then the request runs again."""
+        """Check that the request is safe to repeat, because a crash loses the thread that would answer it."""
         if not self.runs_again:
             raise ValueError(
                 "the Reply of ctx.background can only be returned by a method that clients call on the user "

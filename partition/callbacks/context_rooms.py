@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 
 
 def checked_place(at: tuple[float, float]) -> tuple[float, float]:
-    """The coordinates (x, y); ValueError if they are none."""
+    """Return the coordinates (x, y); ValueError if they are invalid."""
     try:
         x, y = map(float, at)
     except (TypeError, ValueError):
@@ -44,7 +44,7 @@ def checked_place(at: tuple[float, float]) -> tuple[float, float]:
 
 
 def checked_room_name(name: str) -> str:
-    """The name; ValueError if it cannot be that of a room."""
+    """Return the name; ValueError if it is not a valid room name."""
     rule = f"the name of a room must be a text of 1 to {ROOM_NAME_CHARS} characters"
     if not isinstance(name, str):
         raise ValueError(f"{rule}, not {name!r}")

@@ -23,8 +23,9 @@ if TYPE_CHECKING:
     import asyncio
 
 LOOP_TIMEOUT_S = 8.0
-"""A worker exits if its event loop has not turned for so long. That is far more than a garbage collection or
-a slow machine takes, and less than half of what a gateway waits for a reply."""
+"""A worker exits if its event loop is blocked for this long. That is far longer than a garbage collection
+takes, even on a slow machine, and less than half of a gateway's reply timeout.
+"""
 
 REARM_S = 2.0
 
@@ -63,9 +64,9 @@ class Watchdog:
             faulthandler.cancel_dump_traceback_later()
 
     def exit_within(self, seconds: float, status: int) -> None:
-        """Exit with this status after this time at the latest, even if something hangs.
+        """Make sure that the process exits with this status within this time, even if something hangs.
 
-        If code that never returns to the interpreter hangs, the status is 1, one second later.
+        If the hang is in code that never returns to the interpreter, it exits one second later with status 1.
         """
         self.close()
         self._exiting = True
@@ -107,10 +108,10 @@ class TimeLimits:
 
 
 class Deadline:
-    """A context in which callbacks are executed under their time limits.
+    """A context manager in which callbacks are executed under their time limits.
 
-    `overdue()`: whether a callback is running and has exceeded its limit. `heartbeat()`: called regularly
-    while that is not so, to show that the process is busy and not blocked.
+    `overdue()` returns whether the running callback has exceeded its limit. Until it does, `heartbeat()` is
+    called periodically to show that the process is busy rather than blocked.
     """
 
     def __init__(

@@ -1,8 +1,9 @@
 """Executes one callback and returns its `Outcome`.
 
 A call is one transaction over one partition. If the callback raises, the transaction is rolled back and
-nothing is sent; no exception of a plugin passes this module. Clients reach only methods that are declared
-for clients, and only with the required role. The changed objects of an Outcome are already in the store.
+nothing is sent; no plugin exception escapes this module. Clients can reach only methods that are declared for
+clients, and only with the required role. The objects that an Outcome lists as changed are already in the
+store.
 """
 
 from __future__ import annotations
@@ -58,8 +59,7 @@ OTHER_METHODS = "other"
 
 
 class CallbackTimes(dict[str, Histogram]):
-    """How long callbacks ran, by method. Those of more than MEASURED_METHODS, after many changes of plugins,
-    are counted together."""
+    """Histograms of callback durations, by method. Methods beyond MAX_MEASURED_METHODS share one."""
 
     def __missing__(self, method: str) -> Histogram:
         if len(self) >= MAX_MEASURED_METHODS and method != OTHER_METHODS:
@@ -71,8 +71,8 @@ class CallbackTimes(dict[str, Histogram]):
 class Dispatcher:
     """Executes the callbacks of a group, one at a time.
 
-    `on_incident(number, traceback)`: a plugin failed. `on_slow(method, milliseconds)`: a callback took
-    longer than SLOW_CALLBACK_MS by `clock`. `memory`: calls that need more are refused.
+    `on_incident(number, traceback)` is called when a plugin fails, and `on_slow(method, milliseconds)` when a
+    callback takes SLOW_CALLBACK_MS or longer by `clock`. Calls that would exceed `memory` are refused.
     """
 
     def __init__(
@@ -119,7 +119,7 @@ class Dispatcher:
         self.schedule.use(plugins.periodic_tasks)
 
     def serve(self, people: People) -> None:
-        """Let callbacks ask these who is connected."""
+        """Give callbacks access to the group's sessions and rooms."""
         self._people = people
         self._environment = replace(self._environment, people=people)
 
@@ -151,7 +151,7 @@ class Dispatcher:
     # --- calls ---
 
     def call(self, method: str, fields: Message, *, me: int, caller: Caller, now: float) -> Outcome:
-        """Execute a client's call. `fields`: those of the message, without `msg` and `id`."""
+        """Execute a client's call. `fields` are the message's fields, without `msg` and `id`."""
         callback = self.plugins.methods.get(method)
         if callback is None:
             return Outcome(error=ClientError("unknown_method", f"there is no method {method}"))
@@ -184,7 +184,7 @@ class Dispatcher:
         return None
 
     def too_often(self, session: int, method: str, rate_hz: float, now: float) -> ClientError | None:
-        """Count a call; the error if the session calls this more often than `rate_hz`."""
+        """Count a call, and return an error if the session exceeds `rate_hz`."""
         return self._rates.take(session, method, rate_hz, now)
 
     def in_room(
@@ -199,9 +199,10 @@ class Dispatcher:
         create: str = "",
         values: Message | None = None,
     ) -> Outcome:
-        """Execute a method or hook of a room object. `member`: whom it is about, if it is about one.
+        """Execute a method or hook of a room object. `member` is the member that it concerns, if any.
 
-        `create`: the name of the room, if its object does not exist yet; it gets these `values`.
+        If the room's object does not exist yet, `create` is the room's name, and `values` are its initial
+        fields.
         """
         try:
             positional, keywords = method.signature.bind(arguments)
@@ -219,7 +220,7 @@ class Dispatcher:
         return self._run(step.method, me >> 48, me, step.caller, now, [], {}, batch=batch)
 
     def choose(self, route: HttpRoute, request: HttpRequest, partition: int, now: float) -> Outcome:
-        """What identifies an HTTP request, and on which object it runs; see `http_assembly`."""
+        """Evaluate an HTTP request's idempotency key and target object; see `http_assembly`."""
         return self._run(route.choose, partition, None, SYSTEM_CALLER, now, [request], {})
 
     def http(
@@ -277,7 +278,7 @@ class Dispatcher:
         return _with_stored_cause(outcome)
 
     def returned(self, function: str, result: Result, caller: Caller) -> Outcome:
-        """The outcome for a client that gets what a background function has returned."""
+        """Return the outcome that sends a background function's result to a client."""
         error = result.failure()
         if error is not None or result.value is None:
             return Outcome(error=error)
@@ -292,7 +293,8 @@ class Dispatcher:
     def report_unheard(self, method: str, me: int, caller: Caller, error: ClientError) -> None:
         """Report why a call without `then` did not run, for example because its object was deleted.
 
-        What the called plugin refused is part of the game, and what failed is an incident already.
+        A refusal by the called plugin is normal game logic, and a failure is already an incident, so neither
+        is reported.
         """
         is_bad_name = error.code == InvalidName.CODE or me == NOBODY
         if error.error != "refused" and error.incident is None and not is_bad_name:
@@ -301,7 +303,7 @@ class Dispatcher:
             self._incidents.report_unheard(f"{what}\nThe caller has no `then` that could receive the error.")
 
     def report(self, text: str) -> None:
-        """Report what is wrong with a plugin and no caller is told."""
+        """Report a problem with a plugin as an incident that no caller receives."""
         self._incidents.report_unheard(text)
 
     def hook(self, method: Method, me: int, caller: Caller, now: float, **offered: Value) -> Outcome:
@@ -358,9 +360,11 @@ class Dispatcher:
     # --- users and operators ---
 
     def open_user(self, oid: int, name: str) -> Outcome:
-        """Create the user object if it does not exist; `conflict` if its id belongs to another name.
+        """Create the user object if it does not exist. Fails with `conflict` if its ID belongs to another
+        name.
 
-        Earlier releases created users whose names have invisible characters. They stay, but no new ones come.
+        Earlier releases allowed invisible characters in names. Existing users keep them, but new ones are
+        refused.
         """
         existing = self.user_name(oid)
         if existing is not None:
@@ -406,12 +410,12 @@ class Dispatcher:
         return self._record_cause(outcome, caller, called)
 
     def admin_delete(self, oid: int, caller: Caller = OPERATOR, called: str = "object.delete") -> Outcome:
-        """Delete an object; only those of plugins, not the server's own. `caller`, `called`: as above."""
+        """Delete a plugin's object; system objects are refused. `caller` and `called` are for the history."""
         outcome = object_administration.delete(self.store, self.plugins, oid)
         return self._record_cause(outcome, caller, called)
 
     def admin_reverse(self, oid: int, *change: Any, caller: Caller) -> Outcome:
-        """Take a change of an object back; see `object_administration.reverse`."""
+        """Undo a change to an object; see `object_administration.reverse`."""
         outcome = object_administration.reverse(self.store, self.plugins, oid, *change)
         return self._record_cause(outcome, caller, "undo")
 
@@ -434,6 +438,11 @@ class Dispatcher:
         runs_again: bool = False,
         batch: Batch | None = None,
     ) -> Outcome:
+        """Run a callback, or a `batch` of them, in one transaction.
+
+        If `me` does not exist and is `named`, it is created with `values`. For `begun`, see
+        `Transaction.finish`; for `runs_again`, see `RunContext`.
+        """
         assert self._context is None, "callbacks run one at a time"
         if (quarantined := self.hang_guard.enter_callback(method, caller)) is not None:
             return Outcome(error=quarantined, failed=True)
@@ -477,8 +486,8 @@ class Dispatcher:
             if transaction.is_applied:
                 raise  # the process ends, because the call can neither be completed nor be undone
             if isinstance(error, MemoryError):
-                traceback.clear_frames(error.__traceback__)  # frees what the plugin has made
-            # every exception of a plugin, also SystemExit, ends only its call
+                traceback.clear_frames(error.__traceback__)  # frees the plugin's allocations
+            # any exception in a plugin, even SystemExit, fails only its call
             transaction.roll_back()
             if isinstance(error, KeyboardInterrupt):
                 raise
@@ -552,7 +561,7 @@ class Dispatcher:
         return target
 
     def _checked_error(self, method: Method, error: ClientError) -> ClientError:
-        """The error without its traceback, or an incident if its texts cannot be sent."""
+        """Return the error without its traceback, or an incident if its strings cannot be sent."""
         try:
             outgoing([error.reason, error.code])
         except ValueError as fault:

@@ -1,6 +1,6 @@
 """`Outcome`, the result of one callback, and the effects that it contains.
 
-An effect is one send, call or timer that the callback requested through `ctx`; the group carries them out
+An effect is one send, call or timer that the callback requested through `ctx`; the group executes them
 in that order. If the callback raised, `images` and `effects` are empty.
 """
 
@@ -119,7 +119,7 @@ class Kick(Struct, frozen=True, kw_only=True):
 
 
 class UpdateProfile(Struct, frozen=True, kw_only=True):
-    """`ctx.update_profile(user)`: the rooms of a user get its present profile."""
+    """`ctx.update_profile(user)`: the rooms of a user get its current profile."""
 
     user: int
 
@@ -237,10 +237,11 @@ VOLATILE = (RoomUpdate, BotUpdate, SetView)
 
 
 class Caller(Record, kw_only=True, omit_defaults=True):
-    """The session that caused a callback, with its user's id, name and roles.
+    """The session that caused a callback, with its user's ID, name and roles.
 
-    For the history: `action` is the id of what began with the first callback, empty if none is kept; `depth`:
-    how many callbacks have led to this one. `http`: an HTTP request has caused it (`http_results`).
+    For the history, `action` is the ID of the action (see `causes`), or empty if no history is kept, and
+    `depth` is the number of callbacks that led to this one. `http` is set if the origin is an HTTP request;
+    see `http_results`.
     """
 
     user: int
@@ -253,7 +254,7 @@ class Caller(Record, kw_only=True, omit_defaults=True):
 
     @property
     def sender(self) -> str:
-        """The user's name; "" if no user has caused it, but the server or an operator."""
+        """The user's name, or "" if the caller is the server or an operator."""
         return self.name if self.user else ""
 
 
@@ -264,21 +265,25 @@ OPERATOR = Caller(user=0, session=0, name="operator", roles=frozenset())
 
 
 def operator(name: str) -> Caller:
-    """The same with the operator's name, if that is known."""
+    """Return the caller of an operator's command, with the operator's name if it is known."""
     return replace(OPERATOR, name=f"{OPERATOR.name} {name}") if name else OPERATOR
 
 
 class Outcome(Struct, kw_only=True):
-    """The result of one callback. If `error` is None, `result` counts, which can be None too.
+    """The result of one callback. `result`, which can be None, is valid only if `error` is None.
 
-    `deferred`: the client's reply comes from the `then` of one of the calls in `effects`.
-    `failed`: the callback raised an exception, was interrupted or does not exist. False if the plugin
-    refused the call, which is an ordinary reply. `caller`: who has caused the effects, if history is kept or
-    they belong to a payment. `payer`: the user object that a payment has reached, or 0.
-    `is_temporary_user`: the change is the deletion of a guest whose last session has ended.
-    `before`: for HTTP requests, the image of `me` before the callback; it has no data if `me` is new.
-    `partition`: where the callback ran, or -1. `has_stored_cause`: the log records that the callback has run,
-    because it consumed a call or a timer, for example. Its transient changes must then be saved, too.
+    * `deferred`: the client's reply comes from the `then` of one of the calls in `effects`.
+    * `failed`: the callback raised an exception, was interrupted or does not exist. A refusal by the plugin
+      is
+      an ordinary reply, not a failure.
+    * `caller`: the cause of the effects, if a history is kept or they belong to a payment.
+    * `payer`: the user object that a payment has reached, or 0.
+    * `is_temporary_user`: the change is the deletion of a guest whose last session has ended.
+    * `before`: for HTTP requests, the image of `me` before the callback. It has no data if `me` is new.
+    * `partition`: where the callback ran, or -1.
+    * `has_stored_cause`: the log records that the callback has run, for example because it consumed a call or
+      a
+      timer. Its transient changes must then be saved too.
     """
 
     result: Value = None

@@ -20,11 +20,11 @@ from partition.callbacks.effects import (
 from partition.callbacks.plugin_table import PluginTable
 
 OnLog = Callable[[str, str, str, dict[str, Any]], None]
-"""(level, plugin, text, facts)."""
+"""Called with the level, plugin, message and fields of a plugin's log entry."""
 
 
 class People(Protocol):
-    """Who is connected: the sessions and rooms of the dispatcher's group."""
+    """The sessions and rooms of the dispatcher's group, as callbacks see them."""
 
     def is_online(self, user: int) -> bool:
         """Whether a client of this user is connected."""
@@ -33,16 +33,16 @@ class People(Protocol):
         """The members of a room that has an object, in the order of their names."""
 
     def member(self, room: str, user: int) -> Member | None:
-        """A user as a member of such a room; None if it is none."""
+        """A user's membership in a room that has an object, or None if the user is not a member."""
 
     def spectators(self, room: str) -> list[Member]:
-        """Those of such a room, in the order of their names."""
+        """The spectators of a room that has an object, sorted by name."""
 
     def roles(self, user: int) -> frozenset[str]:
         """The roles that a user has in its sessions, and from operators."""
 
     def claims(self, session: int) -> Message:
-        """What the login of a session says about its user."""
+        """The claims with which a session logged in."""
 
     def address(self, caller: Caller) -> str:
         """The IP address of the client that caused a callback, or ""."""
@@ -59,31 +59,31 @@ class Nobody:
         return False
 
     def members(self, room: str) -> list[Member]:
-        """None."""
+        """Always empty."""
         return []
 
     def member(self, room: str, user: int) -> Member | None:
-        """None."""
+        """Always None."""
         return None
 
     def spectators(self, room: str) -> list[Member]:
-        """None."""
+        """Always empty."""
         return []
 
     def roles(self, user: int) -> frozenset[str]:
-        """None."""
+        """Always empty."""
         return frozenset()
 
     def claims(self, session: int) -> Message:
-        """Nothing."""
+        """Always empty."""
         return {}
 
     def address(self, caller: Caller) -> str:
-        """Unknown."""
+        """Always empty."""
         return ""
 
     def rewind(self, room: Object, smoothing: Smoothing, at: float, now: float) -> dict[str, Any]:
-        """The present entries, because nothing was published."""
+        """The current entries, because nothing was published."""
         return cast("dict[str, Any]", copied(getattr(room, smoothing.field)))
 
 

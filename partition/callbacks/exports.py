@@ -46,7 +46,7 @@ def add_export_methods(table: PluginTable) -> None:
 
 
 def export_user(context: RunContext, user: Object) -> Export | Reply:
-    """The export, or the reply that will have it."""
+    """Return the export, or a Reply that will deliver it."""
     collected = _collect(context, user)
     return _proceed(context, collected["export"], collected["pending"])
 

@@ -1,4 +1,4 @@
-"""A bounded queue in which nobody can take more than a fair share. Pure."""
+"""A bounded queue in which nobody can take more than a fair share. No I/O."""
 
 from __future__ import annotations
 

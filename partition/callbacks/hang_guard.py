@@ -17,7 +17,7 @@ JobNote = Callable[[], AbstractContextManager[None]]
 
 
 class HangGuard:
-    """Allows everything and notes nothing."""
+    """The default implementation, which allows everything and records nothing."""
 
     def enter_callback(self, method: Method, caller: Caller) -> ClientError | None:
         """Note that a callback begins, or return the error if it is quarantined for this caller."""

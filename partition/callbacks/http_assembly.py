@@ -76,9 +76,9 @@ def add_http(declared: HttpDeclaration, plugin: Plugin, table: PluginTable) -> N
 
 
 def _choice(declared: HttpDeclaration) -> Callable[[Context, HttpRequest], dict[str, str | bool]]:
-    """What a request says of itself: `{key, header, name}`, without those that it does not have.
+    """Build the function that extracts `{key, header, name}` from a request, omitting what is absent.
 
-    `key` identifies it, or `header` does. `name`: that of the object.
+    `key` or `header` identifies the request, and `name` is the name of its target object.
     """
     logged_at = -inf
 

@@ -24,7 +24,7 @@ class IncidentFile:
         self._node = node
 
     def record(self, incident: str, text: str) -> None:
-        """Write the text of an incident that already has a number."""
+        """Write the details of an incident that already has a number."""
         text = scrub(text)
         what, _, details = text.strip().partition("\n")
         log.error("plugin.incident", incident=incident, what=what, traceback=details[-TRACEBACK_CHARS:])
@@ -43,7 +43,7 @@ class IncidentFile:
         return self.report(f"{what}\n{text}")
 
     def report(self, text: str) -> str:
-        """Write a text under a new incident number, and return the number."""
+        """Write a message under a new incident number, and return the number."""
         incident = f"{self._node}-{secrets.token_hex(4)}"
         self.record(incident, text)
         return incident

@@ -15,7 +15,7 @@ from partition.callbacks.log_attribution import log_as
 from partition.callbacks.plugin_table import Method
 
 MAX_FAILING_METHODS = 8
-"""Longest list of failing methods; those that failed last are kept."""
+"""The maximum length of the list of failing methods. The most recent failures are kept."""
 FAILING_S = 600.0
 """A method is listed as failing for this time after its last failure."""
 
@@ -48,7 +48,7 @@ class Incidents:
         return ClientError("plugin_error", f"{method.name} failed; incident {incident}", incident=incident)
 
     def report_unheard(self, text: str) -> str:
-        """Report an error whose text no caller receives; returns its number."""
+        """Report an error that no caller receives, and return its incident number."""
         incident = self._next()
         self._on_incident(incident, text)
         return incident
@@ -79,7 +79,9 @@ class Incidents:
 
 
 def _traceback(method: Method, error: BaseException) -> list[str]:
-    """The traceback. If it has no line of the method, whose changes were wrong, the declaration is added."""
+    """Format the traceback. If it has no frame of the method, as after invalid changes, add its
+    declaration.
+    """
     lines, source = traceback.format_exception(error, chain=True), method.source
     if all(frame.filename != source.file for frame in traceback.extract_tb(error.__traceback__)):
         code = linecache.getline(source.file, source.line).strip()

@@ -27,7 +27,7 @@ __all__ = ["Manifest", "import_plugin", "load_manifest", "load_plugin", "load_pl
 
 PACKAGE = "connserver_plugin"
 HOSTS = {NATIVE: ("partition.native", "load_library"), CLASSIC: ("partition.classic", "load_module")}
-"""What loads plugins of other languages: (module, function); the function turns a Manifest into a Plugin."""
+"""The loaders for other languages, as (module, function). The function turns a Manifest into a Plugin."""
 
 _numbers = count(1)
 
@@ -52,7 +52,7 @@ def load_plugin(folder: Path) -> Plugin:
 
 
 def load_manifest(manifest: Manifest) -> Plugin:
-    """The same for a manifest that has already been read."""
+    """Load the plugin of a manifest that has already been read; PluginLoadError if that fails."""
     with log_as(manifest.name, manifest.version):
         return _load(manifest)
 

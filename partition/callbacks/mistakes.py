@@ -80,10 +80,10 @@ def _attributes(cls: type) -> Iterator[tuple[type, str, Any]]:
 
 
 def _is_state(owner: type, name: str, value: object) -> bool:
-    """Whether this is a container that is meant to change, and no constant.
+    """Whether this is a container that holds mutable state rather than a constant.
 
-    Base classes that are no objects often have tables with a name in small letters. Only an empty one is no
-    table.
+    Base classes that are not objects often have lookup tables with lowercase names, so there only an empty
+    container counts as state.
     """
     is_constant = name.startswith("_") or name.isupper() or bool(value and not issubclass(owner, Object))
     return isinstance(value, (list, dict, set, deque, bytearray)) and not is_constant

@@ -26,13 +26,17 @@ from partition.objects.store import Store
 
 
 class Method(Struct, frozen=True, kw_only=True, eq=False):
-    """A callback with its inspected signature. `source`: where it was declared.
+    """A callback with its inspected signature.
 
-    `roles`: a client needs one of them; empty: no role is needed.
-    `rate_hz`: calls per second and user; 0: unlimited. `create`: if the named object on which it is
-    called does not exist, it is created. `room`: the kind of room whose members call it, "" for other
-    methods. `fast`: the reply does not wait for the call. `guard`: the topic whose guards run first.
-    `payment`: it begins a payment; see `partition.callbacks.causes`. `step_hz`: see `connserver.method`.
+    * `source`: where it was declared.
+    * `roles`: a client needs one of them, unless there are none.
+    * `rate_hz`: the rate limit in calls per second and user; 0 means unlimited.
+    * `create`: whether a missing named target object is created.
+    * `room`: the kind of room whose members call it, or "" for other methods.
+    * `fast`: whether the reply is sent without waiting for the call.
+    * `guard`: the topic whose guards run first.
+    * `payment`: whether it starts a payment; see `partition.callbacks.causes`.
+    * `step_hz`: see `connserver.method`.
     """
 
     name: str
@@ -68,7 +72,7 @@ class Method(Struct, frozen=True, kw_only=True, eq=False):
 
 
 class Every(Struct, frozen=True, kw_only=True, eq=False):
-    """A callback that runs regularly, in each partition with objects of `kinds` that match `where`.
+    """A periodic task, which runs in each partition that has objects of `kinds` matching `where`.
 
     `each`: it runs on each of these objects. Rooms without members are left out.
     """
@@ -106,12 +110,16 @@ class Every(Struct, frozen=True, kw_only=True, eq=False):
 
 
 class RoomKind(Struct, frozen=True, kw_only=True, eq=False):
-    """A kind of room, declared by `@plugin.room`. `kind`: that of the object that each such room has.
+    """A kind of room, declared by `@plugin.room`.
 
-    `join`: runs `on_join`; `create`: the same on a new object, after `on_create`. `hooks`: those that the
-    class has, by name. `by`: the fields by which rooms are found, as arguments of the join. `methods`: those
-    that its members call, by name.
-    The object, `join` and `create` are None for plain rooms.
+    * `kind`: the kind of the room's object.
+    * `join`: runs `on_join`.
+    * `create`: runs `on_create` and then `on_join` on a new object.
+    * `hooks`: the hooks that the class defines, by name.
+    * `by`: the matchmaking fields, as arguments of the join.
+    * `methods`: the methods that members call, by name.
+
+    `kind`, `join` and `create` are None for plain rooms.
     """
 
     declared: RoomDeclaration
@@ -152,7 +160,7 @@ class RoomKind(Struct, frozen=True, kw_only=True, eq=False):
         return "on_watch" in self.hooks and fields.get("watch") is True
 
     def said(self, fields: Message) -> Message:
-        """What a join says, without `watch: false`, unless that is a field like others."""
+        """Return a join's fields without `watch: false`, unless `watch` is an ordinary field of this kind."""
         if "on_watch" not in self.hooks or fields.get("watch") is not False or self.takes("watch"):
             return fields
         return {name: value for name, value in fields.items() if name != "watch"}
@@ -188,11 +196,12 @@ PLAIN: Final = RoomKind(
 
 
 class HttpRoute(Struct, frozen=True, kw_only=True, eq=False):
-    """A `@plugin.http` callback.
+    """A `@plugin.http` handler.
 
-    `choose`: returns what identifies a request, and the name of the object on which `run` answers it.
-    `is_users`: that is the object of the user who sends the request. `key_scope`: the method and path under
-    which its idempotency keys are stored; `declares_scope`: the plugin has chosen that explicitly.
+    * `choose`: returns a request's idempotency key, and the name of the object on which `run` answers it.
+    * `is_users`: whether that object is the requesting user's.
+    * `key_scope`: the method and path under which its idempotency keys are stored.
+    * `declares_scope`: whether the plugin has set `key_scope` explicitly.
     """
 
     run: Method
@@ -319,7 +328,7 @@ class PluginTable(Struct, kw_only=True, eq=False):
         self.refuse_schemas(store.schemas())
 
     def refuse_schemas(self, stored: Mapping[str, set[int]]) -> None:
-        """The same, for a map from kinds to the schemas in which their objects are stored."""
+        """Like `refuse_unreadable`, given the schemas in which each kind's objects are stored."""
         for name, schemas in sorted(stored.items()):
             kind = self.kinds.by_name.get(name)
             if kind is None or name == USER:

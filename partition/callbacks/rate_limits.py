@@ -1,4 +1,4 @@
-"""How often each user can call a method (`rate_hz`). It is not replicated, so a failover resets it."""
+"""Per-user rate limits of methods (`rate_hz`). They are not replicated, so a failover resets them."""
 
 from __future__ import annotations
 
@@ -13,10 +13,10 @@ class MethodRates(Buckets[tuple[int, str]]):
     def take(
         self, sender: int, method: str, rate_hz: float, now: float, *, fair_to: int = 0
     ) -> ClientError | None:
-        """Count one call. If it comes too early, it is not counted, and the error `rate_limited` returned.
+        """Count one call or, if it exceeds the rate, return the error `rate_limited` without counting it.
 
-        `fair_to`: the calling session, if the sender's sessions are to take turns. Of two that both send at
-        the full rate, the same one would otherwise always come first. So a session that has missed its turn
+        `fair_to` is the calling session if a user's sessions should take turns. Of two sessions that both
+        send at the full rate, the same one would otherwise always win, so a session that has missed its turn
         may borrow the next call.
         """
         key = (sender, method)

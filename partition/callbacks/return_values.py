@@ -17,7 +17,7 @@ from partition.callbacks.http_results import http_result
 def read_return_value(
     value: Any, context: RunContext, is_http: bool
 ) -> tuple[Message | None, ClientError | None, bool]:
-    """(result, error, deferred) for what a callback returned; ValueError if it cannot be sent."""
+    """Return (result, error, deferred) for a callback's return value; ValueError if it cannot be sent."""
     if isinstance(value, Reply):
         context.defer(value)
         return None, None, True

@@ -1,7 +1,7 @@
-"""What a change of plugins means for stored objects: which cannot be read, and what becomes invisible.
+"""Determines how a plugin change affects stored objects: which become unreadable, and which fields invisible.
 
-Workers, tests (`TestWorld.use`) and through the workers all commands use `examine`, so the same change is
-accepted or refused everywhere. What differs is only how many objects it can look at.
+Workers, `TestWorld.use` and (through the workers) all commands use `examine`, so a change is accepted or
+refused consistently. They differ only in how many objects they inspect.
 """
 
 from __future__ import annotations
@@ -36,11 +36,15 @@ class Declared(Struct, frozen=True):
 
 
 class StoredData(Struct, frozen=True):
-    """Stored objects of plugins. `images`: some or all of them; `counts`: how many of each kind and schema.
+    """The stored objects of plugins.
 
-    `declared`: the kinds of the plugins that have written them last. `fixed`: the options with which they
-    were written. `now`: the time of the change, in Unix seconds. `key_scopes`: those under which responses
-    to idempotency keys may be stored. `live`: objects with their transient fields.
+    * `images`: all of them, or a sample.
+    * `counts`: their number by kind and schema.
+    * `declared`: the kinds of the plugins that last wrote them.
+    * `fixed`: the options with which they were written.
+    * `now`: the time of the change, in Unix seconds.
+    * `key_scopes`: the scopes under which responses to idempotency keys may be stored.
+    * `live`: objects with their transient fields.
     """
 
     images: Sequence[Image]
@@ -61,10 +65,10 @@ def stored_data(
     remembered: FixedOptions,
     now: float,
 ) -> StoredData:
-    """The stored data of a group, and what the plugins that run declare.
+    """Collect the stored data of a group, and the declarations of the running plugins.
 
-    `most`: so many samples of each kind and schema are enough, of `max_bytes` together; None: all objects.
-    `remembered`: the fixed options of the plugins that ran earlier.
+    `most` limits the samples per kind and schema, and `max_bytes` their total size; if `most` is None, all
+    objects are returned. `remembered` are the fixed options of the plugins that ran earlier.
     """
     images, size = [], 0
     for image in store.samples(most):
@@ -133,7 +137,7 @@ def find_resets(new: PluginTable, stored: StoredData) -> list[ResetField]:
 def _fields(
     kind: Kind, old: Declared | None, invisible_counts: Counter[str], *, all_seen: bool
 ) -> Iterable[InvisibleField]:
-    """What becomes invisible of a kind. `invisible_counts`: what is invisible in the objects that were looked at."""
+    """Find a kind's fields that become invisible. `invisible_counts` counts them in the inspected objects."""
     new = declared_paths(kind)
     if old is None:
         gone, successors = set(invisible_counts), {}

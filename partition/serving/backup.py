@@ -1,8 +1,8 @@
-"""The state of a worker that is a backup: applies committed log entries of the primary.
+"""The state of a backup worker, which applies the primary's committed log entries. No I/O.
 
-Invariant: the state is that after exactly the entries up to `applied`. Entries are applied without a gap; if
-some are missing, the worker attaches again. The outputs that gateways have not received, and the suspects of
-crashes, are part of the state. Pure.
+Invariant: the state reflects exactly the entries through `applied`. Entries are applied without gaps; if some
+are missing, the worker attaches again. The state includes the outputs that gateways have not received, and
+the crash suspects.
 """
 
 from __future__ import annotations
@@ -18,21 +18,23 @@ from partition.serving.entry_encoding import causes_of, decode_entry
 from partition.serving.retained_outputs import RetainedOutputs
 
 STEP_ENTRIES = 64
-"""Entries between two reports of progress: a few milliseconds of work."""
+"""The number of entries between two progress reports: a few milliseconds of work."""
 
 
 class Archive(Protocol):
-    """The method of the archiver that is used here."""
+    """The part of the archiver that a backup uses."""
 
     def add(self, op: int, images: list[Image], causes: list[Cause] | None) -> None: ...
 
 
 class Backup:
-    """A group's state while this worker is not primary.
+    """A group's state while this worker is not the primary.
 
-    `applied`: the op after which the state in `store` is. `after`: the last entry that was received; 0 before
-    the first. The log begins with the first output that a gateway may lack, which can be before `applied`.
-    `archived`: the op up to which the archive and all gateways have everything.
+    * `applied`: the last op that `store` reflects.
+    * `after`: the last op received, or 0 before the first. Delivery starts at the oldest output that a
+      gateway
+      may lack, which can precede `applied`.
+    * `archived`: the op through which the archive and all gateways have everything.
     """
 
     def __init__(self, store: Store, first_partition: int, era: int, applied: int, archive: Archive) -> None:
@@ -42,32 +44,32 @@ class Backup:
         self.after, self.archived = 0, applied
         self.retained = RetainedOutputs()
         self.split_off: list[Image] = []
-        """What the group has given to another one, until the archive has it."""
+        """The objects that a split has moved to another group. They are kept until the archive has them."""
         self._split_off_at = 0
         self._first_partition = first_partition
         self._archive = archive
 
     @property
     def received(self) -> int:
-        """Up to this op nothing is missing."""
+        """The op through which no entry is missing."""
         return self.after or min(self.applied, self.archived)
 
     def keep_partitions(self, first: int, last: int) -> None:
-        """The group was divided, and has only these partitions now."""
+        """Drop the objects outside these partitions, after the group has been split."""
         split_off = self.store.keep(first, last)
         if split_off:
             self.split_off, self._split_off_at = split_off, self.applied
 
     def archived_upto(self, op: int) -> None:
-        """The archive and all gateways have everything up to here."""
+        """Record that the archive and all gateways have everything through `op`."""
         self.archived = op
         if op >= self._split_off_at:
             self.split_off = []
 
     def deliver(self, message: Deliver, step: Callable[[], None] = lambda: None) -> bool:
-        """Apply committed entries; False if earlier ones are missing, ValueError if one cannot be decoded.
+        """Apply committed entries. Return False if earlier ones are missing.
 
-        `step` is called regularly, to show progress while many entries are applied.
+        Raises ValueError if an entry cannot be decoded. `step` is called periodically to report progress.
         """
         if message.era != self.era:
             return True
@@ -83,7 +85,7 @@ class Backup:
         return True
 
     def _apply(self, op: int, payload: bytes) -> None:
-        # Of entries that the state already has, only the outputs are needed.
+        # If the state already reflects an entry, only its outputs are needed.
         try:
             entry = decode_entry(payload, None if op <= self.applied else self.store.image)
         except (WireError, ValueError) as error:
@@ -103,18 +105,18 @@ class Backup:
         self.applied = op
 
     def rebased(self) -> None:
-        """The log has dropped the entries that would follow, because the archive and all gateways have them.
+        """Accept a delivery that starts anywhere up to `applied`.
 
-        So it continues anywhere up to `applied`.
+        The log has been truncated past the next entry, because the archive and all gateways have it.
         """
         self.after = 0
 
     def resume(self, commit: int) -> None:
-        """This worker was primary until now; its state is that after op `commit`."""
+        """Continue as a backup after being the primary, with the state as of op `commit`."""
         self.applied = self.after = commit
         self.store.formers = None  # the entries have the causes of further changes
 
     def check_invariants(self) -> None:
-        """The positions are valid, and the kept outputs are consistent."""
+        """Assert that the positions are valid and the retained outputs are consistent."""
         self.retained.check_invariants()
         assert self.applied >= 0 and self.after >= 0

@@ -1,9 +1,9 @@
-"""Holds each turn of a primary back until it can be sent, and decides what to submit to the log.
+"""Holds back each turn of a primary until it is safe to send, and decides what to submit to the log.
 
-A turn with an entry is released when the entry has committed. A turn without one (reads, refusals) is
-released when the entries before it have committed, if this worker has a read lease after it was executed.
-Otherwise a barrier must pass that was requested after it; a later entry that commits is as good as the
-barrier. So a replaced primary never sends outdated data. Turns are released in order. Pure; times in seconds.
+A turn with an entry is released when that entry has committed. A turn without one (reads, refusals) is
+released when all earlier entries have committed, provided that this worker held a read lease after executing
+it. Without a lease, it also waits for a barrier requested after it, or for a later entry to commit. A deposed
+primary therefore never sends stale data. Turns are released in order. No I/O; times are in seconds.
 """
 
 from __future__ import annotations
@@ -18,24 +18,28 @@ from connserver.runtime.metrics import Histogram
 from partition.group.turn import Turn
 
 SUBMIT_BYTES = 1 << 20
-"""Size of the entries in one Submit message, which has at least one. So there is no huge message after an
-outage."""
+"""The target size of one Submit message, which avoids a huge message after an outage. A message has at least
+one entry.
+"""
 
 UNCOMMITTED_BYTES = 32 << 20
-"""If more bytes wait to be committed, requests of clients are refused."""
+"""Client requests are refused while more than this is waiting to be committed."""
 
 RETRY_S = 0.25
-"""Time between two attempts while the log accepts no entries."""
+"""The retry interval while the log accepts no entries."""
 
 STALL_S = 1.0
-"""If the log does not respond for this time, the last message is taken for lost and sent again."""
+"""If the log does not respond for this long, the last message is presumed lost and is resent."""
 
 Released = list[tuple[int, Turn]]
 
 
 class HeldTurn(Struct, frozen=True):
-    """A turn that cannot be sent yet. `op`: its own entry or the last before it; `token`: of its barrier, or
-    0."""
+    """A turn that cannot be sent yet.
+
+    `op` is that of its own entry, or else of the last earlier one. `token` identifies its barrier; 0 means
+    none.
+    """
 
     op: int
     token: int
@@ -43,9 +47,9 @@ class HeldTurn(Struct, frozen=True):
 
 
 class CommitQueue:
-    """The turns that are held back, in order. `head`: the last op; `commit`: the last committed one.
+    """The held turns, in order. `head` is the last executed op, and `commit` the last committed one.
 
-    `has_lease`: whether no other primary can have committed anything yet.
+    `has_lease()` returns whether it is certain that no other primary has committed anything.
     """
 
     def __init__(self, head: int, commit: int, has_lease: Callable[[], bool] = lambda: False) -> None:
@@ -64,7 +68,7 @@ class CommitQueue:
         self.committed_entries = 0
         self.commit_times = Histogram("connserver_commit_seconds")
         self._timed = (0, 0.0)
-        """The entry whose commit is timed, and when it was submitted; 0: none."""
+        """The op whose commit latency is being measured (0 for none), and when it was submitted."""
 
     # --- from the worker ---
 
@@ -85,7 +89,7 @@ class CommitQueue:
     # --- to the log ---
 
     def next_payloads(self, now: float) -> tuple[int, list[bytes]] | None:
-        """The next entries to submit: (first op, encoded entries); None: none now."""
+        """Return the next entries to submit as (first op, encoded entries), or None if there are none now."""
         if self._blocked:
             if now < self._retry_at or self._sent == self.head:
                 return self._stalled(now)
@@ -108,15 +112,17 @@ class CommitQueue:
         return first, batch
 
     def _stalled(self, now: float) -> tuple[int, list[bytes]] | None:
-        """The last entry again, if the log does not respond. It ignores an entry that it has, and replies
-        with its position if others are missing."""
+        """Return the last entry for resending if the log has stopped responding.
+
+        The log ignores a duplicate, and replies with its position if earlier entries are missing.
+        """
         if self._sent == self.commit or now - self._progress_at < STALL_S:
             return None
         self._progress_at = now
         return self._sent, [self._payloads[self._sent - self.commit - 1]]
 
     def next_barrier(self, now: float) -> int:
-        """The token of the barrier to request now; 0: none. There is one request at a time."""
+        """Return the token of the barrier to request now, or 0. Only one request is in flight at a time."""
         if self._requested > self._passed:
             if not self._held or now - self._requested_at < STALL_S:
                 return 0
@@ -192,7 +198,7 @@ class CommitQueue:
 
     @property
     def is_committing(self) -> bool:
-        """Whether the log has entries that it has not committed."""
+        """Whether submitted entries are waiting to be committed."""
         return self._sent > self.commit
 
     @property
@@ -206,7 +212,7 @@ class CommitQueue:
         return self.head == self.commit
 
     def check_invariants(self) -> None:
-        """No turn is held back too long, ops rise, and every uncommitted entry is kept."""
+        """Assert that no turn is held too long, that ops ascend, and that every uncommitted entry is kept."""
         positions = [held.op for held in self._held]
         tokens = [held.token for held in self._held if held.token]
         assert positions == sorted(positions) and tokens == sorted(tokens)

@@ -1,8 +1,7 @@
-"""Decides which parcels can be sent to other groups: those whose number has committed.
+"""Decides which outbox messages can be sent to other groups: those whose number has committed. No I/O.
 
-After a group has lost its log, its next parcels can have numbers that their target has already seen. Then the
-outbox renumbers them, and parcels with old numbers are not sent any more. The parcels themselves are in the
-outbox. Pure.
+After a group has lost its log, its next messages can have numbers that the target has already seen. The
+outbox then renumbers them, and they must no longer be sent under their old numbers.
 """
 
 from __future__ import annotations
@@ -12,24 +11,26 @@ from collections.abc import Iterable
 from partition.group.messaging.outbox import Outbox
 
 OutboxByGroup = dict[int, list[tuple[int, bytes]]]
-"""Committed parcels, (number, body) by target group."""
+"""Committed outbox messages as (number, body), by target group."""
 
 
 class CommittedOutbox:
-    """The committed parcels during one grant. At its beginning all parcels in the outbox have committed."""
+    """Tracks the committed part of the outbox during one grant. Initially, all of it has committed."""
 
     def __init__(self, outbox: Outbox) -> None:
         self._outbox = outbox
         self._upto: dict[int, int] = {}
-        """By target group: the number of the last committed parcel."""
+        """By target group: the number of the last committed outbox message."""
         for target, number, _ in outbox.unconfirmed():
             self._upto[target] = number
         self._renumbered_at: dict[int, int] = {}
-        """By target group: the op of the entry that renumbers its parcels."""
+        """By target group: the op of the entry that renumbers its outbox messages."""
 
     def cursor_received(self, target: int, cursor: int, head: int, *, taken_back: bool = False) -> None:
-        """A group has reported the last parcel that had its effect there. `head`: the last executed op here.
-        `taken_back`: see `Splitter.learn`."""
+        """Handle a group's cursor: the number of the last message that it has applied.
+
+        `head` is the last op executed here. For `taken_back`, see `Splitter.learn`.
+        """
         if taken_back or self._outbox.synchronize(target, cursor):
             # the old numbers must not be sent any more, and the new ones not before they have committed
             self._renumbered_at[target] = head + 1
@@ -38,7 +39,7 @@ class CommittedOutbox:
     def release(
         self, outbox_messages: Iterable[tuple[int, int, bytes]], op: int, released: OutboxByGroup
     ) -> None:
-        """The entry `op` has committed: add its parcels (target, number, body) to those to be sent."""
+        """Add the messages (target, number, body) of the committed entry `op` to `released`."""
         for target, number, body in outbox_messages:
             if number and op < self._renumbered_at.get(target, 0):
                 continue
@@ -46,7 +47,7 @@ class CommittedOutbox:
             released.setdefault(target, []).append((number, body))
 
     def unconfirmed(self, target: int) -> list[tuple[int, bytes]]:
-        """The committed parcels to a group that it has not confirmed: (number, body)."""
+        """The committed outbox messages to a group that it has not confirmed: (number, body)."""
         upto = self._upto.get(target, 0)
         outbox_messages = self._outbox.unconfirmed()
         return [
@@ -54,6 +55,6 @@ class CommittedOutbox:
         ]
 
     def check_invariants(self) -> None:
-        """Renumbered parcels have a last committed number."""
+        """Renumbered outbox messages have a last committed number."""
         assert self._renumbered_at.keys() <= self._upto.keys()
         assert all(upto >= 0 for upto in self._upto.values())

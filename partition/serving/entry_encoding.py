@@ -1,7 +1,7 @@
-"""Encodes the entries of a group's log: large objects as patches of what the log had of them before.
+"""Encodes the entries of a group's log. A large object is written as a patch against its previous image.
 
-Invariant: an entry can be read with the state after the one before it. The first image of an object under a
-grant is always whole.
+Invariant: an entry can be decoded given the state after the preceding entry. The first image of an object
+under a grant is always written in full.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from partition.objects.patches import apply_patch, make_patch
 from partition.objects.stored_form import values_in
 
 PATCHED_BYTES = 4_096
-"""Smaller images are always written whole: finding the difference takes longer than writing them."""
+"""Smaller images are always written in full, because that is faster than computing a patch."""
 
 
 PreviousImage = Callable[[int], Image | None]
@@ -29,7 +29,9 @@ class EntryEncoder:
 
     def __init__(self) -> None:
         self._written: dict[int, Image] = {}
-        """The last images of large objects: the same as in the store, so they take no memory."""
+        """The latest images of large objects. They are shared with the store, so they take no extra
+        memory.
+        """
 
     def encode(self, entry: Entry) -> bytes:
         """The payload of the log's next entry."""
@@ -51,9 +53,9 @@ class EntryEncoder:
 
 
 def decode_entry(payload: bytes, previous: PreviousImage | None) -> Entry:
-    """The entry with whole images; ValueError or WireError if that is impossible.
+    """Decode an entry and apply its patches. Raises ValueError or WireError if it is invalid.
 
-    `previous(oid)`: an object's image before this entry. Without it the images are left out.
+    `previous(oid)` returns an object's image before this entry. If it is None, the images are omitted.
     """
     try:
         entry = decode(payload)
@@ -81,10 +83,10 @@ def _apply_patches(entry: Any, previous: PreviousImage | None) -> Entry:
 
 
 def _decode_joined(payload: bytes, previous: PreviousImage | None) -> Entry:
-    """An entry behind others that were never submitted by themselves.
+    """Decode a payload in which the entry is preceded by others that were never submitted separately.
 
-    A worker of an earlier version wrote this after a MemoryError. It had executed all of them, so they are
-    one entry. Other messages among them were never sent.
+    Workers of an earlier release wrote such payloads after a MemoryError. They had executed all the entries,
+    so these are merged into one. Any other messages among them were never sent, and are skipped.
     """
     *earlier, last = [decode(payload[:1] + value) for value in values_in(payload[1:])]
     joined = Entry([], [])

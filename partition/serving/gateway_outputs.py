@@ -1,9 +1,9 @@
 """Decides which outputs a primary sends to a gateway when it connects, and which it drops.
 
-A stream begins with exactly the outputs that its gateway has not received. If some of them were dropped,
-because the gateway timed out or was too far behind, its clients are told to resume their sessions, and
-receive no output from before the gap. Receipts of the gateways are written to the log, so that all replicas
-drop what was received.
+A stream starts with exactly the outputs that its gateway has not received. If some were dropped, because the
+gateway timed out or fell too far behind, its clients are told to resume their sessions and receive no output
+from before the gap. The gateways' receipts are written to the log, so that all replicas drop the same
+outputs.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from partition.serving.missing_gateways import MissingGateways
 from partition.serving.retained_outputs import Receipts, RetainedOutputs
 
 RECEIPT_INTERVAL_S = 1.0
-"""If no other entry has carried receipts for this time, an entry is made only for them."""
+"""If no entry has carried the receipts for this long, they get an entry of their own."""
 
 log = telemetry.get_logger(__name__)
 
@@ -56,7 +56,7 @@ class GatewayOutputs:
         self._receipts_at = now
 
     def stream_opened(self, boot: int, received: int, now: float) -> None:
-        """A gateway that has received all outputs up to op `received` has opened a stream."""
+        """Resend what a newly connected gateway lacks. It has received all outputs through op `received`."""
         self._group.gateway_connected(boot)
         if received <= self._queue.commit and not self._group.session_services.missed_outputs.has_missed(
             boot, received
@@ -84,19 +84,19 @@ class GatewayOutputs:
         return lost
 
     def gateway_lost(self, boot: int) -> None:
-        """A gateway has failed: its sessions wait for their clients, and its outputs are dropped."""
+        """Drop the outputs of a failed gateway. Its sessions wait for their clients to resume."""
         self._receipts.drop(boot, self._queue.head)
         self._group.gateway_lost(boot, self._clock())
 
     def committed(self, op: int, entry: Entry) -> list[int]:
-        """Keep the outputs of an entry; returns the gateways for which too many outputs are kept."""
+        """Retain the outputs of an entry, and return the gateways that exceed the retention limit."""
         self._retained.received(entry.received)
         return self._retained.add(op, entry.outputs)
 
     def drop(self, boot: int, op: int) -> None:
-        """Drop the outputs for a gateway up to now: with those of `op` too many are kept.
+        """Drop all outputs retained for a gateway, because those of `op` exceeded the limit.
 
-        If its stream still works, the gateway receives them nevertheless.
+        If its stream is still open, the gateway receives them anyway.
         """
         if self._group.session_services.missed_outputs.has_missed(boot, op - 1):
             return  # dropped already, in an entry that has not committed yet
@@ -105,7 +105,7 @@ class GatewayOutputs:
         self._group.session_services.missed_outputs.dropped(boot, self._queue.head)
 
     def add_receipts(self, entry: Entry | None, now: float) -> Entry | None:
-        """Add the pending receipts to a turn's entry. Without an entry one is made only every RECEIPTS_S."""
+        """Add the pending receipts to a turn's entry, or create one every RECEIPT_INTERVAL_S if needed."""
         due = self._receipts.pending and now - self._receipts_at >= RECEIPT_INTERVAL_S
         if entry is None and not due:
             return None

@@ -1,11 +1,10 @@
-"""The streams that gateways, and other groups' workers with parcels, have opened to this worker.
+"""The streams that gateways and the workers of other groups have opened to this worker.
 
-A stream is served only under the grant for which it was opened, and its messages are accepted in the order of
-their numbers. A gateway that stops responding is reported, so that its clients can resume their sessions at
-another one.
+A stream is served only under the grant for which it was opened, and its messages are accepted in sequence. A
+gateway that stops responding is reported, so that its clients can resume their sessions at another one.
 
-A group can have two streams here, because an earlier primary may not know yet that it has been replaced.
-Parcels are confirmed on both, as only one of them continues and it is not known which.
+A group can have two streams here, because its previous primary may not know yet that it has been replaced.
+Outbox messages are confirmed on both, since this worker cannot tell which will survive.
 """
 
 from __future__ import annotations
@@ -34,17 +33,16 @@ from connserver.cluster.messages import (
 from connserver.cluster.stream import Duplex
 
 STREAM_TIMEOUT_S = 5.0
-"""A stream without a message for this time is closed; its peer sends a heartbeat every two seconds, or more
-often."""
+"""A stream that is silent for this long is closed. Peers send a heartbeat at least every two seconds."""
 
 HEARTBEAT_S = 1.0
-"""Interval of heartbeats while this process reads nothing, and so does not answer those of its peers."""
+"""The heartbeat interval while reading is paused, when the peers' heartbeats go unanswered."""
 
 BLOCKED_S = 1.0
-"""If ticks are further apart, this process was blocked, and received nothing in that time either."""
+"""A longer gap between ticks means that this process was blocked, so the silence of peers is not counted."""
 
 ACK_INTERVAL_S = 0.08
-"""Shortest time between acknowledgements that no other message carries. Each one wakes its receiver."""
+"""The minimum interval of standalone acknowledgements, each of which wakes its receiver."""
 
 WORK = (Requests, OutboxBatch)
 """Messages with something to execute."""
@@ -55,8 +53,10 @@ Received = Callable[[int, int], None]
 
 
 class InboundStream(Struct):
-    """An open stream. `name`, `boot`: those of the gateway or worker that opened it. `serial`: never
-    reused. `attempt`: that of its OpenStream."""
+    """An open stream. `name` and `boot` identify the gateway or worker that opened it.
+
+    `serial` is never reused. `attempt` is copied from its OpenStream message.
+    """
 
     identity: bytes
     name: str
@@ -65,10 +65,11 @@ class InboundStream(Struct):
     serial: int
     attempt: int
     has_outbox_messages: bool = False
-    """Whether a parcel has been received on this stream."""
+    """Whether an outbox message has been received on this stream."""
     confirming: bool = False
-    """Whether parcels are confirmed on this stream. It begins when the cursor has committed that was valid
-    when the stream was opened."""
+    """Whether outbox messages are confirmed on this stream. That starts once the cursor at the time of
+    opening has committed.
+    """
     unacknowledged: deque[tuple[int, int]] = field(default_factory=deque)
     """(number, op) of outputs that the gateway has not acknowledged."""
 
@@ -81,7 +82,7 @@ class InboundStream(Struct):
 
 
 class InboundStreams:
-    """All open streams under one grant. `groups()`: those that this one knows, as in `StreamOpened`."""
+    """All open streams under one grant. `groups()` returns the known groups, for `StreamOpened`."""
 
     def __init__(
         self,
@@ -108,8 +109,7 @@ class InboundStreams:
     def receive(
         self, identity: bytes, message: Any, now: float
     ) -> tuple[InboundStream, Requests | OutboxBatch] | None:
-        """Handle a message of an open stream; returns the stream and the message if it must be executed
-        now."""
+        """Handle a message on an open stream. Return it with its stream if it must be executed now."""
         stream = self._by_identity.get(identity)
         if stream is None or getattr(message, "grant", None) != self.grant:
             self._send(identity, encode(WrongGrant(getattr(message, "grant", 0), self.grant)))
@@ -125,7 +125,7 @@ class InboundStreams:
         return None
 
     def hears(self, identity: bytes, now: float) -> None:
-        """A part of a long message has arrived, so its sender is not silent."""
+        """Record that a chunk of a long message has arrived, so that its sender does not time out."""
         stream = self._by_identity.get(identity)
         if stream is not None:
             stream.duplex.hears(now)
@@ -136,7 +136,7 @@ class InboundStreams:
             self._received(stream.boot, op)
 
     def acknowledged_by(self, identity: bytes, message: Requests | OutboxBatch, now: float) -> None:
-        """A message with work is not accepted now; what it acknowledges counts."""
+        """Process only the acknowledgement in a message whose work cannot be accepted now."""
         stream = self._by_identity.get(identity)
         if stream is not None and message.grant == self.grant:
             stream.duplex.hears(now)
@@ -144,14 +144,17 @@ class InboundStreams:
             self._acknowledged(stream, message.acked)
 
     def probe_gateways(self) -> None:
-        """Ask all gateways that have not acknowledged everything to do it now."""
+        """Ask the gateways that have unacknowledged outputs to acknowledge them now."""
         for stream in self._by_boot.values():
             if stream.unacknowledged:
                 self._send(stream.identity, encode(StreamProbe(self.grant, stream.unacknowledged[-1][0])))
 
     def open(self, identity: bytes, message: OpenStream, now: float) -> InboundStream | None:
-        """Open a stream; None if it is for another grant, or if a later attempt has overtaken it. That one's
-        numbers would begin again, and the gateway would drop new outputs as repeated ones."""
+        """Open a stream. Return None if it is for another grant, or if a later attempt has overtaken it.
+
+        Accepting the stale attempt would restart the numbering, and the gateway would drop new outputs as
+        duplicates.
+        """
         if message.grant != self.grant:
             self._send(identity, encode(WrongGrant(message.grant, self.grant)))
             return None
@@ -173,7 +176,7 @@ class InboundStreams:
         return stream
 
     def outputs(self, batch: OutputBatch, view: int, op: int, now: float) -> None:
-        """Send committed outputs to their gateway. One without a stream gets them when it opens the next."""
+        """Send committed outputs to their gateway. If it has no stream, it gets them when it opens one."""
         stream = self._by_boot.get(batch.gateway)
         if stream is None:
             return
@@ -188,9 +191,9 @@ class InboundStreams:
             self.close(stream)
 
     def outbox_acked(self, source: int, target: int, upto: int, now: float, round_: int = 0) -> None:
-        """Confirm to another group that the effects of its parcels up to this number have committed.
+        """Confirm to another group that the effects of its outbox messages through `upto` have committed.
 
-        `round_`: the one that this group is in.
+        `round_` is this group's current round.
         """
 
         def make(number: int, acked: int) -> OutboxAck:
@@ -201,13 +204,13 @@ class InboundStreams:
                 self.close(stream)
 
     def start_confirming(self, serial: int) -> None:
-        """Confirm parcels on this stream from now on: the cursor that it had to wait for has committed."""
+        """Start confirming outbox messages on this stream, now that its initial cursor has committed."""
         for stream in self._by_identity.values():
             if stream.serial == serial:
                 stream.confirming = True
 
     def set_reading(self, reading: bool, now: float) -> None:
-        """Say whether messages are read from now on. Time without reading does not count as silence."""
+        """Record that reading is paused or resumed. A pause does not count towards the peers' timeouts."""
         if not reading:
             self._paused_since = now if self._paused_since is None else self._paused_since
         elif self._paused_since is not None:
@@ -236,7 +239,7 @@ class InboundStreams:
         timed_out = []
         for stream in list(self._by_identity.values()):
             if now - stream.duplex.last_received > STREAM_TIMEOUT_S:
-                if self._by_boot.get(stream.boot) is stream:  # else it has a newer stream
+                if self._by_boot.get(stream.boot) is stream:  # otherwise it has a newer stream
                     timed_out.append(stream.boot)
                 self.close(stream)
             elif may_send:

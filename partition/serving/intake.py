@@ -1,8 +1,7 @@
-"""Executes requests, parcels, ticks and commands in a group, each with a running note and a time limit.
+"""Executes requests, outbox messages, ticks and commands in a group, with crash tracking and time limits.
 
-Before a request runs it is noted in shared memory that outlives the process, so that it is known which one
-was running in a crash. Requests in quarantine are answered without being run. Long input is executed in
-portions.
+Before a request runs, it is recorded in shared memory that outlives the process, so that a crash can be
+attributed to it. Quarantined requests are answered without being run. Long input is executed in time slices.
 """
 
 from __future__ import annotations
@@ -30,7 +29,7 @@ from partition.serving.slice_queue import SlicedInput
 T = TypeVar("T")
 
 TIME_SLICE_S = 0.02
-"""Longest time in which input is executed without a break; outputs are sent in between."""
+"""How long input is executed without a break. Outputs are sent between slices."""
 
 OVERLOADED = ClientError(
     "overloaded",
@@ -45,10 +44,11 @@ _REPLY = int(OutputKind.REPLY)
 
 
 class Intake:
-    """Executes input in the group's present turn.
+    """Executes input in the group's current turn.
 
-    `turn_full()`, an argument of some methods, ends the turn when it is large. `clock()`: Unix seconds.
-    `stopwatch()`: seconds, to measure durations; it is read for every room, so it must be cheap.
+    `clock()` returns Unix seconds. `stopwatch()` measures durations in seconds; it is read for every room, so
+    it must be cheap. The `turn_full()` argument of some methods is called to end a turn that has become
+    large.
     """
 
     def __init__(
@@ -73,7 +73,7 @@ class Intake:
         group.scheduler.ticks.clock = group.sync.publishing.clock = stopwatch
 
     def requests(self, boot: int, items: Requests, turn_full: Callable[[], None]) -> SlicedInput:
-        """The requests of a gateway, to be executed in order."""
+        """Return a function that executes a gateway's requests in order, one time slice per call."""
         rows = zip(items.connections, items.kinds, items.sequences, items.bodies, strict=False)
         return partial(self._requests, boot, rows, turn_full)
 
@@ -97,7 +97,7 @@ class Intake:
                 else:
                     note.enter(boot, connection, sequence)
                     group.request(boot, connection, kind, sequence, body, now)
-                note.step()  # shows progress, so that a long queue is not taken for a blocked worker
+                note.step()  # shows progress, so that a long queue is not mistaken for a blocked worker
                 self._check_descriptors()
                 if group.turn_size > TURN_BYTES:
                     turn_full()
@@ -133,7 +133,7 @@ class Intake:
         return refusals, rest
 
     def outbox_messages(self, items: OutboxBatch, turn_full: Callable[[], None]) -> SlicedInput:
-        """The parcels of another group, to be executed in order."""
+        """Return a function that executes another group's messages in order, one time slice per call."""
         rows = zip(items.numbers, items.bodies, strict=False)
         return partial(self._outbox_messages, items.source, rows, turn_full)
 
@@ -157,8 +157,10 @@ class Intake:
         return True
 
     def _check_descriptors(self) -> None:
-        """Abort if a plugin has closed descriptors that are not its own, while the note still names the
-        request that did it. Looking for that takes a system call, so only after a callback."""
+        """Abort if a plugin has closed file descriptors of the worker, while the culprit is still recorded.
+
+        The check costs a system call, so it is made only if a callback has run.
+        """
         runs = self._group.dispatcher.runs
         if runs != self._checked_runs:
             self._checked_runs = runs
@@ -182,7 +184,7 @@ class Intake:
             return action()
 
     def step(self) -> None:
-        """Show the gossip process that the event loop turns."""
+        """Show the gossip process that the event loop is making progress."""
         self._note.step()
 
     def _quarantined(self, source: int, number: int, body: bytes) -> ClientError | None:

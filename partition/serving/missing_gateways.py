@@ -1,7 +1,7 @@
-"""Finds gateways that do not open a stream to a new primary, because they failed together with the old one.
+"""Detects gateways that never open a stream to a new primary, because they failed along with the old one.
 
-Without this their outputs and sessions would be kept for ever: a gateway that never had a stream here does
-not time out. Pure; times in monotonic seconds.
+Their outputs and sessions would otherwise be kept forever, since only an open stream can time out. No I/O;
+times are in monotonic seconds.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ OPEN_TIMEOUT_S = 10.0
 
 
 class MissingGateways:
-    """Gateways without a stream, by boot, and since when that is so."""
+    """Tracks how long each gateway, identified by its boot, has been without a stream."""
 
     def __init__(self, now: float) -> None:
         self._missing: dict[int, float] = {}
@@ -26,13 +26,14 @@ class MissingGateways:
         return {boot for boot, since in self._missing.items() if now - since >= OPEN_TIMEOUT_S}
 
     def must_check_sessions(self, now: float) -> bool:
-        """True once, OPEN_TIMEOUT_S after the grant: gateways that have sessions but no stream are
-        overdue."""
+        """Return True once, OPEN_TIMEOUT_S after the grant, when gateways that only have sessions are
+        overdue.
+        """
         if now < self._check_sessions_at:
             return False
         self._check_sessions_at = inf
         return True
 
     def forget(self, boot: int) -> None:
-        """The gateway was reported as lost."""
+        """Stop tracking a gateway that has been reported as lost."""
         self._missing.pop(boot, None)

@@ -1,8 +1,7 @@
-"""Sends committed parcels to the primaries of other groups, over one stream for each group.
+"""Sends committed outbox messages to the primaries of other groups, over one stream per group.
 
-A stream is opened for the first parcel, and closed when there was none for a while; so many groups do not
-keep a connection between every two of them. When another worker becomes the target's primary, a new stream to
-it begins with all unconfirmed parcels.
+A stream is opened on demand and closed when idle, so that a cluster with many groups does not keep a full
+mesh of connections. When the target group gets a new primary, a new stream resends all unconfirmed messages.
 """
 
 from __future__ import annotations
@@ -21,19 +20,21 @@ from partition.serving.outbox_streams import (
 )
 
 TICK_S = 0.1
-"""Interval of acknowledgements that no parcel carries, and of looking for lost messages."""
+"""The interval for sending standalone acknowledgements and checking for lost messages."""
 
 IDLE_TICK_S = 1.0
-"""The same while nothing waits for an acknowledgement."""
+"""The tick interval while nothing is waiting for an acknowledgement."""
 
 CONNECTING_TICK_S = 0.003
-"""The same while a connection is being made, as a client may wait for the result of a call."""
+"""The tick interval while connecting. It is short because a client may be waiting for the result of a
+call.
+"""
 
 IDLE_S = 60.0
-"""A stream is closed after this time without a parcel."""
+"""A stream is closed after this time without an outbox message."""
 
 Route = Callable[[int], RouteEntry | None]
-"""The route to a group's primary; None: it is not known yet, and `routed` will be called."""
+"""Returns the route to a group's primary, or None if it is not known yet; `routed` is called when it is."""
 
 
 class OutboxDelivery:
@@ -68,7 +69,7 @@ class OutboxDelivery:
         self._timer: asyncio.Handle | None = None
 
     def send(self, target: int, outbox_messages: list[tuple[int, bytes]]) -> None:
-        """Send parcels that have just been committed."""
+        """Send outbox messages that have just been committed."""
         self._used_at[target] = self._loop.time()
         if target not in self._streams:
             self.open(target)
@@ -86,7 +87,7 @@ class OutboxDelivery:
             self._connect(entry)
 
     def routed(self, entries: list[RouteEntry]) -> None:
-        """Routes have changed."""
+        """Connect or reconnect the streams whose routes have changed."""
         for entry in entries:
             if entry.group not in self._targets or entry.state != "ready":
                 continue

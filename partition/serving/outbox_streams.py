@@ -1,8 +1,7 @@
-"""`OutboxStream`: sends parcels to the present primary of another group.
+"""`OutboxStream`, which sends outbox messages to the current primary of another group.
 
-A stream begins when the target has reported its cursor, the number of the last parcel that had its effect
-there. Then all unconfirmed parcels are sent in order, and new ones follow. The target ignores those up to its
-cursor.
+The target first reports its cursor, the number of the last message that it has applied. All unconfirmed
+messages are then sent in order, followed by new ones. The target ignores those up to its cursor.
 """
 
 from __future__ import annotations
@@ -37,17 +36,16 @@ MAX_OUTBOX_BATCH = 512
 """Bounds the size of messages after an outage."""
 
 MAX_VOLATILE_MESSAGES = 1_024
-"""Most volatile parcels that wait until a stream begins; older ones are dropped."""
+"""How many volatile messages can wait for a stream to start. The oldest are dropped."""
 
 Unconfirmed = Callable[[int], list[tuple[int, bytes]]]
-"""The committed parcels to a group that it has not confirmed: (number, body)."""
+"""The committed outbox messages to a group that it has not confirmed: (number, body)."""
 Confirmed = Callable[[int, int, int], None]
-"""Called with a group, the number up to which it has confirmed parcels, and the round that it is in."""
+"""Called with a group, the number through which it has confirmed messages, and its round."""
 CursorReceived = Callable[[int, int, int, list[int]], None]
-"""The same for the first confirmation of a stream, which reports the group's cursor; and the groups that it
-knows."""
+"""Called for a stream's first confirmation, with the group, its cursor, its round and the groups it knows."""
 RoundAndGroupCount = Callable[[], tuple[int, int]]
-"""The round that this group is in, and how many groups it knows."""
+"""Returns this group's round, and the number of groups that it knows."""
 
 
 class OutboxStream:
@@ -77,7 +75,8 @@ class OutboxStream:
         self._has_cursor = False
         self._groups: list[int] = []
         self._volatile: deque[tuple[int, bytes]] = deque(maxlen=MAX_VOLATILE_MESSAGES)
-        """Parcels without a number that are sent when the stream begins. Others are kept in the outbox."""
+        """Outbox messages without a number that are sent when the stream begins. Others are kept in the
+        outbox."""
         self._opening_at = float("-inf")
         self._created_at = loop.time()
         self._heartbeat_at = 0.0
@@ -86,7 +85,7 @@ class OutboxStream:
         self.tick()
 
     def send(self, outbox_messages: list[tuple[int, bytes]]) -> None:
-        """Send committed parcels, now or when the stream has begun."""
+        """Send committed outbox messages, now or when the stream has begun."""
         if self._duplex is None or not self._has_cursor:
             self._volatile.extend(
                 outbox_message for outbox_message in outbox_messages if not outbox_message[0]
@@ -113,8 +112,7 @@ class OutboxStream:
 
     @property
     def connecting(self) -> bool:
-        """Whether the socket is still being connected. False after CONNECTING_S, if the worker does not
-        respond."""
+        """Whether the socket is still connecting. False after CONNECTING_S, even if there is no response."""
         now = self._loop.time()
         waiting = self._duplex is None and now - self._opening_at >= REOPEN_S
         return waiting and now - self._created_at < CONNECTING_S
@@ -169,7 +167,7 @@ class OutboxStream:
             self._on_confirmed(message.target, message.upto, message.round)
             return
         self._on_cursor(message.target, message.upto, message.round, self._groups)
-        # begin with all unconfirmed parcels; later ones follow through `send`
+        # begin with all unconfirmed outbox messages; later ones follow through `send`
         self._has_cursor = True
         volatile, self._volatile = list(self._volatile), deque(maxlen=MAX_VOLATILE_MESSAGES)
         self.send([*self._unconfirmed(self.route.group), *volatile])

@@ -1,7 +1,8 @@
-"""Waits for the moment at which a primary can divide its group.
+"""Waits until a primary can split its group.
 
-Then nothing from here is on its way: other groups have confirmed all calls, and the gateways all outputs. So
-the new group needs nothing but its objects. Meanwhile no new input is accepted, which its senders repeat.
+A split requires that nothing is in flight: other groups have confirmed all calls, and the gateways all
+outputs. The new group then needs nothing but its objects. Meanwhile new input is not accepted; its senders
+retry it.
 """
 
 from __future__ import annotations
@@ -11,12 +12,14 @@ from typing import Any, Final
 
 POLL_INTERVAL_S: Final = 0.004
 SPLIT_TIMEOUT_S: Final = 0.2
-"""After this time the group goes on as before: clients must not wait longer."""
+"""After this long the split is abandoned, so that clients do not wait any longer."""
 
 
 class PendingSplit:
-    """`is_ready()`: whether the moment has come. `ask()`: asks for what is missing. One of `split()` and
-    `give_up()` is called in the end."""
+    """Polls `is_ready()`, and then calls `split()`, or `give_up()` on timeout.
+
+    `ask()` is called between polls to request the missing confirmations.
+    """
 
     def __init__(
         self,
@@ -44,10 +47,10 @@ class PendingSplit:
             self._timer = self._loop.call_later(POLL_INTERVAL_S, self._poll)
 
     def cancel(self) -> None:
-        """Something else comes first."""
+        """Abandon the split and report that, because a handoff takes precedence."""
         self.stop()
         self._give_up()
 
     def stop(self) -> None:
-        """The grant has ended meanwhile."""
+        """Stop polling without calling either callback."""
         self._timer.cancel()

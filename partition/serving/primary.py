@@ -1,11 +1,12 @@
-"""A worker while it is primary: connects the group with its input streams, its log and the archive.
+"""The primary role of a worker: connects the group to its input streams, its log and the archive.
 
-`receive` executes input. At the end of the event loop's turn `_end_loop_turn` submits what has changed to the
-log, and when that has committed, `_release` sends the outputs. Until then further changes gather in one turn.
-No request waits on a timer: batches form only while a commit is in flight or the process is busy.
+`receive` executes input. At the end of each event loop iteration, `_end_loop_turn` submits the changes to the
+log, and once they have committed, `_release` sends the outputs. Meanwhile further changes accumulate in one
+turn (group commit). No request waits on a timer: batches form only while a commit is in flight or the process
+is busy.
 
-Invariant: outputs, parcels, cursors, archived images and snapshots are sent only after their entry has
-committed.
+Invariant: outputs, outbox messages, cursors, archived images and snapshots are sent only after their entry
+has committed.
 """
 
 from __future__ import annotations
@@ -46,23 +47,26 @@ from partition.serving.retained_outputs import Receipts, RetainedOutputs
 from partition.serving.slice_queue import SlicedInput, SliceQueue
 
 TICK_S = 0.02
-"""Time between two ticks while they may not run."""
+"""The tick interval while timed work is suspended."""
 
 IDLE_TICK_S = 0.75
 """Longest time between two ticks. Normally an idle group ticks earlier, with each `pulse`."""
 
 SHARE_TICK_INTERVALS = 1.2
-"""New timed work, such as sending a change, waits for the next tick if that comes within so many send
-intervals: 60 ms by default."""
+"""New timed work, such as sending a change, waits for the next tick if that is due within this many send
+intervals (60 ms by default).
+"""
 
 GATHER_INTERVALS = 0.4
-"""Otherwise it gets a tick of its own after at least so many."""
+"""Work that cannot wait for the next tick gets its own, after at least this many send intervals."""
 
 MAX_TICK_CHECKS = 8
-"""After so many requests in that time, a tick costs less than asking after each whether one is needed."""
+"""After this many requests within GATHER_INTERVALS, a tick is cheaper than checking whether each needs
+one.
+"""
 
 PULSE_S = 0.25
-"""A pulse that follows a tick sooner does nothing."""
+"""A pulse is ignored if the last tick was less than this long ago."""
 
 TICK_BATCH_S = 0.025
 """While more rooms are due, the outputs of ticks gather for at most this long, so that they share one commit
@@ -74,14 +78,14 @@ ARCHIVED_REPORT_INTERVAL_S = 0.2
 log = telemetry.get_logger(__name__)
 
 Deliver = Callable[[OutboxByGroup], None]
-"""Sends committed parcels to other groups."""
+"""Sends committed outbox messages to other groups."""
 
 OnSnapshot = Callable[[int, list[Image]], None]
 """Receives the complete committed state and its op."""
 
 
 class Loop(Protocol):
-    """The methods of an event loop that are used here."""
+    """The part of an event loop that a primary uses."""
 
     def time(self) -> float: ...
     def call_soon(self, callback: Callable[[], object]) -> Any: ...
@@ -99,7 +103,7 @@ class Log(Protocol):
 
 
 class Archive(Protocol):
-    """The methods of the archiver that are used here."""
+    """The part of the archiver that a primary uses."""
 
     @property
     def archived_op(self) -> int: ...
@@ -107,10 +111,10 @@ class Archive(Protocol):
 
 
 class Primary:
-    """Executes for a group under one grant. `applied`: the committed op after which the group's state is.
-    `split_off()`: see `Backup.split_off`.
+    """Executes a group's input under one grant.
 
-    `draining`: a handoff is in progress, so no more input is accepted.
+    `applied` is the committed op that the group's state reflects. `split_off()` returns `Backup.split_off`.
+    `draining` is set during a handoff, when no more input is accepted.
     """
 
     def __init__(
@@ -144,7 +148,7 @@ class Primary:
         self._log = log
         self._set_socket_reading = set_reading
         self._drain_requested = False
-        """A handoff has begun, but input that was already accepted is left to be executed."""
+        """A handoff has begun, but accepted input must be executed first."""
         self._deliver = deliver
         self._postponed: list[Callable[[], None]] = []
         """Actions of `when_active` during a handoff; they run if it is cancelled."""
@@ -153,7 +157,7 @@ class Primary:
         self._drained = self._stopped = False
         self._on_drained: Callable[[], object] = log.drained
         self._is_split = False
-        """Whether this worker must not execute any more, until the state of its group is divided, too."""
+        """The group has been split, so nothing more may be executed under this grant."""
         self._pending_split: PendingSplit | None = None
         self._archived = 0
         self._archived_at = loop.time()
@@ -176,9 +180,9 @@ class Primary:
         self._busy_since = inf
         self._ticked_at = self._tick_at = loop.time()
         self._tick_checked_at = 0.0
-        """The group's time when it was last looked for an earlier tick."""
+        """The group's time at the last check for whether an earlier tick is needed."""
         self._tick_checks: deque[float] = deque([-inf] * MAX_TICK_CHECKS, MAX_TICK_CHECKS)
-        """The loop's times of the latest looks."""
+        """The loop's times of the most recent such checks."""
         group.turn.end_if_large = self._end_large_turn
         group.sync.initial_state_rates.begin(lambda: self.queue.bytes, self._intake.clock())
         self._ticker = loop.call_soon(self._tick)
@@ -186,7 +190,7 @@ class Primary:
     # --- input ---
 
     def hears(self, identity: bytes) -> None:
-        """A part of a long message of a gateway or another worker has arrived."""
+        """Record that a chunk of a long message from a gateway or another worker has arrived."""
         self._streams.hears(identity, self._loop.time())
 
     def receive(self, identity: bytes, message: Any) -> None:
@@ -267,24 +271,22 @@ class Primary:
             self._flush.mark()
 
     def enter_round(self, number: int) -> None:
-        """The archive says that the cluster is in this round."""
+        """Enter the round that the archive reports for the cluster."""
         self.when_active(lambda: self.group.rounds.enter(number))
 
     def wake_archivers(self) -> None:
-        """The archiver of this group was idle, and those of the others can still be."""
+        """Wake the other groups' archivers, which may be idle as this group's was."""
         self.when_active(self.group.wake_archivers)
 
     def outbox_acked(self, target: int, upto: int, round_: int = 0) -> None:
-        """Another group has committed the effects of this group's parcels up to this number.
-
-        `round_`: the one that it is in.
-        """
+        """Handle a group's confirmation of outbox messages through `upto`. `round_` is that group's round."""
         self.when_active(lambda: self.group.outbox_acked(target, upto, round_))
 
     def cursor_received(self, target: int, cursor: int, round_: int = 0, groups: Sequence[int] = ()) -> None:
-        """A stream to another group begins; `cursor` is the last parcel that had its effect there.
+        """Handle the start of a stream to another group.
 
-        `groups`: those that it knows.
+        `cursor` is the number of the last message that it has applied, and `groups` are the groups that it
+        knows.
         """
         self.when_active(lambda: self._cursor_received(target, cursor, round_, groups))
 
@@ -295,7 +297,7 @@ class Primary:
         self._committed_outbox.cursor_received(target, cursor, self.queue.head, taken_back=taken_back)
 
     def receive_own_outbox(self, items: list[tuple[int, bytes]]) -> None:
-        """Execute committed parcels that this group has sent to itself."""
+        """Execute committed outbox messages that this group has sent to itself."""
         own = self.group.group
         numbers, bodies = [number for number, _ in items], [body for _, body in items]
         outbox_messages = OutboxBatch(0, 0, 0, own, numbers, bodies)
@@ -324,7 +326,7 @@ class Primary:
     # --- ticks ---
 
     def pulse(self) -> None:
-        """The process is awake because of a regular message: let an idle group do its regular work now."""
+        """Let an idle group tick now, while the process is awake for a periodic message anyway."""
         if self._idle and not self._stopped and self._loop.time() - self._ticked_at >= PULSE_S:
             self._ticker.cancel()
             self._tick()
@@ -341,7 +343,7 @@ class Primary:
             for boot in self._gateways.tick(now):
                 self.when_active(partial(self._gateways.gateway_lost, boot))
             self._report_archived(now)
-        # what is due stays so while it may not run; what had no time continues after the next requests
+        # suspended work stays due; work that ran out of time continues after the next requests
         wait = self.group.scheduler.ticks.next_due() - self._intake.clock() if may_tick else TICK_S
         self._busy_since = min(self._busy_since, now)
         if wait > 0 or self._loop.time() - self._busy_since >= TICK_BATCH_S:
@@ -470,13 +472,13 @@ class Primary:
             self._log.reply(reply)
 
     def unconfirmed_outbox(self, target: int) -> list[tuple[int, bytes]]:
-        """The committed parcels to a group that it has not confirmed."""
+        """The committed outbox messages to a group that it has not confirmed."""
         return self._committed_outbox.unconfirmed(target)
 
     # --- snapshots ---
 
     def take_snapshot(self, on_snapshot: OnSnapshot) -> None:
-        """Pass the present state of the group to `on_snapshot`, as soon as it has committed."""
+        """Pass the current state of the group to `on_snapshot`, as soon as it has committed."""
         self._end_turn()
         self._snapshots.append((self.queue.head, [*self.group.store, *self._split_off()], on_snapshot))
         self._flush.mark()
@@ -489,13 +491,13 @@ class Primary:
             op, images, on_snapshot = self._snapshots.pop(0)
             on_snapshot(op, images)
 
-    # --- dividing the group ---
+    # --- splitting the group ---
 
     def split(self, groups: Groups, number: int, on_split: Callable[[], object]) -> None:
-        """Divide the group (see `Splitter`), as soon as nothing from here is on its way.
+        """Split the group (see `Splitter`) as soon as nothing is in flight.
 
-        `number`: that of an operator's request, which is answered. When the entry has committed, `on_split`
-        is called, and must end the grant.
+        `number` identifies the admin request to answer. `on_split` is called when the entry has committed,
+        and must end the grant.
         """
         if self.draining or self._drain_requested or self._pending_split is not None:
             why = f"group {self.group.group} is moving; {TRY_AGAIN}"
@@ -580,7 +582,7 @@ class Primary:
             self._flush.mark()
 
     def has_uncommitted(self) -> bool:
-        """Whether executed entries have not committed. Ends and discards the present turn."""
+        """Whether executed entries have not committed. Ends and discards the current turn."""
         return self.group.end_turn().entry is not None or not self.queue.all_committed
 
     def stop(self) -> None:

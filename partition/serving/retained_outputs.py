@@ -1,8 +1,9 @@
-"""Keeps the outputs of committed entries on every replica until their gateways have received them.
+"""Retains the outputs of committed entries on every replica until their gateways have received them.
 
-So a committed output reaches its gateway even if the primary fails: the next one sends what the gateway
-lacks. Outputs are dropped only by an entry with a receipt of the gateway. Their number is bounded for each
-gateway; beyond it the primary drops them all (see `partition.group.sessions.missed_outputs`). Pure.
+A committed output therefore reaches its gateway even if the primary fails: the next primary sends what the
+gateway lacks. Outputs are dropped only by an entry that carries the gateway's receipt. Retention is bounded
+per gateway; beyond the limit the primary drops them all (see `partition.group.sessions.missed_outputs`). No
+I/O.
 """
 
 from __future__ import annotations
@@ -15,14 +16,13 @@ from msgspec import Struct, field
 from connserver.cluster.messages import OutputBatch
 
 MAX_RETAINED_BATCHES = 16_384
-"""Most batches that are kept for one gateway: those of some seconds in a busy group, until a gateway times
-out."""
+"""The limit per gateway. In a busy group it covers the few seconds until a gateway times out."""
 
 MAX_RETAINED_BYTES = 64 << 20
-"""Largest total size of the batches that are kept for one gateway."""
+"""The limit on the total size of one gateway's batches."""
 
 JOINED_BYTES = 1 << 20
-"""Kept batches are joined into messages of about this size when they are sent."""
+"""Retained batches are merged into messages of about this size when they are resent."""
 
 ITEM_BYTES = 48
 """Approximate memory for an item of a batch, besides its body."""
@@ -42,7 +42,7 @@ class RetainedOutputs:
         self._by_boot: dict[int, _Unconfirmed] = {}
 
     def add(self, op: int, batches: Iterable[OutputBatch]) -> list[int]:
-        """Keep the outputs of entry `op`; returns the gateways for which too many are kept."""
+        """Retain the outputs of entry `op`, and return the gateways that exceed a limit."""
         overflowed = []
         for batch in batches:
             unconfirmed = self._by_boot.get(batch.gateway)
@@ -89,7 +89,7 @@ class RetainedOutputs:
         return self.oldest_after({})
 
     def oldest_after(self, dropped: Mapping[int, int]) -> int:
-        """The same without the outputs up to `dropped[boot]`."""
+        """Return the op of the oldest retained output after `dropped[boot]`, or 0 if there is none."""
         oldest_ops = (
             next((op for op, _, _ in unconfirmed.batches if op > dropped.get(boot, 0)), 0)
             for boot, unconfirmed in self._by_boot.items()
@@ -116,7 +116,7 @@ class Receipts:
         self._retained = retained
         self._pending: dict[int, int] = {}
         self._dropped: dict[int, int] = {}
-        """Up to which op each gateway needs no outputs, also if no entry has said so yet."""
+        """The op through which each gateway needs no outputs, even if that is not in the log yet."""
 
     def received(self, boot: int, op: int) -> None:
         """A gateway has received all outputs up to `op`."""
@@ -138,7 +138,7 @@ class Receipts:
         return bool(self._pending)
 
     def take(self) -> list[list[int]]:
-        """The pending receipts, for the entry that is being made."""
+        """Remove and return the pending receipts, for the next entry."""
         pending, self._pending = self._pending, {}
         return [[boot, op] for boot, op in pending.items()]
 

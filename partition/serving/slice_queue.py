@@ -1,4 +1,4 @@
-"""Executes input that takes long one portion after the other, so that outputs are sent in between."""
+"""Executes long input in time slices, so that outputs can be sent in between."""
 
 from __future__ import annotations
 
@@ -6,14 +6,15 @@ from collections import deque
 from collections.abc import Callable
 
 SlicedInput = Callable[[], bool]
-"""Executes the next portion of some input; returns whether it was the last one."""
+"""Executes some input for one time slice, and returns whether it is finished."""
 
 
 class SliceQueue:
-    """While input is left, nothing more is read from the sockets, so that new messages wait at their senders.
+    """The input that is still to be executed.
 
-    `set_reading(reading)`: stops and resumes reading. `on_slice()`: called after each later portion.
-    `on_empty()`: called when all input is executed, before reading resumes.
+    While the queue is not empty the sockets are not read, which applies backpressure to the senders.
+    `set_reading(reading)` pauses and resumes reading. `on_slice()` is called after each queued slice, and
+    `on_empty()` when all input has been executed, before reading resumes.
     """
 
     def __init__(
@@ -33,7 +34,7 @@ class SliceQueue:
         return len(self._queue)
 
     def execute(self, run_slice: SlicedInput) -> None:
-        """Execute the first portion now, or after the input that is left."""
+        """Execute the first slice now, unless earlier input is waiting, and queue the rest."""
         if self._queue or not run_slice():
             self._queue.append(run_slice)
             self._set_reading(False)
@@ -55,6 +56,6 @@ class SliceQueue:
             self._on_slice()
 
     def stop(self) -> None:
-        """Drop the input that is left."""
+        """Drop the remaining input."""
         self._queue.clear()
         self._set_reading(True)

@@ -22,7 +22,7 @@ class SnapshotService:
         self._sender = SnapshotSender(group)
 
     def receive(self, identity: bytes, message: GetSnapshot, now: float) -> None:
-        """Send the requested part; the first one as soon as the present state has committed."""
+        """Send the requested part; the first one as soon as the current state has committed."""
         if message.group != self._group:
             return
         reply = self._sender.requested(identity, message, now)

@@ -1,7 +1,7 @@
-"""Transfers a group's state from the primary to another worker, for when PostgreSQL cannot be read.
+"""Transfers a group's state from the primary to another worker when PostgreSQL cannot be read.
 
-The state is that after one committed op. The receiver requests one part after the other, so neither side
-needs memory for more than one encoded part. Pure; times in seconds.
+A snapshot is the state as of one committed op. The receiver requests one part at a time, so neither side
+holds more than one encoded part in memory. No I/O; times are in seconds.
 """
 
 from __future__ import annotations
@@ -12,10 +12,10 @@ from connserver.cluster.messages import GetSnapshot, Image, SnapshotPart
 from partition.archive.pending_images import image_size
 
 PART_BYTES = 1 << 20
-"""Size of the images in one part, which has at least one."""
+"""The target size of the images in one part. A part has at least one image."""
 
 MAX_TRANSFERS = 4
-"""Transfers at the same time: to the other replicas of the group, and some whose receiver has crashed."""
+"""The limit on concurrent transfers: enough for the other replicas, and a few whose receiver has crashed."""
 
 TRANSFER_TIMEOUT_S = 30.0
 """A transfer without a request for this time is dropped."""
@@ -49,7 +49,9 @@ class SnapshotSender:
         self._transfers: dict[bytes, _Transfer] = {}
 
     def requested(self, identity: bytes, message: GetSnapshot, now: float) -> SnapshotPart | bool:
-        """The part to send. True: take a snapshot of the state and call `begin`; False: send nothing now."""
+        """Return the part to send; True if the caller must take a snapshot and call `begin`; or else
+        False.
+        """
         for old, old_transfer in list(self._transfers.items()):
             if now - old_transfer.requested_at > TRANSFER_TIMEOUT_S:
                 del self._transfers[old]
@@ -127,7 +129,7 @@ class SnapshotReceiver:
         return None if self.done else self._request(now)
 
     def hears(self, now: float) -> None:
-        """The part is arriving: it need not be requested again."""
+        """Record that a chunk of the part has arrived, which postpones the retry and the timeout."""
         self._received_at = self._requested_at = now
 
     def _request(self, now: float) -> GetSnapshot:

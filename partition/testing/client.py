@@ -92,7 +92,7 @@ class Client:
 
         As in a cluster, it waits for the room's next tick if that is due within 60 ms, so call
         `TestWorld.advance` to see its result. A rejected input produces a `room.rejected` event.
-        `render_time` is the time that the player sees, for `ctx.rewind`; the default is the present.
+        `render_time` is the time that the player sees, for `ctx.rewind`; the default is the current.
         """
         number = self._inputs[room] = self._inputs.get(room, 0) + 1
         self._cluster.send_input(self, [room, number, method, as_sent(fields), render_time])

@@ -1,7 +1,7 @@
-"""The partition groups of a `TestWorld`, and simple versions of what is between them in a cluster.
+"""The partition groups of a `TestWorld`, with simple fakes for what connects them in a real cluster.
 
-These are the log, a gateway, the streams between groups and the threads of background functions. A worker can
-crash after each commit. It is replaced by one that loads only the committed objects, in their stored form.
+The fakes are the log, a gateway, the streams between groups and the background threads. A worker can crash
+after any commit, and is replaced by one that loads only the committed objects from their stored form.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ from partition.testing.http import HttpClients
 from partition.testing.steps import Causes, RecordingDispatcher, Step, secrets_from
 
 MAX_TURNS = 10_000
-"""Most turns after one event; more mean that plugins call each other endlessly."""
+"""The limit on turns after one event. Exceeding it means that plugins call each other endlessly."""
 
 LOGIN = 0
 """The id of a client's login. The ids of its calls begin with 1."""
@@ -49,8 +49,7 @@ MESSAGE_PACK = 3
 
 @dataclass(frozen=True, slots=True)
 class Crash:
-    """The next crash of a worker: right after the commit for which `at` is true. `gateway`: that crashes
-    too."""
+    """A planned worker crash, right after the commit for which `at` is true. If `gateway`, it crashes too."""
 
     at: Callable[[Step], bool]
     gateway: bool
@@ -105,7 +104,7 @@ class Cluster:
         self._open_rooms, self._check_logins = open_rooms, check_logins
         self._level: int = KNOWN
         self._starts = 0
-        """Started workers, so that each has other random numbers."""
+        """The number of workers started so far, which gives each a different random seed."""
         self._secrets = 0
         self._gateway = 1
         self._connections = 0
@@ -183,7 +182,7 @@ class Cluster:
         return client, client.replies.pop(LOGIN)
 
     def ask(self, client: Client, number: int) -> None:
-        """Send an unanswered request of a client, and carry out everything that follows from it."""
+        """Send an unanswered request of a client, and execute everything that follows from it."""
         message = client.unanswered[number]
         if not client.connected:
             return
@@ -236,7 +235,7 @@ class Cluster:
         return self._connections
 
     def write(self, oid: int, change: Callable[[Dispatcher], Outcome]) -> Outcome:
-        """Carry out an operator's change; ClientError if it is refused."""
+        """Execute an operator's change; ClientError if it is refused."""
         number = self.group_of(oid)
         outcome = change(self.groups[number].dispatcher)
         if outcome.error is not None:
@@ -247,7 +246,7 @@ class Cluster:
         return outcome
 
     def tick(self) -> None:
-        """Execute what is due at the present time, in all groups."""
+        """Execute what is due at the current time, in all groups."""
         for number, group in enumerate(list(self.groups)):
             self._causes[number].others.append("tick")
             group.tick(self.now)
@@ -272,8 +271,7 @@ class Cluster:
     # --- between the groups ---
 
     def settle(self) -> None:
-        """Commit turns, and deliver outputs, parcels and results of background functions, until none is
-        left."""
+        """Commit turns and deliver outputs, outbox messages and background results until nothing is left."""
         active: set[int] = set()
         for _ in range(MAX_TURNS):
             changed = False
@@ -362,7 +360,7 @@ class Cluster:
                 self._outbox_message(source, target, outbox_message, body)
 
     def restart(self, seconds: float) -> None:
-        """Stop everything, and continue after so much time. Clients resume."""
+        """Stop everything and restart it after `seconds`. Clients resume their sessions."""
         self.now += seconds
         self._gateway += 1
         self._background.clear()
@@ -435,10 +433,10 @@ class Cluster:
         self._send(client, RequestKind.RESUME, 1, body, "session.resume")
         self._repeat(client)
 
-    # --- dividing a group ---
+    # --- splitting a group ---
 
     def split(self, number: int) -> None:
-        """Make two groups of one, as it happens in a running cluster."""
+        """Split a group in two, as a running cluster would."""
         self.settle()
         first, last = self._ranges.partitions(number)
         self._ranges = Groups((*self._ranges.firsts, (first + last + 1) // 2))
@@ -457,7 +455,7 @@ class Cluster:
     # --- checkpoints ---
 
     def checkpoint(self) -> Checkpoint:
-        """A copy of the present state."""
+        """A copy of the current state."""
         return Checkpoint(
             plugins=self.plugins,
             now=self.now,

@@ -1,7 +1,7 @@
-"""HTTP requests to a `TestWorld`: what a gateway does for them, and a program that repeats them.
+"""HTTP requests to a `TestWorld`: fakes the gateway, and an HTTP client that retries.
 
-A request waits until it has its answer. If its worker crashes, it goes to the next one; if the gateway
-crashes, the program sends it again through another.
+If a request's worker crashes, the request goes to the next worker. If the gateway crashes, the client resends
+it through another gateway.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 @dataclass(slots=True)
 class PendingRequest:
-    """A request without an answer. `group`: which has it."""
+    """An unanswered request, and the `group` that it was sent to."""
 
     call: HttpCall
     group: int

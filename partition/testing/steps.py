@@ -55,7 +55,7 @@ class Causes:
 
     @classmethod
     def none(cls) -> Causes:
-        """Nothing so far."""
+        """Return an empty instance."""
         return cls([], [])
 
     def take(self) -> tuple[str, ...]:

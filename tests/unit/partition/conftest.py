@@ -11,5 +11,5 @@ from partition.serving import intake
 
 @pytest.fixture(autouse=True)
 def unlimited_time_slices(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Portions end by the real clock. So on a busy machine, a worker would stop reading at any request."""
+    """Time slices end by the real clock. So on a busy machine, a worker would stop reading at any request."""
     monkeypatch.setattr(intake, "TIME_SLICE_S", inf)

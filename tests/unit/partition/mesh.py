@@ -75,7 +75,7 @@ class Mesh(Shards):
         super().__init__(plugins, groups)
         self.dice = random.Random(seed)
         self.waiting: dict[tuple[int, int], deque[Any]] = {}
-        """(source, target) → what is on its way; -1 is the gateway."""
+        """(source, target) → what is in flight; -1 is the gateway."""
         self.open: set[tuple[int, int]] = set()
         """(source, target) of the streams between groups that have begun."""
         self.players: dict[int, Player] = {}
@@ -139,7 +139,7 @@ class Mesh(Shards):
         self.waiting.setdefault((source, target), deque()).append(item)
 
     def deliver(self, paused: int = -2) -> bool:
-        """Deliver one message that is on its way; False if there is none.
+        """Deliver one message that is in flight; False if there is none.
 
         `paused`: this group gets only what it has sent to itself, and confirmations.
         """
@@ -248,7 +248,7 @@ class Mesh(Shards):
         self._begin_again(number)
 
     def split(self, number: int) -> None:
-        """Divide a group in its middle, as soon as nothing that it has sent is on its way.
+        """Split a group in its middle, as soon as nothing that it has sent is in flight.
 
         The gateway repeats the requests that have no reply.
         """

@@ -58,7 +58,7 @@ def test_a_new_primary_executes_outbox_messages_of_its_group_to_itself(tmp_path:
         first.group.router.send(named_id("room", "hall"), Send("hall", "x", {}))
     first.worker.when_active(first.group.router.deliver_local)
     first.loop.run()
-    first.commit()  # two calls are stored as parcels, and the worker crashes
+    first.commit()  # two calls are stored as outbox messages, and the worker crashes
     backup = Backup(Store(), 0, 1, 10, Archive())
     backup.deliver(Deliver(0, 1, 11, [encode(entry) for entry in first.log.entries]))
     routes_asked: list[int] = []

@@ -1,4 +1,4 @@
-"""What an erasure cuts out of the former state of a shared object."""
+"""What an erasure cuts out of the previous state of a shared object."""
 
 import msgpack
 import pytest

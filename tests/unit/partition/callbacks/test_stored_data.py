@@ -90,7 +90,7 @@ def test_what_samples_do_not_show_is_known_from_the_declarations() -> None:
 def test_what_was_invisible_before_is_not_named_again() -> None:
     store = store_of(2, ships=[SHIP], age=4)
     assert found(plugins(), store, old=plugins(age=int)) == [("age", 2, "")]
-    assert found(plugins(), store, old=plugins("dog")) == [("age", 2, ""), ("ships", 2, "")]  # attached anew
+    assert found(plugins(), store, old=plugins("dog")) == [("age", 2, ""), ("ships", 2, "")]  # reattached
 
 
 def test_a_kind_that_its_plugin_does_not_declare_any_more_is_named() -> None:

@@ -121,7 +121,7 @@ def test_a_gateway_that_sends_a_long_message_is_not_silent() -> None:
 
 @pytest.mark.parametrize("busy", [True, False])
 def test_time_without_reading_does_not_count_as_silence(busy: bool) -> None:
-    """A callback took ten seconds, or a queue of callbacks that is executed in portions, with ticks in
+    """A callback took ten seconds, or a queue of callbacks that is executed in time slices, with ticks in
     between."""
     streams, _ = opened()
     assert ticked(streams, 0.0, 4.0) == []

@@ -1,4 +1,4 @@
-"""A primary divides its group when nothing from it is on its way, and goes on if that takes long."""
+"""A primary splits its group when nothing from it is in flight, or gives up after a timeout."""
 
 from __future__ import annotations
 

@@ -315,7 +315,7 @@ def test_outputs_for_a_gateway_that_never_connects_are_dropped(tmp_path: Path) -
 def test_sessions_of_a_gateway_that_never_connects_wait_for_their_clients(
     primary: PrimaryHarness, tmp_path: Path
 ) -> None:
-    """It failed together with the former primary."""
+    """It failed together with the previous primary."""
     backup = Backup(Store(), 0, 1, 10, Archive())
     backup.deliver(Deliver(0, 1, 11, [encode(entry) for entry in primary.log.entries]))
     backup.retained.received([[70, 11]])  # so nothing but its sessions shows that it was there

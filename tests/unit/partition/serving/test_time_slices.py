@@ -1,4 +1,4 @@
-"""Long input is executed in portions, with outputs and ticks in between."""
+"""Long input is executed in time slices, with outputs and ticks in between."""
 
 from __future__ import annotations
 
