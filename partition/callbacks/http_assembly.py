@@ -68,14 +68,14 @@ def add_http(declared: HttpDeclaration, plugin: Plugin, table: PluginTable) -> N
     nothing = Signature(name, None, (), False, False, frozenset())
     table.https[declared.method, declared.path] = HttpRoute(
         run=method(declared.function, signature, create=declared.create),
-        choose=method(_choice(declared), nothing),
+        choose=method(_selector(declared), nothing),
         is_users=cls is not None and declared.on is None,
         key_scope=declared.key_scope or f"{declared.method} {declared.path}",
         declares_scope=bool(declared.key_scope),
     )
 
 
-def _choice(declared: HttpDeclaration) -> Callable[[Context, HttpRequest], dict[str, str | bool]]:
+def _selector(declared: HttpDeclaration) -> Callable[[Context, HttpRequest], dict[str, str | bool]]:
     """Build the function that extracts `{key, header, name}` from a request, omitting what is absent.
 
     `key` or `header` identifies the request, and `name` is the name of its target object.

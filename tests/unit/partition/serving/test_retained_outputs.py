@@ -49,7 +49,7 @@ def test_received_outputs_are_dropped_and_the_oldest_is_known() -> None:
     held.check_invariants()
 
 
-@pytest.mark.parametrize(("limit", "value"), [("MAX_RETAINED_BATCHES", 2), ("RETAINED_BYTES", 150)])
+@pytest.mark.parametrize(("limit", "value"), [("MAX_RETAINED_BATCHES", 2), ("MAX_RETAINED_BYTES", 150)])
 def test_too_many_outputs_are_reported_but_kept(
     monkeypatch: pytest.MonkeyPatch, limit: str, value: int
 ) -> None:
