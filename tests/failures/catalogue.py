@@ -7,16 +7,16 @@ from typing import Final
 
 from tests.failures import (
     faults,
-    faults_inside,
-    faults_names,
+    faults_dns,
+    faults_duplicate_node,
     faults_network,
     faults_nodes,
+    faults_patched,
     faults_planned,
     faults_recovery,
     faults_space,
     faults_stops,
     faults_storage,
-    faults_twin,
 )
 from tests.failures.faults import Fault
 
@@ -61,19 +61,19 @@ _CLASSES: Final[tuple[type[Fault], ...]] = (
     faults_storage.PostgresSilent,
     faults_storage.PostgresSlow,
     faults_storage.PostgresDownKillWorker,
-    faults_names.SlowNames,
-    faults_twin.OldTwin,
+    faults_dns.SlowNames,
+    faults_duplicate_node.OldTwin,
     faults_space.MemoryLimit,
     faults_space.FullDisk,
     faults_recovery.PowerFailure,
     faults_recovery.DumpAndRestore,
-    faults_inside.ClockJumps,
-    faults_inside.PublishedLost,
-    faults_inside.HighWater,
-    faults_inside.StalledDisk,
-    faults_inside.StalledBackupDisk,
-    faults_inside.DieInInstall,
-    faults_inside.DieReplacingTail,
+    faults_patched.ClockJumps,
+    faults_patched.PublishedLost,
+    faults_patched.HighWater,
+    faults_patched.StalledDisk,
+    faults_patched.StalledBackupDisk,
+    faults_patched.DieInInstall,
+    faults_patched.DieReplacingTail,
 )
 FAULTS: Final[dict[str, Callable[[], Fault]]] = {one.name: one for one in _CLASSES}
 NEED_CUTS: Final = frozenset(one.name for one in _CLASSES if one.needs_cuts)

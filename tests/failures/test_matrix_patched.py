@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.failures import faults_inside
+from tests.failures import faults_patched
 from tests.failures.matrix import FULL_S, NO_STALL_MS, holds, named
 from tests.failures.nodes import World, tampered_world
 from tests.failures.tampering import COMPILER
@@ -33,7 +33,7 @@ def world(running: World) -> World:
 @pytest.mark.skipif(COMPILER is None, reason="needs a C compiler for the clock")
 def test_clock_jumps_have_no_effect(world: World) -> None:
     """Timers fire once and in time, sessions do not expire, and there is no failover."""
-    fault = faults_inside.ClockJumps()
+    fault = faults_patched.ClockJumps()
     result = holds(world, fault, NO_STALL_MS - 1000 * fault.hold_s)
     assert result.failovers == 0, result.row()
 
@@ -54,12 +54,12 @@ def test_a_wrong_clock_raises_an_alert(world: World) -> None:
 
 
 def test_lost_published_messages_are_requested_again(world: World) -> None:
-    fault = faults_inside.PublishedLost()
+    fault = faults_patched.PublishedLost()
     holds(world, fault, NO_STALL_MS - 1000 * fault.hold_s)
 
 
 def test_a_node_gets_the_entries_that_zeromq_dropped(world: World) -> None:
-    fault = faults_inside.HighWater()
+    fault = faults_patched.HighWater()
     fault.groups = frozenset({0})
     holds(world, fault, NO_STALL_MS)
     wait_for("equal logs", lambda: equal_logs(world), FULL_S)
@@ -75,14 +75,16 @@ def equal_logs(world: World) -> bool:
 
 def test_other_nodes_take_over_if_a_disk_stalls(world: World) -> None:
     """The event loop waits for the disk, so the node is silent. That lasts until all clients are served."""
-    fault = faults_inside.StalledDisk()
+    fault = faults_patched.StalledDisk()
     fault.until_served = True
     result = holds(world, fault)
     assert result.failovers >= 1, result.row()
 
 
-@pytest.mark.parametrize("fault", [faults_inside.DieInInstall(), faults_inside.DieReplacingTail()], ids=named)
-def test_a_crash_during_an_install_keeps_the_previous_log(world: World, fault: faults_inside.Fault) -> None:
+@pytest.mark.parametrize(
+    "fault", [faults_patched.DieInInstall(), faults_patched.DieReplacingTail()], ids=named
+)
+def test_a_crash_during_an_install_keeps_the_previous_log(world: World, fault: faults_patched.Fault) -> None:
     """The install is atomic: a restart reads the whole old log."""
     fault.hold_s = min(fault.hold_s, 1.5)
     holds(world, fault, group=1)
