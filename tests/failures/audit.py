@@ -11,13 +11,13 @@ from connserver.protocol.close_codes import CloseCode
 from tests.failures import workloads
 from tests.failures.nodes import World
 from tests.failures.transcript import OPENED, RECEIVED, SENT, Part, Transcript
-from tests.failures.wire import JSON, Cutter, Fields, frame
+from tests.failures.wire import JSON, Fields, MessageSplitter, frame
 from tests.failures.workloads import AUDITOR
 
 ANSWER_S: Final = 30.0
 
 
-class SentAway(ConnectionError):
+class Redirected(ConnectionError):
     """The gateway told its client to reconnect to another one."""
 
 
@@ -51,7 +51,7 @@ class Auditor:
         while True:
             try:
                 return self._exchange({"msg": msg, **fields, "id": self._asked})
-            except SentAway:
+            except Redirected:
                 self._enter()
 
     def listen(self, last: int) -> None:
@@ -59,7 +59,7 @@ class Auditor:
         while self._seq < last:
             try:
                 self._receive()
-            except SentAway:
+            except Redirected:
                 self._enter()
 
     def _enter(self) -> None:
@@ -70,7 +70,7 @@ class Auditor:
             entry = {"msg": "session.resume", "resume": self._token, "rooms": rooms}
         for _ in self._gateways:
             self._connect()
-            with contextlib.suppress(SentAway):
+            with contextlib.suppress(Redirected):
                 self._token = str(self._exchange(entry).get("resume", ""))
                 return
         raise ConnectionError("all gateways refuse clients")
@@ -78,7 +78,7 @@ class Auditor:
     def _connect(self) -> None:
         address = self._gateways[(self._part.number + self._connection) % len(self._gateways)]
         self._connection += 1
-        self._cutter = Cutter(JSON)
+        self._cutter = MessageSplitter(JSON)
         self._goodbye: Fields = {}
         self._write(OPENED, b"")
         self._socket = socket.create_connection(address, timeout=ANSWER_S)
@@ -96,7 +96,7 @@ class Auditor:
         data = b"" if self._goodbye else self._socket.recv(65_536)
         if not data:
             self._socket.close()
-            kind = SentAway if self._goodbye.get("code") == CloseCode.RECONNECT else ConnectionError
+            kind = Redirected if self._goodbye.get("code") == CloseCode.RECONNECT else ConnectionError
             raise kind(f"closed by the gateway: {self._goodbye.get('reason', 'without a goodbye')}")
         self._write(RECEIVED, data)
         for message in self._cutter.feed(data):

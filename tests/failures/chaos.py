@@ -180,11 +180,11 @@ def one(
     except (AssertionError, OSError, ConnServerError, subprocess.SubprocessError) as error:
         print(f"{workload:8s} {fault.label:26s} the trial itself failed: {error}", flush=True)
         keep_logs(world, options.keep / f"{count}-{workload}-{name}")
-        world.network.mend_all()
+        world.network.heal_all()
         again(world)
         return False
     for line in sorted(world.bugs() - known)[:1]:
-        result.verdict.accuse("bug", line)
+        result.verdict.add_error("bug", line)
     good = shown(result, options)
     if not good and not options.control:
         keep_logs(world, options.keep / f"{count}-{workload}-{name}")

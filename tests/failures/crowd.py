@@ -10,7 +10,7 @@ from typing import Final
 
 from tests.failures import trial
 from tests.failures.faults import KillGateway
-from tests.failures.judge import Demand
+from tests.failures.judge import Thresholds
 from tests.failures.load import Load
 from tests.failures.nodes import World
 from tests.failures.reading import History, notes, read
@@ -62,8 +62,8 @@ def run(world: World, clients: int, *, tag: str, seed: int = 1) -> trial.Result:
         stall_s=STALL_S,
         first_gateway=fault.gateway,
     )
-    result = trial.carry_out(
-        world, f"crowd {clients}", fault, load, seed, Demand(min_acked=clients * IN_FLIGHT), full=True
+    result = trial.run_with_load(
+        world, f"crowd {clients}", fault, load, seed, Thresholds(min_acked=clients * IN_FLIGHT), full=True
     )
     struck = next(at for at, text in notes(result.transcript) if text.startswith("strike"))
     histories = [one for one in read(result.transcript) if one.part.role != AUDITOR]
@@ -74,7 +74,7 @@ def run(world: World, clients: int, *, tag: str, seed: int = 1) -> trial.Result:
         )
     stayed = [one.part.user for one in histories if one.connections < 2]
     if stayed:
-        result.verdict.accuse("weak", f"{len(stayed)} clients did not resume elsewhere: {stayed[:3]}")
+        result.verdict.add_error("weak", f"{len(stayed)} clients did not resume elsewhere: {stayed[:3]}")
     return result
 
 

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from typing import Any
 
-from tests.failures.judge import Demand, Verdict, judge
+from tests.failures.judge import Thresholds, Verdict, judge
 from tests.failures.transcript import RECEIVED, SENT, Part, Transcript
 from tests.failures.wire import Fields, frame
 
-LENIENT = Demand(min_acked=1, in_flight=1, unknown_share=0.5)
+LENIENT = Thresholds(min_acked=1, in_flight=1, unknown_share=0.5)
 
 
-class Fake:
+class TranscriptBuilder:
     """Builds a transcript. Clients are identified by their numbers."""
 
     def __init__(self, *parts: Part) -> None:
@@ -44,7 +44,7 @@ class Fake:
     def event(self, at: float, client: int, message: Fields) -> None:
         self._add(at, client, RECEIVED, message)
 
-    def verdict(self, demand: Demand = LENIENT) -> Verdict:
+    def verdict(self, demand: Thresholds = LENIENT) -> Verdict:
         self.transcript.records.sort(key=lambda record: record.at)
         return judge(self.transcript, demand)
 

@@ -23,12 +23,12 @@ from math import inf
 from random import Random
 from typing import ClassVar, Final
 
-from tests.failures.judge_objects import Accuse
+from tests.failures.judge_objects import AddError
 from tests.failures.nodes import World, until
 from tests.failures.transcript import Transcript
 from tests.integration.cluster import Mark, wait_for
 
-AGAIN_S = 60.0
+FAULT_TIMEOUT_S = 60.0
 """The longest time until a killed process has been replaced."""
 SERVED_S: Final = 75.0
 """The longest time until all clients are served again after the end of a fault."""
@@ -84,21 +84,21 @@ class Fault:
     def end(self, world: World) -> None:
         """Undo what `prepare` did; called after the trial, whatever its result."""
 
-    def look(self, world: World, transcript: Transcript, accuse: Accuse) -> None:
+    def check_hidden_errors(self, world: World, transcript: Transcript, add_error: AddError) -> None:
         """Check for errors that clients cannot see."""
 
     # --- for subclasses --------------------------------------------------------------------------------
 
     def primary(self, world: World) -> str:
         """The primary's node of the target group. Sets `groups` to all groups with their primary there."""
-        primaries = wait_for("a primary", world.primaries, AGAIN_S)
+        primaries = wait_for("a primary", world.primaries, FAULT_TIMEOUT_S)
         node = primaries[self.target_group]
         self.groups = frozenset(group for group, leader in primaries.items() if leader == node)
         return node
 
     def backup(self, world: World) -> str:
         """A node with a backup of the target group."""
-        primaries = wait_for("a primary", world.primaries, AGAIN_S)
+        primaries = wait_for("a primary", world.primaries, FAULT_TIMEOUT_S)
         return next(name for name in reversed(world.network.nodes) if name != primaries[self.target_group])
 
 
@@ -149,7 +149,7 @@ class Kill(Fault):
 
 def _replaced(world: World, name: str, pid: int) -> bool:
     """Whether another process with this name runs, after waiting for it."""
-    return until(name, lambda: world.pid(name) not in (0, pid), AGAIN_S)
+    return until(name, lambda: world.pid(name) not in (0, pid), FAULT_TIMEOUT_S)
 
 
 class KillWorker(Kill):
@@ -311,7 +311,7 @@ class LoseDiskAndNode(Fault):
         self._kept = sum(1 for path in world.nodes[self._lost].folder.rglob("*") if path.is_file())
         shutil.rmtree(world.nodes[self._lost].folder)
         world.nodes[self._lost].start()
-        until("a reason", lambda: self._shows_reasons(world), AGAIN_S)
+        until("a reason", lambda: self._shows_reasons(world), FAULT_TIMEOUT_S)
         self.alone = began, time.monotonic()
 
     def _shows_reasons(self, world: World) -> bool:
@@ -397,7 +397,7 @@ class RestartLoop(Kill):
     def strike(self, world: World) -> None:
         for turn in range(3):
             if turn:
-                wait_for("its successor", lambda: self._succeeded(world), AGAIN_S)
+                wait_for("its successor", lambda: self._succeeded(world), FAULT_TIMEOUT_S)
             self.prepare(world)  # also at first: the group can have moved since the load began
             super().strike(world)
 

@@ -9,7 +9,7 @@ from tests.failures.name_server import NameServer, named
 from tests.failures.nodes import World
 
 
-class SlowNames(KillNode):
+class SlowDns(KillNode):
     """The DNS server does not respond while a primary's node crashes and restarts.
 
     The hosts of all nodes have names, which the others look up.

@@ -8,13 +8,13 @@ from dataclasses import replace
 from typing import Final
 
 from connserver.config import find_secret_file
-from tests.failures.faults import AGAIN_S, KillNode, kill_node
+from tests.failures.faults import FAULT_TIMEOUT_S, KillNode, kill_node
 from tests.failures.nodes import Node, World, until
 
 TWIN: Final = "twin"
 
 
-class OldTwin(KillNode):
+class DuplicateNode(KillNode):
     """The replaced machine of a backup boots again for some seconds, with its old disk and configuration.
 
     Then the primary's node crashes, and the other two must serve all clients.
@@ -50,7 +50,9 @@ class OldTwin(KillNode):
     def strike(self, world: World) -> None:
         assert self._twin is not None
         self._twin.start()
-        self._ran = until("the old node", lambda: f"g-{self._twin.name}" in self._twin.pids(), AGAIN_S)
+        self._ran = until(
+            "the old node", lambda: f"g-{self._twin.name}" in self._twin.pids(), FAULT_TIMEOUT_S
+        )
         time.sleep(self.together_s)  # the fault itself
         self._twin.kill()
         super().strike(world)

@@ -49,7 +49,7 @@ class Cut(Fault):
             found = world.status(name)
             self.alerts[name] = "\n".join(row["text"] for row in found["alerts"]) if found else ""
         for source, target in self.ways_cut:
-            world.network.mend(source, target)
+            world.network.heal(source, target)
 
     def why_ineffective(self, world: World) -> str:
         if not self.ways_cut or not self._was_cut:
@@ -85,7 +85,7 @@ class IsolateBackup(Cut):
         return [way for other in _others(world, node) for way in _both(node, other)]
 
 
-class Mute(Cut):
+class DropOutgoing(Cut):
     """Drops what the primary's node sends to others; it still receives."""
 
     name = "mute"
@@ -95,7 +95,7 @@ class Mute(Cut):
         return [(node, other) for other in _others(world, node)]
 
 
-class Deaf(Cut):
+class DropIncoming(Cut):
     """Drops what others send to the primary's node; they still receive from it."""
 
     name = "deaf"
@@ -125,7 +125,7 @@ class OneWay(Cut):
         return [(_others(world, node)[0], node)]
 
 
-class Apart(Cut):
+class IsolateAll(Cut):
     """Cuts all nodes off from each other, so that nothing can be committed."""
 
     name = "all-apart"
@@ -157,5 +157,5 @@ class Flapping(Isolate):
             time.sleep(self._each_s)  # the fault itself
             if turn + 1 < self._times:
                 for way in ways:
-                    world.network.mend(*way)
+                    world.network.heal(*way)
                 time.sleep(self._each_s)

@@ -9,7 +9,7 @@ import threading
 from random import Random
 
 from connserver.config.node_tables import names_of
-from tests.failures.faults import AGAIN_S, Fault
+from tests.failures.faults import FAULT_TIMEOUT_S, Fault
 from tests.failures.nodes import Node, World
 from tests.integration.cluster import wait_for
 
@@ -42,7 +42,7 @@ def remove_node(world: World, name: str = NEW) -> None:
     _run(next(iter(world.nodes.values())), "node", "remove", name)
     node = world.nodes.pop(name)
     assert node.process is not None
-    node.process.wait(AGAIN_S)
+    node.process.wait(FAULT_TIMEOUT_S)
     node.kill()
 
 

@@ -15,7 +15,7 @@ import zmq
 from connserver.config import Locations
 from connserver.transport import sockets
 from gossip.consensus.records import DurableGroup
-from tests.failures.faults import AGAIN_S, Fault, LoseDisk
+from tests.failures.faults import FAULT_TIMEOUT_S, Fault, LoseDisk
 from tests.failures.faults_network import Isolate
 from tests.failures.faults_stops import Stop
 from tests.failures.line import Line
@@ -23,7 +23,7 @@ from tests.failures.nodes import GATEWAY_PORT, World, until
 from tests.failures.tampering import COMPILER, Tampering
 from tests.integration.cluster import Mark
 
-ASKED_S = 30.0
+CLOCK_READ_TIMEOUT_S = 30.0
 """Within this time each process reads the clock, at least for a line in its log."""
 
 
@@ -55,7 +55,7 @@ class ClockJumps(Fault):
             self._gateway_is_off &= abs(_asked_time(world, self._node) - time.time() - by_s) < 0.5
             _disturb_gossip(world, self._node)  # it reads the clock only to write to its log
             time.sleep(0.8)  # the fault itself
-        until("reads of the clock", lambda: not self._not_read_yet(world), ASKED_S)
+        until("reads of the clock", lambda: not self._not_read_yet(world), CLOCK_READ_TIMEOUT_S)
         self._without_reading = self._not_read_yet(world)
 
     def _not_read_yet(self, world: World) -> set[str]:
@@ -88,7 +88,7 @@ def _disturb_gossip(world: World, node: str) -> None:
     context = sockets.context()
     endpoint = Locations(world.nodes[node].config()).gossip_endpoint(node)
     stranger = sockets.dealer(context, b"stranger", endpoint)
-    stranger.poll(int(1000 * ASKED_S), zmq.POLLOUT)
+    stranger.poll(int(1000 * CLOCK_READ_TIMEOUT_S), zmq.POLLOUT)
     stranger.send(b"nonsense")
     stranger.close(linger=1000)
     context.term()
@@ -115,7 +115,7 @@ class PublishedLost(Fault):
             _tampering(world).drop(node, on=True)
 
     def heal(self, world: World) -> None:
-        until("lost messages", lambda: sum(self._lost(world).values()) >= self.least, AGAIN_S)
+        until("lost messages", lambda: sum(self._lost(world).values()) >= self.least, FAULT_TIMEOUT_S)
         for node in world.nodes:
             _tampering(world).drop(node, on=False)
 
@@ -155,7 +155,7 @@ class HighWater(Stop):
 
     def heal(self, world: World) -> None:
         super().heal(world)
-        until("a gap", lambda: self._missed(world) >= self.least, AGAIN_S)
+        until("a gap", lambda: self._missed(world) >= self.least, FAULT_TIMEOUT_S)
         for node in world.nodes:
             _tampering(world).ballast(node, on=False)
 
@@ -234,7 +234,7 @@ class DieInInstall(LoseDisk):
     def heal(self, world: World) -> None:
         _tampering(world).die_in_install(self._node, on=True)
         super().heal(world)
-        until("a death in an install", lambda: _tampering(world).died_in_install(self._node), AGAIN_S)
+        until("a death in an install", lambda: _tampering(world).died_in_install(self._node), FAULT_TIMEOUT_S)
 
     def why_ineffective(self, world: World) -> str:
         return super().why_ineffective(world) or half_installed(world, self._node)
@@ -259,7 +259,7 @@ class DieReplacingTail(Isolate):
     def heal(self, world: World) -> None:
         _tampering(world).die_in_install(self._node, on=True)
         super().heal(world)
-        until("a death in an install", lambda: _tampering(world).died_in_install(self._node), AGAIN_S)
+        until("a death in an install", lambda: _tampering(world).died_in_install(self._node), FAULT_TIMEOUT_S)
 
     def why_ineffective(self, world: World) -> str:
         return super().why_ineffective(world) or half_installed(world, self._node)

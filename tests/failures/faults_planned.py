@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-from tests.failures.faults import AGAIN_S, Fault
+from tests.failures.faults import FAULT_TIMEOUT_S, Fault
 from tests.failures.nodes import World, until
 from tests.integration.cluster import wait_for
 
@@ -27,7 +27,7 @@ class HandOver(Fault):
             admin.ask("failover", group=self.target_group, to=self._to)
 
     def why_ineffective(self, world: World) -> str:
-        leads = until("a new primary", lambda: self._moved(world), AGAIN_S)
+        leads = until("a new primary", lambda: self._moved(world), FAULT_TIMEOUT_S)
         return "" if leads else f"{self._to} does not lead group {self.target_group}"
 
     def _moved(self, world: World) -> bool:
@@ -68,7 +68,7 @@ class NewSettings(Fault):
             rows[:] = [row["incarnation"] for row in found["nodes"]] if found else []
             return bool(rows)
 
-        assert until("the status", look, AGAIN_S)
+        assert until("the status", look, FAULT_TIMEOUT_S)
         return rows
 
     def restarts(self, world: World) -> int:
@@ -97,10 +97,10 @@ class EditedFile(NewSettings):
             node.stop()
             node.start()
             node.wait_up()
-            wait_for("complete copies", world.in_full, AGAIN_S)
-        wait_for("the changed settings", lambda: self.restarts(world) >= 2, AGAIN_S)
-        wait_for("the last restart", world.has_settings, AGAIN_S)
-        wait_for("complete copies", world.in_full, AGAIN_S)
+            wait_for("complete copies", world.in_full, FAULT_TIMEOUT_S)
+        wait_for("the changed settings", lambda: self.restarts(world) >= 2, FAULT_TIMEOUT_S)
+        wait_for("the last restart", world.has_settings, FAULT_TIMEOUT_S)
+        wait_for("complete copies", world.in_full, FAULT_TIMEOUT_S)
 
     def why_ineffective(self, world: World) -> str:
         return "" if self.restarts(world) >= 2 else "the changed file does not count"

@@ -14,8 +14,8 @@ from typing import Final
 from tests.failures.audit import audit
 from tests.failures.faults import Fault, KillAll
 from tests.failures.inventory import PENDING_S, still_pending
-from tests.failures.judge import Demand, judge
-from tests.failures.judge_objects import Accuse
+from tests.failures.judge import Thresholds, judge
+from tests.failures.judge_objects import AddError
 from tests.failures.nodes import START_S, World, until
 from tests.failures.restoring import dump, restored
 from tests.failures.transcript import Transcript
@@ -90,20 +90,20 @@ class DumpAndRestore(Fault):
         self._archived_at = archive_all(world)
         dump(world, self._file)
 
-    def look(self, world: World, transcript: Transcript, accuse: Accuse) -> None:
+    def check_hidden_errors(self, world: World, transcript: Transcript, add_error: AddError) -> None:
         payers = [part for part in transcript.parts if part.role == "payer"]
         numbers = {part.number for part in payers}
         theirs = Transcript(payers, [one for one in transcript.records if one.client in numbers])
         with restored(world, self._file) as other:
             if calls := still_pending(other, {}):
-                accuse("lost", f"calls are pending {PENDING_S:g} s after the dump was restored: {calls}")
+                add_error("lost", f"calls are pending {PENDING_S:g} s after the dump was restored: {calls}")
             audit(other, theirs)
         self._file.unlink()
-        demand = Demand(min_acked=0, unknown_share=1.0, in_flight=0, kept_until=self._archived_at)
+        demand = Thresholds(min_acked=0, unknown_share=1.0, in_flight=0, kept_until=self._archived_at)
         verdict = judge(theirs, demand)
         for kind, count in verdict.found.items():
             reasons = [reason for reason in verdict.reasons if reason.startswith(kind)]
-            accuse(kind, f"in the restored cluster, {'; '.join(reasons)}", count)
+            add_error(kind, f"in the restored cluster, {'; '.join(reasons)}", count)
 
     def why_ineffective(self, world: World) -> str:
         return "" if self._file.stat().st_size else "the dump is empty"

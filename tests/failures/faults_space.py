@@ -12,8 +12,8 @@ from pathlib import Path
 from typing import Final
 
 from connserver.errors import ConnServerError
-from tests.failures.faults import AGAIN_S, Fault, kill_node
-from tests.failures.judge_objects import Accuse
+from tests.failures.faults import FAULT_TIMEOUT_S, Fault, kill_node
+from tests.failures.judge_objects import AddError
 from tests.failures.line import Line
 from tests.failures.nodes import World, until
 from tests.failures.transcript import Transcript
@@ -76,7 +76,7 @@ class MemoryLimit(Fault):
     def heal(self, world: World) -> None:
         if self._unanswered:
             self.end(world)
-        if not until("room", lambda: self._emptied(world), AGAIN_S):
+        if not until("room", lambda: self._emptied(world), FAULT_TIMEOUT_S):
             self._unanswered.append("delete the objects")
 
     def _emptied(self, world: World) -> bool:
@@ -92,9 +92,9 @@ class MemoryLimit(Fault):
         if LIMITED in given:
             world.restart(given.replace(LIMITED, "[limits]"))
 
-    def look(self, world: World, transcript: Transcript, accuse: Accuse) -> None:
+    def check_hidden_errors(self, world: World, transcript: Transcript, add_error: AddError) -> None:
         for what in self._unanswered:
-            accuse("lost", f"unanswered: {what}")
+            add_error("lost", f"unanswered: {what}")
 
     def why_ineffective(self, world: World) -> str:
         return "" if self._added > MIN_ADDED else f"only {self._added} objects of 100 KB were stored"
@@ -127,7 +127,7 @@ class FullDisk(Fault):
             ["mount", "-t", "tmpfs", "-o", f"size={self.size},mode=711", "tmpfs", self._disk], check=True
         )
         world.up()
-        until("its primary", lambda: self._leads(world), AGAIN_S)
+        until("its primary", lambda: self._leads(world), FAULT_TIMEOUT_S)
         self.primary(world)
 
     def _leads(self, world: World) -> bool:

@@ -6,7 +6,7 @@ import time
 
 import psycopg
 
-from tests.failures.faults import AGAIN_S, Fault, KillWorker
+from tests.failures.faults import FAULT_TIMEOUT_S, Fault, KillWorker
 from tests.failures.nodes import World, until
 
 
@@ -43,7 +43,7 @@ class PostgresSilent(Fault):
 
     def strike(self, world: World) -> None:
         world.database.freeze()
-        self._seen = until("trouble in status", lambda: _in_trouble(world), AGAIN_S / 2)
+        self._seen = until("trouble in status", lambda: _in_trouble(world), FAULT_TIMEOUT_S / 2)
 
     def heal(self, world: World) -> None:
         world.database.thaw()
@@ -70,7 +70,7 @@ class PostgresSlow(Fault):
                 time.sleep(0.36)  # the fault itself
                 self._early += _is_answered(connection)
                 world.database.thaw()
-                if not until("an answer", lambda: _is_answered(connection), AGAIN_S):
+                if not until("an answer", lambda: _is_answered(connection), FAULT_TIMEOUT_S):
                     self._never += 1
                     break
                 while connection.pgconn.get_result() is not None:

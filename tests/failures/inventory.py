@@ -44,7 +44,7 @@ RISING: Final = ("cs.outbox", "cs.cursor", "cs.ids")
 COUNTED: Final = {"cs.suspect": ("deaths", "op")}
 """Fields of other kinds that are counters; the kill adds a crash to what was running."""
 ALL_KINDS: Final = (*OWN_KINDS, *EXACT, *PLACES, *RISING, *COUNTED)
-UNDER_WAY: Final = ("cs.call", "cs.parcel")
+IN_FLIGHT_KINDS: Final = ("cs.call", "cs.parcel")
 PENDING_S: Final = 10.0
 PAGE: Final = 500
 RECEIVED_S: Final = 30.0
@@ -78,7 +78,7 @@ def inventory(world: World, *kinds: str) -> Objects:
 
 def pending(world: World) -> Objects:
     """All calls and outbox messages in flight."""
-    return inventory(world, *UNDER_WAY)
+    return inventory(world, *IN_FLIGHT_KINDS)
 
 
 def still_pending(world: World, before: Objects) -> Objects:
@@ -213,9 +213,9 @@ class Settlement:
             resident.ask("bell.set", item=1, after_s=RINGS_AFTER_S)
         os.kill(self.world.living(f"w-{self.world.primaries()[1]}-1"), signal.SIGSTOP)
         self._gift = self.late[0].begin_gift(self.late[1].user)
-        wait_for("a call under way", self._calls_under_way, HANG_S)
+        wait_for("a call under way", self._calls_in_flight, HANG_S)
 
-    def _calls_under_way(self) -> int:
+    def _calls_in_flight(self) -> int:
         """The number of outbox messages that group 0 holds for group 1."""
         with self.world.nodes["n1"].admin() as admin:
             page: Any = admin.ask("object.list", kind="cs.parcel", after="", limit=PAGE, group=0)

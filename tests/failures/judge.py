@@ -22,7 +22,7 @@ SHOWN = 12
 
 
 @dataclass(frozen=True, slots=True)
-class Demand:
+class Thresholds:
     """The thresholds of a trial.
 
     `min_acked`: the minimum number of acknowledged operations, below which the trial proves nothing.
@@ -64,7 +64,7 @@ class Verdict:
             return "held"
         return ", ".join(f"{kind} {count}" for kind, count in sorted(self.found.items()))
 
-    def accuse(self, kind: str, reason: str, count: int = 1) -> None:
+    def add_error(self, kind: str, reason: str, count: int = 1) -> None:
         """Add an error. `kind`: lost, doubled, disordered, stale, impossible (no order of the
         operations explains a reply), bug (an exception in a log), or weak (the trial proves too little)."""
         self.found[kind] += count
@@ -77,22 +77,22 @@ class Verdict:
         self.reasons += other.reasons
 
 
-def judge(transcript: Transcript, demand: Demand | None = None) -> Verdict:
+def judge(transcript: Transcript, demand: Thresholds | None = None) -> Verdict:
     """Check a transcript against the limits of `demand`."""
-    demand = demand or Demand()
+    demand = demand or Thresholds()
     verdict = Verdict()
     histories = read(transcript)
     clients = [history for history in histories if history.part.role != AUDITOR]
     auditors = [history for history in histories if history.part.role == AUDITOR]
     _count(clients, verdict)
-    judge_coins.check(clients, auditors, verdict.accuse, demand.kept_until)
+    judge_coins.check(clients, auditors, verdict.add_error, demand.kept_until)
     if demand.kept_until == inf:
         for history in clients:
             _answers(history, verdict)
-        judge_objects.check(clients, auditors, verdict.accuse)
-        judge_rooms.check(clients, auditors, verdict.accuse)
-        judge_trades.check(clients, auditors, verdict.accuse)
-        judge_registers.check(clients, auditors, verdict.accuse)
+        judge_objects.check(clients, auditors, verdict.add_error)
+        judge_rooms.check(clients, auditors, verdict.add_error)
+        judge_trades.check(clients, auditors, verdict.add_error)
+        judge_registers.check(clients, auditors, verdict.add_error)
     _strength(clients, demand, verdict)
     return verdict
 
@@ -115,24 +115,24 @@ def _answers(history: History, verdict: Verdict) -> None:
     for asked in history.asked.values():
         bodies = [fields for _, fields in asked.answers]
         if len(bodies) > len(asked.sent):
-            verdict.accuse("doubled", f"{name} received {len(bodies)} replies to request {asked.id}")
+            verdict.add_error("doubled", f"{name} received {len(bodies)} replies to request {asked.id}")
         if any(body != bodies[0] for body in bodies):
-            verdict.accuse("doubled", f"{name} received different replies to request {asked.id}: {bodies}")
+            verdict.add_error("doubled", f"{name} received different replies to request {asked.id}: {bodies}")
         if bodies and bodies[0].get("error") == "plugin_error":
-            verdict.accuse("lost", f"{name} got a plugin's failure: {bodies[0]}")
+            verdict.add_error("lost", f"{name} got a plugin's failure: {bodies[0]}")
     for message in history.strange:
-        verdict.accuse("doubled", f"{name} received a reply without a request: {message}")
+        verdict.add_error("doubled", f"{name} received a reply without a request: {message}")
 
 
-def _strength(clients: list[History], demand: Demand, verdict: Verdict) -> None:
+def _strength(clients: list[History], demand: Thresholds, verdict: Verdict) -> None:
     """A trial with too few requests or replies proves nothing."""
     if verdict.acked < demand.min_acked:
-        verdict.accuse("weak", f"{verdict.acked} operations acknowledged, {demand.min_acked} required")
+        verdict.add_error("weak", f"{verdict.acked} operations acknowledged, {demand.min_acked} required")
     if verdict.unknown > demand.unknown_share * max(1, verdict.asked):
-        verdict.accuse("weak", f"{verdict.unknown} of {verdict.asked} operations without an answer")
+        verdict.add_error("weak", f"{verdict.unknown} of {verdict.asked} operations without an answer")
     if verdict.sessions_lost > demand.sessions_lost:
-        verdict.accuse("lost", "sessions expired", verdict.sessions_lost)
+        verdict.add_error("lost", "sessions expired", verdict.sessions_lost)
     for history in clients:
-        if history.most_in_flight() < demand.in_flight:
-            most = history.most_in_flight()
-            verdict.accuse("weak", f"{history.part.user} never had more than {most} requests in flight")
+        if history.max_in_flight() < demand.in_flight:
+            most = history.max_in_flight()
+            verdict.add_error("weak", f"{history.part.user} never had more than {most} requests in flight")

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections import Counter
 
-from tests.failures.judge_objects import Accuse
+from tests.failures.judge_objects import AddError
 from tests.failures.reading import History
 
 
-def check(clients: list[History], auditors: list[History], accuse: Accuse, kept_until: float) -> None:
+def check(clients: list[History], auditors: list[History], add_error: AddError, kept_until: float) -> None:
     """Compare the coins that were minted with those that users hold at the end.
 
     Coins minted after `kept_until` may be lost, but not duplicated.
@@ -24,7 +24,7 @@ def check(clients: list[History], auditors: list[History], accuse: Accuse, kept_
         if asked.acked
     }
     if any(history.part.user not in shown for history in payers):
-        accuse("weak", "the coins of users could not be read at the end")
+        add_error("weak", "the coins of users could not be read at the end")
         return
     there = Counter(int(coin) for coins in shown.values() for coin in coins)
     possible = {int(one.fields["item"]) for one in made if not one.refused}
@@ -32,6 +32,6 @@ def check(clients: list[History], auditors: list[History], accuse: Accuse, kept_
     lost = sorted(kept - there.keys())
     doubled = sorted(coin for coin, times in there.items() if times > 1 or coin not in possible)
     if lost:
-        accuse("lost", f"coins have vanished: {lost[:5]}", len(lost))
+        add_error("lost", f"coins have vanished: {lost[:5]}", len(lost))
     if doubled:
-        accuse("doubled", f"coins are there too often: {doubled[:5]}", len(doubled))
+        add_error("doubled", f"coins are there too often: {doubled[:5]}", len(doubled))

@@ -11,28 +11,28 @@ from collections import Counter
 from collections.abc import Callable, Iterable
 from itertools import accumulate, pairwise
 
-from tests.failures.reading import Asked, History
+from tests.failures.reading import History, RequestRecord
 
-Accuse = Callable[..., None]
+AddError = Callable[..., None]
 
 
-def check(clients: list[History], auditors: list[History], accuse: Accuse) -> None:
+def check(clients: list[History], auditors: list[History], add_error: AddError) -> None:
     """Check the objects of all users."""
     for user, own in _by_user(clients).items():
         audits = [history for history in auditors if history.part.user == user]
         adds = [asked for history in own for asked in history.of("count.add")]
         gets = [asked for history in (*own, *audits) for asked in history.of("count.get")]
         if adds:
-            _totals(f"counter of {user}", adds, _final(audits, "count.get", "value"), accuse)
-            _values(f"counter of {user}", adds, gets, accuse)
+            _totals(f"counter of {user}", adds, _final(audits, "count.get", "value"), add_error)
+            _values(f"counter of {user}", adds, gets, add_error)
             for history in own:
-                _session_order(history, accuse)
+                _session_order(history, add_error)
         bells = [asked for history in own for asked in history.of("bell.set")]
         if bells:
-            _totals(f"bells of {user}", bells, _final(audits, "bell.count", "value"), accuse)
+            _totals(f"bells of {user}", bells, _final(audits, "bell.count", "value"), add_error)
         for history in own:
-            _list(history, audits, accuse)
-    _gifts(clients, auditors, accuse)
+            _list(history, audits, add_error)
+    _gifts(clients, auditors, add_error)
 
 
 def _by_user(histories: Iterable[History]) -> dict[str, list[History]]:
@@ -48,24 +48,24 @@ def _final(audits: list[History], method: str, name: str) -> int | None:
     return max(read, key=lambda asked: asked.ended).number(name) if read else None
 
 
-def _totals(what: str, asked: list[Asked], final: int | None, accuse: Accuse) -> None:
+def _totals(what: str, asked: list[RequestRecord], final: int | None, add_error: AddError) -> None:
     """The final value is at least the number of acknowledged operations, and at most that plus the unknown
     ones."""
     acked = sum(one.acked for one in asked)
     unknown = sum(one.unknown for one in asked)
     if final is None:
-        accuse("weak", f"{what} could not be read at the end")
+        add_error("weak", f"{what} could not be read at the end")
     elif final < acked:
-        accuse("lost", f"{what} is {final} after {acked} acknowledged", acked - final)
+        add_error("lost", f"{what} is {final} after {acked} acknowledged", acked - final)
     elif final > acked + unknown:
-        accuse(
+        add_error(
             "doubled",
             f"{what} is {final} after {acked} acknowledged and {unknown} unknown",
             final - acked - unknown,
         )
 
 
-def _values(what: str, adds: list[Asked], gets: list[Asked], accuse: Accuse) -> None:
+def _values(what: str, adds: list[RequestRecord], gets: list[RequestRecord], add_error: AddError) -> None:
     """Each acknowledged addition returned a different value, and no reply has an older value than any that
     was received before its request was sent, by any session at any gateway."""
     done = [one for one in adds if one.acked]
@@ -75,20 +75,20 @@ def _values(what: str, adds: list[Asked], gets: list[Asked], accuse: Accuse) -> 
     begun = sorted(one.begun for one in adds)
     for value, times_told in Counter(one.number() for one in done).items():
         if times_told > 1:
-            accuse("lost", f"{what} became {value} {times_told} times", times_told - 1)
+            add_error("lost", f"{what} became {value} {times_told} times", times_told - 1)
     for one in shown:
         before = bisect_left(times, one.begun)
         least = newest[before - 1] if before else 0
         most = bisect_left(begun, one.ended)
         if one.msg == "count.get" and one.number() < least:
-            accuse("stale", f"{what} was read as {one.number()} after {least} was shown")
+            add_error("stale", f"{what} was read as {one.number()} after {least} was shown")
         elif one.msg == "count.add" and one.number() <= least:
-            accuse("disordered", f"{what} became {one.number()} after {least} was shown")
+            add_error("disordered", f"{what} became {one.number()} after {least} was shown")
         if one.number() > most:
-            accuse("doubled", f"{what} was {one.number()} after {most} additions were asked for")
+            add_error("doubled", f"{what} was {one.number()} after {most} additions were asked for")
 
 
-def _session_order(history: History, accuse: Accuse) -> None:
+def _session_order(history: History, add_error: AddError) -> None:
     """A session's requests take effect in the order of their ids.
 
     A read that was sent again can run again later, so its value does not limit the following ones.
@@ -100,12 +100,12 @@ def _session_order(history: History, accuse: Accuse) -> None:
         value = asked.number()
         if value < least + (asked.msg == "count.add"):
             name = f"{history.part.user}'s requests {by} and {asked.id}"
-            accuse("disordered", f"{name} gave {least} and then {value}")
+            add_error("disordered", f"{name} gave {least} and then {value}")
         if asked.msg == "count.add" or len(asked.sent) == 1:
             least, by = max(least, value), asked.id
 
 
-def _list(history: History, audits: list[History], accuse: Accuse) -> None:
+def _list(history: History, audits: list[History], add_error: AddError) -> None:
     """Acknowledged items are in the list once, in the order of the requests."""
     appends = {asked.id: asked for asked in history.of("list.append")}
     if not appends:
@@ -113,7 +113,7 @@ def _list(history: History, audits: list[History], accuse: Accuse) -> None:
     user = history.part.user
     pages = [asked for audit in audits for asked in audit.of("list.page")]
     if not pages or not all(page.acked for page in pages):
-        accuse("weak", f"the list of {user} could not be read at the end")
+        add_error("weak", f"the list of {user} could not be read at the end")
         return
     items = [int(text) for page in pages for text in str(page.answers[0][1]["items"]).split()]
     there = Counter(items)
@@ -121,16 +121,16 @@ def _list(history: History, audits: list[History], accuse: Accuse) -> None:
     twice = [number for number, times in there.items() if times > 1]
     invented = [number for number in there if number not in appends or appends[number].refused]
     if lost:
-        accuse("lost", f"the list of {user} has not {lost[:5]}, which were acknowledged", len(lost))
+        add_error("lost", f"the list of {user} has not {lost[:5]}, which were acknowledged", len(lost))
     if twice:
-        accuse("doubled", f"the list of {user} has {twice[:5]} more than once", len(twice))
+        add_error("doubled", f"the list of {user} has {twice[:5]} more than once", len(twice))
     if invented:
-        accuse("doubled", f"the list of {user} has {invented[:5]}, which were refused", len(invented))
+        add_error("doubled", f"the list of {user} has {invented[:5]}, which were refused", len(invented))
     if any(second < first for first, second in pairwise(items)):
-        accuse("disordered", f"the list of {user} is not in the order of asking")
+        add_error("disordered", f"the list of {user} is not in the order of asking")
 
 
-def _gifts(clients: list[History], auditors: list[History], accuse: Accuse) -> None:
+def _gifts(clients: list[History], auditors: list[History], add_error: AddError) -> None:
     """All gifts that were given were received, for each user and in total."""
     gifts = [(history, asked) for history in clients for asked in history.of("gift.give")]
     if not gifts:
@@ -138,15 +138,15 @@ def _gifts(clients: list[History], auditors: list[History], accuse: Accuse) -> N
     shown = {history.part.user: asked for history in auditors for asked in history.of("gift.show")}
     users = sorted({history.part.user for history, _ in gifts})
     if any(user not in shown or not shown[user].acked for user in users):
-        accuse("weak", "what was given could not be read at the end")
+        add_error("weak", "what was given could not be read at the end")
         return
     for user in users:
         own = [asked for history, asked in gifts if history.part.user == user]
-        _totals(f"gifts by {user}", own, shown[user].number("given"), accuse)
+        _totals(f"gifts by {user}", own, shown[user].number("given"), add_error)
         to_user = [asked for _, asked in gifts if asked.fields["to"] == user]
-        _totals(f"gifts to {user}", to_user, shown[user].number("taken"), accuse)
+        _totals(f"gifts to {user}", to_user, shown[user].number("taken"), add_error)
     given = sum(shown[user].number("given") for user in users)
     taken = sum(shown[user].number("taken") for user in users)
     if given != taken:
         kind = "lost" if taken < given else "doubled"
-        accuse(kind, f"{given} gifts were given and {taken} taken", abs(given - taken))
+        add_error(kind, f"{given} gifts were given and {taken} taken", abs(given - taken))

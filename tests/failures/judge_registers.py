@@ -5,12 +5,12 @@ from __future__ import annotations
 from math import inf
 
 from tests.failures import linearizable
-from tests.failures.judge_objects import Accuse
+from tests.failures.judge_objects import AddError
 from tests.failures.linearizable import Operation, Outcome
-from tests.failures.reading import Asked, History
+from tests.failures.reading import History, RequestRecord
 
 
-def check(clients: list[History], auditors: list[History], accuse: Accuse) -> None:
+def check(clients: list[History], auditors: list[History], add_error: AddError) -> None:
     """Check each register by itself: together they are linearizable if each of them is."""
     registers: dict[str, list[Operation]] = {}
     for history in (*clients, *auditors):
@@ -21,15 +21,15 @@ def check(clients: list[History], auditors: list[History], accuse: Accuse) -> No
     for name, operations in sorted(registers.items()):
         found = linearizable.check(operations)
         if found.outcome is Outcome.UNDECIDED:
-            accuse(
+            add_error(
                 "weak",
                 f"register {name}: too many operations at once to decide whether they are linearizable",
             )
         elif found.at is not None:
-            accuse("impossible", f"register {name}: {found.at} when it could only be {found.possible[:5]}")
+            add_error("impossible", f"register {name}: {found.at} when it could only be {found.possible[:5]}")
 
 
-def operation(asked: Asked) -> Operation | None:
+def operation(asked: RequestRecord) -> Operation | None:
     """Convert a request for the linearizability checker. Return None if it had no effect and reveals
     nothing.
     """

@@ -6,12 +6,12 @@ from __future__ import annotations
 
 from collections import Counter
 
-from tests.failures.judge_objects import Accuse
+from tests.failures.judge_objects import AddError
 from tests.failures.reading import History
 from tests.failures.workloads import GOLD, things
 
 
-def check(clients: list[History], auditors: list[History], accuse: Accuse) -> None:
+def check(clients: list[History], auditors: list[History], add_error: AddError) -> None:
     """Check the inventories of all traders."""
     traders = [history for history in clients if history.part.role == "trader"]
     if not traders:
@@ -23,12 +23,12 @@ def check(clients: list[History], auditors: list[History], accuse: Accuse) -> No
         if asked.acked
     }
     if any(history.part.user not in shown for history in traders):
-        accuse("weak", "what traders have could not be read at the end")
+        add_error("weak", "what traders have could not be read at the end")
         return
     gold = sum(int(shown[history.part.user]["gold"]) for history in traders)
     if gold != GOLD * len(traders):
         more = gold - GOLD * len(traders)
-        accuse(
+        add_error(
             "doubled" if more > 0 else "lost", f"there is {gold} gold, {more:+} of it from nowhere", abs(more)
         )
     begun: Counter[str] = Counter(thing for history in traders for thing in things(history.part))
@@ -36,14 +36,14 @@ def check(clients: list[History], auditors: list[History], accuse: Accuse) -> No
     for row in (shown[history.part.user] for history in traders):
         there.update([*row["bag"], *row["offers"]])
     if lost := begun - there:
-        accuse("lost", f"things are gone: {sorted(lost)[:5]}", lost.total())
+        add_error("lost", f"things are gone: {sorted(lost)[:5]}", lost.total())
     if doubled := there - begun:
-        accuse("doubled", f"things are there too often: {sorted(doubled)[:5]}", doubled.total())
+        add_error("doubled", f"things are there too often: {sorted(doubled)[:5]}", doubled.total())
     for history in traders:
-        _gold(history, traders, int(shown[history.part.user]["gold"]), accuse)
+        _gold(history, traders, int(shown[history.part.user]["gold"]), add_error)
 
 
-def _gold(trader: History, traders: list[History], gold: int, accuse: Accuse) -> None:
+def _gold(trader: History, traders: list[History], gold: int, add_error: AddError) -> None:
     """A trader's gold agrees with all acknowledged sales; unanswered ones can have happened or not."""
     user = trader.part.user
     least = most = GOLD
@@ -57,6 +57,6 @@ def _gold(trader: History, traders: list[History], gold: int, accuse: Accuse) ->
             elif asked.unknown:
                 least, most = least - spent, most + sold
     if not least <= gold <= most:
-        accuse(
+        add_error(
             "lost" if gold < least else "doubled", f"{user} has {gold} gold and should have {least} to {most}"
         )

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import socket
 
-from tests.failures.wire import JSON, Cutter, Fields, frame
+from tests.failures.wire import JSON, Fields, MessageSplitter, frame
 
 ANSWER_S = 30.0
 
@@ -16,7 +16,7 @@ class Line:
         self.events: list[Fields] = []
         self._socket = socket.create_connection(address, timeout=ANSWER_S)
         self._encoding = encoding
-        self._cutter = Cutter(encoding)
+        self._cutter = MessageSplitter(encoding)
         self._answers: list[Fields] = []
 
     def __enter__(self) -> Line:

@@ -18,16 +18,16 @@ from typing import Any, Final
 
 from tests.failures import workloads
 from tests.failures.transcript import LOST, OPENED, RECEIVED, SENT, Part, Transcript
-from tests.failures.wire import Cutter, Fields, frame
+from tests.failures.wire import Fields, MessageSplitter, frame
 
 Address = tuple[str, int]
 
 WINDOW: Final = 8
 STALL_S: Final = 2.0
 """A client that waits for a reply and receives nothing for this long changes the gateway."""
-AGAIN_S: Final = 0.05
+RECONNECT_DELAY_S: Final = 0.05
 """Seconds between two attempts to connect; grows with each failed one."""
-LONGEST_AGAIN_S: Final = 0.5
+MAX_RECONNECT_DELAY_S: Final = 0.5
 
 
 class Line(asyncio.Protocol):
@@ -77,7 +77,7 @@ class Client:
         self._gateway = part.number
         self._line: Line | None = None
         self._connections = self._refusals = 0
-        self._cutter = Cutter(part.encoding)
+        self._cutter = MessageSplitter(part.encoding)
         self._token = ""
         self._last_received = 0.0
         self._events = 0
@@ -91,7 +91,7 @@ class Client:
         """Connect to the next gateway."""
         self._connections += 1
         self._gateway += 1
-        self._cutter = Cutter(self.part.encoding)
+        self._cutter = MessageSplitter(self.part.encoding)
         self._line = Line(self, self._connections)
         self._last_received = time.monotonic()
         self._load.run(self._connect(self._line))
@@ -131,10 +131,10 @@ class Client:
         self._write_down(LOST, why.encode())
         if not self._load.is_closing:
             self._refusals += 1
-            wait_s = min(AGAIN_S * self._refusals, LONGEST_AGAIN_S)
+            wait_s = min(RECONNECT_DELAY_S * self._refusals, MAX_RECONNECT_DELAY_S)
             self._load.loop.call_later(wait_s * self._random.uniform(0.5, 1.5), self.connect)
 
-    def look(self, now: float) -> None:
+    def check_timeout(self, now: float) -> None:
         """Disconnect from a gateway that does not answer open requests."""
         waits = bool(self.open) or not self.is_ready
         if self._line is not None and waits and now - self._last_received > self._load.stall_s:
@@ -213,7 +213,7 @@ class Client:
     def _entered(self, line: Line, reply: Fields) -> None:
         if reply["status"] != 0:
             if reply["error"] == "session_expired":
-                self._begin_anew()
+                self._start_new_session()
             line.drop()
             return
         self._token = str(reply["resume"])
@@ -228,7 +228,7 @@ class Client:
             return
         self.is_ready = True
 
-    def _begin_anew(self) -> None:
+    def _start_new_session(self) -> None:
         """Start a new session after the old one expired; its open requests stay unanswered."""
         self._token = ""
         self.open.clear()
@@ -339,7 +339,7 @@ class Load:
     def _turn(self) -> None:
         now = time.monotonic()
         for client in self.clients:
-            client.look(now)
+            client.check_timeout(now)
             if self._asks:
                 client.wave()
         if self._when_full and all(len(client.open) >= self.window for client in self.clients):

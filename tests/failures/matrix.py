@@ -13,13 +13,13 @@ from tests.failures import (
     trial,
 )
 from tests.failures.faults import Fault
-from tests.failures.judge import Demand
+from tests.failures.judge import Thresholds
 from tests.failures.load import STALL_S
 from tests.failures.nodes import World
 
 FULL_S = 180.0
 
-DEMAND = Demand(min_acked=150, in_flight=4)
+DEMAND = Thresholds(min_acked=150, in_flight=4)
 """Lower than in the long runs of `scripts/chaos`, because each fault happens only once here."""
 KEEP = os.environ.get("FAILURES_KEEP", "")
 """A folder for the transcripts of failed trials."""
@@ -39,14 +39,14 @@ def named(fault: Fault) -> str:
 def holds(
     world: World,
     fault: Fault,
-    most_ms: float = FAILOVER_MS,
+    max_pause_ms: float = FAILOVER_MS,
     *,
     group: int = 0,
     workload: str = "mixed",
     stall_s: float = STALL_S,
 ) -> trial.Result:
     """Run a trial. The fault must take effect, the judge find no error, and no client wait longer than
-    `most_ms` plus the duration of the fault."""
+    `max_pause_ms` plus the duration of the fault."""
     if fault.needs_cuts and not network.possible():
         pytest.skip("needs network namespaces, which only root may make")
     fault.target_group = group
@@ -67,5 +67,5 @@ def holds(
         trial.save(result, Path(KEEP))
     assert not result.ineffective, result.ineffective
     assert result.verdict.good, "\n".join([result.row(), *result.verdict.reasons])
-    assert max(result.pauses_ms) < most_ms + 1000 * fault.hold_s, result.row()
+    assert max(result.pauses_ms) < max_pause_ms + 1000 * fault.hold_s, result.row()
     return result

@@ -104,16 +104,16 @@ class Network:
         self._cuts.add((source, target))
         self._route(source, "replace", target)
 
-    def mend(self, source: str, target: str) -> None:
+    def heal(self, source: str, target: str) -> None:
         """Remove this cut."""
         if (source, target) in self._cuts:
             self._cuts.discard((source, target))
             self._route(source, "del", target)
 
-    def mend_all(self) -> None:
+    def heal_all(self) -> None:
         """Remove all cuts."""
         for source, target in list(self._cuts):
-            self.mend(source, target)
+            self.heal(source, target)
 
     def block(self, source: str, target: str, port: int) -> None:
         """Drop what `source` sends to this TCP port of `target`, as a firewall does."""

@@ -348,7 +348,7 @@ class World:
 
     def close(self) -> None:
         """End all processes, and delete the cluster."""
-        self.network.mend_all()
+        self.network.heal_all()
         for node in self.nodes.values():
             node.kill()
         self.database.close()

@@ -19,7 +19,7 @@ from tests.failures.faults import Fault, KillGossip, KillNode, KillWorker
 from tests.failures.faults_nodes import MoveGroups, SplitGroup
 from tests.failures.faults_planned import HandOver
 from tests.failures.faults_stops import PowerOff
-from tests.failures.judge import Demand, Verdict, judge
+from tests.failures.judge import Thresholds, Verdict, judge
 from tests.failures.load import WINDOW, Load
 from tests.failures.nodes import World, until
 from tests.failures.reading import History, read
@@ -118,7 +118,7 @@ def _round(
     finally:
         transcript = load.close()
     audit(world, transcript)
-    verdict = judge(transcript, Demand(min_acked=100 * len(targets), in_flight=min(window, WINDOW)))
+    verdict = judge(transcript, Thresholds(min_acked=100 * len(targets), in_flight=min(window, WINDOW)))
     found = []
     for history in read(transcript):
         for one in strikes:

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 
 from tests.failures.transcript import LOST, NOTE, RECEIVED, SENT, Part, Transcript
-from tests.failures.wire import Cutter, Fields
+from tests.failures.wire import Fields, MessageSplitter
 
 DONE_NOTHING = frozenset(
     {
@@ -32,7 +32,7 @@ ENTRIES = ("login", "session.resume")
 
 
 @dataclass
-class Asked:
+class RequestRecord:
     """One request: the times when it was sent, and its replies as (time, fields)."""
 
     client: int
@@ -90,13 +90,13 @@ class History:
     `strange`: replies without a request."""
 
     part: Part
-    asked: dict[int, Asked] = field(default_factory=dict)
+    asked: dict[int, RequestRecord] = field(default_factory=dict)
     room: RoomEvents = field(default_factory=RoomEvents)
     expired: list[float] = field(default_factory=list)
     connections: int = 0
     strange: list[Fields] = field(default_factory=list)
 
-    def of(self, *methods: str) -> list[Asked]:
+    def of(self, *methods: str) -> list[RequestRecord]:
         """The requests of these methods, ordered by id."""
         return [self.asked[number] for number in sorted(self.asked) if self.asked[number].msg in methods]
 
@@ -104,7 +104,7 @@ class History:
         """The times of all first successful replies, in order."""
         return sorted(asked.ended for asked in self.asked.values() if asked.acked)
 
-    def most_in_flight(self) -> int:
+    def max_in_flight(self) -> int:
         """The largest number of requests that were open at the same time."""
         steps = [(asked.begun, 1) for asked in self.asked.values()]
         steps += [(asked.ended, -1) for asked in self.asked.values() if asked.answers]
@@ -118,7 +118,7 @@ class History:
 def read(transcript: Transcript) -> list[History]:
     """The history of each client, in the order of `transcript.parts`."""
     histories = {part.number: History(part) for part in transcript.parts}
-    cutters: dict[tuple[int, int, str], Cutter] = {}
+    cutters: dict[tuple[int, int, str], MessageSplitter] = {}
     for record in transcript.records:
         if record.what == LOST:
             continue
@@ -129,7 +129,7 @@ def read(transcript: Transcript) -> list[History]:
         if record.what not in (SENT, RECEIVED):
             continue
         key = (record.client, record.connection, record.what)
-        cutter = cutters.get(key) or cutters.setdefault(key, Cutter(history.part.encoding))
+        cutter = cutters.get(key) or cutters.setdefault(key, MessageSplitter(history.part.encoding))
         for message in cutter.feed(record.data):
             if record.what == SENT:
                 _sent(history, record.at, message)
@@ -151,7 +151,7 @@ def _sent(history: History, at: float, message: Fields) -> None:
     number = int(message["id"])
     asked = history.asked.get(number)
     if asked is None:
-        asked = history.asked[number] = Asked(history.part.number, number, message)
+        asked = history.asked[number] = RequestRecord(history.part.number, number, message)
     asked.sent.append(at)
 
 

@@ -64,7 +64,7 @@ def test_the_judge_detects_replies_from_an_isolated_primary(
         ]
         load = Load(world.gateways, parts, period_s=0.03)
         fault = IsolateReaders(load.clients[1::2]) if cut_off == "reader" else Isolate()
-        found = trial.carry_out(world, "counter", fault, load, 1, None)
+        found = trial.run_with_load(world, "counter", fault, load, 1, None)
     assert not found.ineffective, found.ineffective
     assert found.verdict.found[kind] and found.verdict.found["impossible"], found.verdict.reasons
 
@@ -91,6 +91,6 @@ def test_the_judge_detects_requests_that_ran_twice() -> None:
         at = world.network.nodes.index(fault.backup(world))
         part = Part(at + 2, names("user", "again", world.groups)[0], "appender", JSON)
         load = Load(world.gateways, [part], period_s=0.03)
-        found = trial.carry_out(world, "list", fault, load, 1, None)
+        found = trial.run_with_load(world, "list", fault, load, 1, None)
     assert not found.ineffective, found.ineffective
     assert found.verdict.found["doubled"]

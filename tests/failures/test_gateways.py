@@ -64,7 +64,7 @@ def line_to(world: World, node: str) -> Line:
     return Line(world.nodes[node].address, GATEWAY_PORT, Encoding.JSON, timeout_s=START_S)
 
 
-def is_sent_away(line: Line) -> bool:
+def is_redirected(line: Line) -> bool:
     """Whether the next message tells the client to connect elsewhere."""
     until = time.monotonic() + START_S
     while (received := line.receive(until - time.monotonic())) is not None:
@@ -97,10 +97,10 @@ def test_a_gateway_cut_off_from_a_worker_redirects_its_clients(world: World) -> 
             hall = await talker.join("hall")
             assert (await mover.call("count.add"))["value"] == 1
             world.network.block(*link)
-            under_way = asyncio.create_task(mover.call("count.add"))
+            in_flight_kinds = asyncio.create_task(mover.call("count.add"))
             for number in range(MESSAGES):
                 await hall.send(number=number)
-            assert (await under_way)["value"] == 2
+            assert (await in_flight_kinds)["value"] == 2
             for number in range(MESSAGES):
                 event = await anext(heard)
                 assert isinstance(event, RoomMessage) and event.fields["number"] == number, event
@@ -109,7 +109,7 @@ def test_a_gateway_cut_off_from_a_worker_redirects_its_clients(world: World) -> 
         idle.send({"msg": "login", "token": token(world, "idle")})
         assert idle.reply(START_S)[0].message["status"] == 0
         asyncio.run(story())
-        assert is_sent_away(idle)
+        assert is_redirected(idle)
     status, reason = health(world, cut_off)
     assert status == 503 and "partition groups 0" in reason
     assert health(world, other) == (200, "ok")

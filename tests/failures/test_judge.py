@@ -8,19 +8,19 @@ from pathlib import Path
 
 import pytest
 
-from tests.failures.fake_transcripts import LENIENT, Fake, kinds
+from tests.failures.fake_transcripts import LENIENT, TranscriptBuilder, kinds
 from tests.failures.judge import Verdict
 from tests.failures.reading import read
 from tests.failures.transcript import Part, Transcript
-from tests.failures.wire import CLASSIC, JSON, Cutter, fields, frame
+from tests.failures.wire import CLASSIC, JSON, MessageSplitter, fields, frame
 from tests.failures.workloads import AUDITOR, GOLD
 
 # --- counters ---------------------------------------------------------------------------------------
 
 
-def counter(last: int = 3) -> Fake:
+def counter(last: int = 3) -> TranscriptBuilder:
     """Three additions by one session, reads by another, and the final look."""
-    fake = Fake(
+    fake = TranscriptBuilder(
         Part(0, "amy", "writer", JSON), Part(1, "amy", "reader", CLASSIC), Part(2, "amy", "auditor", JSON)
     )
     for number in (1, 2, 3):
@@ -74,7 +74,7 @@ def test_a_read_older_than_an_acknowledged_increment_is_stale() -> None:
 
 def test_a_read_older_than_an_earlier_read_is_stale() -> None:
     """The addition that the first read showed is not acknowledged yet."""
-    fake = Fake(
+    fake = TranscriptBuilder(
         Part(0, "amy", "writer", JSON), Part(1, "amy", "reader", JSON), Part(2, "amy", "auditor", JSON)
     )
     fake.sent(1, 0, 1, "count.add")
@@ -86,7 +86,7 @@ def test_a_read_older_than_an_earlier_read_is_stale() -> None:
 
 
 def test_a_read_that_began_before_the_acknowledgement_can_be_older() -> None:
-    fake = Fake(
+    fake = TranscriptBuilder(
         Part(0, "amy", "writer", JSON), Part(1, "amy", "reader", JSON), Part(2, "amy", "auditor", JSON)
     )
     fake.add(1, 1, 1)
@@ -124,7 +124,7 @@ def test_a_retried_read_can_include_later_increments(again: bool, found: set[str
 
 def test_real_time_order_is_checked_across_sessions() -> None:
     parts = [Part(0, "amy", "writer", JSON), Part(1, "amy", "writer", JSON), Part(2, "amy", "auditor", JSON)]
-    fake = Fake(*parts)
+    fake = TranscriptBuilder(*parts)
     fake.add(1, 1, 2, client=0)
     fake.add(2, 1, 1, client=1)
     fake.get(9, 1, 2, client=2)
@@ -180,7 +180,7 @@ def test_an_expired_session_is_a_loss_unless_it_is_allowed() -> None:
 
 
 def test_a_final_state_that_cannot_be_read_is_an_error() -> None:
-    fake = Fake(Part(0, "amy", "writer", JSON))
+    fake = TranscriptBuilder(Part(0, "amy", "writer", JSON))
     fake.add(1, 1, 1)
     assert kinds(fake.verdict()) == {"weak"}
 
@@ -202,7 +202,7 @@ def test_a_final_state_that_cannot_be_read_is_an_error() -> None:
 )
 def test_list_verdicts(items: str, found: set[str]) -> None:
     """1 to 3 are acknowledged, 4 is unknown, 5 was refused."""
-    fake = Fake(Part(0, "amy", "appender", JSON), Part(1, "amy", "auditor", JSON))
+    fake = TranscriptBuilder(Part(0, "amy", "appender", JSON), Part(1, "amy", "auditor", JSON))
     for number in (1, 2, 3):
         fake.done(number, 0, number, "list.append", {"item": number}, {"value": number})
     fake.sent(4, 0, 4, "list.append", item=4)
@@ -220,7 +220,7 @@ def test_list_verdicts(items: str, found: set[str]) -> None:
     [(2, 2, set()), (2, 1, {"lost"}), (2, 3, {"doubled"}), (1, 1, {"lost"}), (3, 3, {"doubled"})],
 )
 def test_gift_verdicts(given: int, taken: int, found: set[str]) -> None:
-    fake = Fake(Part(0, "amy", "giver", JSON, others=("amy",)), Part(1, "amy", "auditor", JSON))
+    fake = TranscriptBuilder(Part(0, "amy", "giver", JSON, others=("amy",)), Part(1, "amy", "auditor", JSON))
     for number in (1, 2):
         fake.done(number, 0, number, "gift.give", {"to": "amy"}, {"value": number})
     fake.done(9, 1, 1, "gift.show", {}, {"given": given, "taken": taken})
@@ -228,7 +228,7 @@ def test_gift_verdicts(given: int, taken: int, found: set[str]) -> None:
 
 
 def test_an_unanswered_gift_is_applied_on_both_sides_or_neither() -> None:
-    fake = Fake(Part(0, "amy", "giver", JSON, others=("amy",)), Part(1, "amy", "auditor", JSON))
+    fake = TranscriptBuilder(Part(0, "amy", "giver", JSON, others=("amy",)), Part(1, "amy", "auditor", JSON))
     fake.done(1, 0, 1, "gift.give", {"to": "amy"}, {"value": 1})
     fake.sent(2, 0, 2, "gift.give", to="amy")
     fake.done(9, 1, 1, "gift.show", {}, {"given": 2, "taken": 1})
@@ -237,7 +237,7 @@ def test_an_unanswered_gift_is_applied_on_both_sides_or_neither() -> None:
 
 @pytest.mark.parametrize(("rung", "found"), [(1, {"lost"}), (2, set()), (3, {"doubled"})])
 def test_timer_verdicts(rung: int, found: set[str]) -> None:
-    fake = Fake(Part(0, "amy", "ringer", JSON), Part(1, "amy", "auditor", JSON))
+    fake = TranscriptBuilder(Part(0, "amy", "ringer", JSON), Part(1, "amy", "auditor", JSON))
     for number in (1, 2):
         fake.done(number, 0, number, "bell.set", {"item": number}, {})
     fake.done(9, 1, 1, "bell.count", {}, {"value": rung})
@@ -249,9 +249,9 @@ def test_timer_verdicts(rung: int, found: set[str]) -> None:
 
 def room(
     edit: Callable[[list[tuple[int, int, str, int]]], None] = lambda events: None, last: int = 3
-) -> Fake:
+) -> TranscriptBuilder:
     """Amy sends two events and Bob one; both hear all three. `edit` may change (client, seq, from, k)."""
-    fake = Fake(
+    fake = TranscriptBuilder(
         Part(0, "amy", "talker", JSON, room="hall"),
         Part(1, "bob", "talker", CLASSIC, room="hall"),
         Part(2, "eve", "auditor", JSON, room="hall"),
@@ -318,7 +318,7 @@ def test_a_refused_event_must_not_be_received() -> None:
 @pytest.mark.parametrize(("newest", "good"), [(257, True), (256, False)])
 def test_a_gap_is_allowed_only_after_more_events_than_a_room_keeps(newest: int, good: bool) -> None:
     """Bob resumes, and the server reports that the first event is no longer stored."""
-    fake = Fake(
+    fake = TranscriptBuilder(
         Part(0, "amy", "talker", JSON, room="hall"),
         Part(1, "bob", "talker", JSON, room="hall"),
         Part(2, "eve", "auditor", JSON, room="hall"),
@@ -345,7 +345,7 @@ def test_messages_can_arrive_in_arbitrary_chunks(encoding: str) -> None:
     said = [{"msg": "count.add", "id": 1}, {"msg": "room.send", "room": "a", "k": 2, "id": 2}]
     data = b"".join(frame(encoding, message) for message in said)
     for size in (1, 3, len(data)):
-        cutter = Cutter(encoding)
+        cutter = MessageSplitter(encoding)
         found = [one for at in range(0, len(data), size) for one in cutter.feed(data[at : at + size])]
         assert found == said
 
@@ -374,7 +374,7 @@ SELLER, BUYER = (
 
 def trade(gold: tuple[int, int], bags: tuple[list[str], list[str]], *, sold: bool = True) -> Verdict:
     """Bob buys Ann's first thing for a coin; then both show what they have."""
-    fake = Fake(SELLER, BUYER, Part(2, "ann", AUDITOR, JSON), Part(3, "bob", AUDITOR, JSON))
+    fake = TranscriptBuilder(SELLER, BUYER, Part(2, "ann", AUDITOR, JSON), Part(3, "bob", AUDITOR, JSON))
     fake.done(1.0, 0, 1, "trade.offer", {"thing": "ann-0", "price": 1}, {})
     asked = {"seller": "user:ann", "thing": "ann-0", "price": 1}
     fake.sent(2.0, 1, 1, "trade.buy", **asked)

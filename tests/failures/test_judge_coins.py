@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.failures.fake_transcripts import Fake, kinds
+from tests.failures.fake_transcripts import TranscriptBuilder, kinds
 from tests.failures.judge import Verdict
 from tests.failures.transcript import Part
 from tests.failures.wire import CLASSIC, JSON
@@ -24,7 +24,7 @@ from tests.failures.workloads import AUDITOR
 )
 def test_coin_verdicts(ann: str, bob: str, found: set[str]) -> None:
     """Ann makes coins and gives them to Bob."""
-    fake = Fake(
+    fake = TranscriptBuilder(
         Part(0, "ann", "payer", JSON, others=("bob",)),
         Part(1, "bob", "payer", CLASSIC, others=("ann",)),
         Part(2, "ann", AUDITOR, JSON),
@@ -45,7 +45,7 @@ def test_coin_verdicts(ann: str, bob: str, found: set[str]) -> None:
 def register(*, read: int, swapped: int, final: int) -> Verdict:
     """A write of 7, then a read, then a compare-and-set of 7 by 8, then one without a reply."""
     cell = {"cell": "ann.0"}
-    fake = Fake(
+    fake = TranscriptBuilder(
         Part(0, "ann", "keeper", JSON), Part(1, "ann", "looker", CLASSIC), Part(2, "ann", AUDITOR, JSON)
     )
     fake.done(1, 0, 1, "cell.write", {**cell, "item": 7}, {**cell, "value": 7})

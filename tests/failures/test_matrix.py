@@ -45,7 +45,7 @@ LARGE = 900_000
 CROWD = 50
 START_MS = 180_000
 """The longest pause if all nodes restart at once on one machine."""
-ON_ITS_WAY_S = 0.25
+REPLY_DELAY_S = 0.25
 """A reply that was committed before a fault can arrive this long after it."""
 
 
@@ -152,7 +152,7 @@ def test_clients_are_served_during_a_network_partition(world: World, fault: faul
 
 
 def test_nothing_is_acknowledged_without_a_majority(world: World) -> None:
-    holds(world, faults_network.Apart(1.0))
+    holds(world, faults_network.IsolateAll(1.0))
 
 
 # --- disks ---------------------------------------------------------------------------------------------
@@ -168,7 +168,7 @@ def test_groups_are_unavailable_if_a_disk_is_lost_while_another_node_is_down(wor
     fault = faults.LoseDiskAndNode()
     result = holds(world, fault, START_MS)
     begin, end = fault.alone
-    begin += ON_ITS_WAY_S
+    begin += REPLY_DELAY_S
     answered = [at for one in read(result.transcript) for at in one.ack_times() if begin < at < end]
     assert end - begin > fault.hold_s and not answered, "something was answered without a majority"
 
@@ -184,8 +184,8 @@ def test_all_objects_survive_killing_all_processes_after_log_truncation(world: W
     truncate_logs(world)
     with contextlib.closing(Settlement(world, "everything")) as settlement:
         before = inventory(world)
-        under_way = {"cs.call", "cs.parcel", "cs.session.event"}
-        assert {kind for kind, _ in before.values()} >= {*ALL_KINDS} - under_way
+        in_flight_kinds = {"cs.call", "cs.parcel", "cs.session.event"}
+        assert {kind for kind, _ in before.values()} >= {*ALL_KINDS} - in_flight_kinds
         processes = [mark for node in world.nodes.values() for mark in node.processes()]
         settlement.leave_things_open()
         world.kill_all(processes)

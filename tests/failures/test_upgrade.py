@@ -15,7 +15,7 @@ import pytest
 from connserver.cluster.release import release
 from tests.failures import trial
 from tests.failures.faults import Fault
-from tests.failures.judge import Demand
+from tests.failures.judge import Thresholds
 from tests.failures.nodes import Node, World, new_world
 from tests.failures.releases import NEXT_FORMAT, NEXT_SCHEMA, make_next, run, start, upgrade
 from tests.integration.cluster import wait_for
@@ -93,7 +93,7 @@ def formats(node: Node) -> Any:
 def test_an_upgrade_under_load_loses_nothing_and_can_be_rolled_back(world: World, tmp_path: Path) -> None:
     new = make_next(tmp_path)
     fault = Upgrade(new)
-    demand = Demand(min_acked=150, in_flight=4)
+    demand = Thresholds(min_acked=150, in_flight=4)
     result = trial.run(world, "mixed", fault, tag="up", demand=demand, period_s=0.5)
     assert result.good, "\n".join([result.row(), *result.verdict.reasons])
     wait_for("the new format", lambda: {formats(node) for node in world.nodes.values()} == {NEXT_FORMAT})

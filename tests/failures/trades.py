@@ -14,7 +14,7 @@ from connserver.protocol.ids import format_oid, named_id
 from tests.failures import pauses
 from tests.failures.audit import audit
 from tests.failures.inventory import PENDING_S, still_pending
-from tests.failures.judge import Demand, Verdict, judge
+from tests.failures.judge import Thresholds, Verdict, judge
 from tests.failures.line import Line
 from tests.failures.load import Load
 from tests.failures.nodes import ROOT, World, until
@@ -86,13 +86,13 @@ def _round(world: World, kills: int, first: int, kinds: Sequence[str], tag: str,
             pauses.strike(world, load, pauses.KINDS[kind](), number % world.groups)
         load.ask_no_more()
         if not until("the last answers", load.finished, DRAIN_S):
-            verdict.accuse("weak", f"not everything was answered within {DRAIN_S:g} s")
+            verdict.add_error("weak", f"not everything was answered within {DRAIN_S:g} s")
     finally:
         transcript = load.close()
     if calls := still_pending(world, {}):
-        verdict.accuse("lost", f"calls are pending {PENDING_S:g} s after the last trade: {calls}")
+        verdict.add_error("lost", f"calls are pending {PENDING_S:g} s after the last trade: {calls}")
     audit(world, transcript)
-    judged = judge(transcript, Demand(min_acked=30 * kills))
+    judged = judge(transcript, Thresholds(min_acked=30 * kills))
     judged.add(verdict)
     return Round(kills, judged, transcript)
 

@@ -21,7 +21,7 @@ from tests.failures import workloads
 from tests.failures.audit import UNREAD, audit
 from tests.failures.faults import SERVED_S, Fault
 from tests.failures.inventory import PENDING_S, Objects, pending, still_pending
-from tests.failures.judge import Demand, Verdict, judge
+from tests.failures.judge import Thresholds, Verdict, judge
 from tests.failures.load import WINDOW, Load
 from tests.failures.nodes import World, until
 from tests.failures.reading import History, notes, read
@@ -86,7 +86,7 @@ def run(
     seed: int = 1,
     before_s: float = 1.0,
     after_s: float = 1.0,
-    demand: Demand | None = None,
+    demand: Thresholds | None = None,
     period_s: float = 0.06,
     stall_s: float = 2.0,
     window: int = WINDOW,
@@ -96,16 +96,16 @@ def run(
     others."""
     parts = workloads.cast(workload, tag, world.groups, encodings)
     load = Load(world.gateways, parts, seed=seed, window=window, period_s=period_s, stall_s=stall_s)
-    return carry_out(world, workload, fault, load, seed, demand, before_s=before_s, after_s=after_s)
+    return run_with_load(world, workload, fault, load, seed, demand, before_s=before_s, after_s=after_s)
 
 
-def carry_out(
+def run_with_load(
     world: World,
     workload: str,
     fault: Fault,
     load: Load,
     seed: int,
-    demand: Demand | None,
+    demand: Thresholds | None,
     *,
     before_s: float = 1.0,
     after_s: float = 1.0,
@@ -124,21 +124,21 @@ def carry_out(
         finally:
             result.transcript = load.close()
         result.ineffective = fault.why_ineffective(world)
-        result.failovers = _risen(views, world.views())
+        result.failovers = _count_view_changes(views, world.views())
         _judge(world, fault, result, demand, before)
     finally:
         fault.end(world)
     return result
 
 
-def _judge(world: World, fault: Fault, result: Result, demand: Demand | None, before: Objects) -> None:
+def _judge(world: World, fault: Fault, result: Result, demand: Thresholds | None, before: Objects) -> None:
     """Read the final state and judge the trial. `before` has the calls that were in flight before it."""
     late, transcript = result.verdict, result.transcript
     if calls := still_pending(world, before):
-        late.accuse("lost", f"calls are pending {PENDING_S:g} s after the last answer: {calls}")
+        late.add_error("lost", f"calls are pending {PENDING_S:g} s after the last answer: {calls}")
     audit(world, transcript)
-    fault.look(world, transcript, late.accuse)
-    result.verdict = judge(transcript, replace(demand or Demand(), kept_until=fault.kept_until))
+    fault.check_hidden_errors(world, transcript, late.add_error)
+    result.verdict = judge(transcript, replace(demand or Thresholds(), kept_until=fault.kept_until))
     result.verdict.add(late)
     result.verdict.reasons += [text for _, text in notes(transcript) if text.startswith(UNREAD)]
     result.pauses_ms = pauses_ms(transcript, fault.groups)
@@ -149,7 +149,7 @@ def _strike_under_load(
 ) -> None:
     late = result.verdict
     if not until("sessions", load.ready, READY_S):
-        late.accuse("weak", "clients could not begin")
+        late.add_error("weak", "clients could not begin")
     load.ask()
     time.sleep(before_s)
 
@@ -161,20 +161,20 @@ def _strike_under_load(
     if not full:
         strike()
     elif not load.when_full(strike, FULL_S):
-        late.accuse("weak", "the windows of all clients were never full at the same time")
+        late.add_error("weak", "the windows of all clients were never full at the same time")
     if not fault.until_served:
         time.sleep(fault.hold_s)
     elif not served(load, time.monotonic(), fault.served_s):
-        late.accuse("weak", f"not all clients were served within {fault.served_s:g} s of the fault")
+        late.add_error("weak", f"not all clients were served within {fault.served_s:g} s of the fault")
     fault.heal(world)
     healed = time.monotonic()
     load.transcript.note(healed, f"healed {fault.name}")
     if not served(load, healed, SERVED_S):
-        late.accuse("weak", f"not all clients were served within {SERVED_S:g} s after healing")
+        late.add_error("weak", f"not all clients were served within {SERVED_S:g} s after healing")
     time.sleep(after_s)
     load.ask_no_more()
     if not until("the last answers", load.finished, DRAIN_S):
-        late.accuse("weak", f"not everything was answered within {DRAIN_S:g} s")
+        late.add_error("weak", f"not everything was answered within {DRAIN_S:g} s")
     until("all events", lambda: all(len(seqs) == 1 for seqs in load.room_seqs().values()), 3.0)
     time.sleep(SETTLE_S)  # so that duplicate events and late timers are noticed
 
@@ -186,7 +186,7 @@ def served(load: Load, since: float, timeout_s: float) -> bool:
     return until("service", lambda: all(client.answered_after(since) for client in clients), timeout_s)
 
 
-def _risen(before: dict[int, int], after: dict[int, int]) -> int:
+def _count_view_changes(before: dict[int, int], after: dict[int, int]) -> int:
     """The number of view changes. A group's view numbers restart when it moves."""
     return sum(_views_between(view, after.get(group, view)) for group, view in before.items())
 

@@ -53,7 +53,7 @@ def _value(name: str, text: str) -> Any:
     return int(text) if name in NUMBERS and digits.isascii() and digits.isdigit() else text
 
 
-class Cutter:
+class MessageSplitter:
     """Splits the bytes of one direction of a connection into messages; empty ones are skipped."""
 
     def __init__(self, encoding: str) -> None:

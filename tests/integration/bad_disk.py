@@ -69,7 +69,7 @@ if (wrong / f"{{node}}.tmpfs").exists():
 Alerts = list[dict[str, Any]]
 
 
-class Lying(NamedTuple):
+class RecordLocation(NamedTuple):
     """The location of a record: its segment, offset, length, group and kind (see gossip/wal/encoding.py)."""
 
     path: Path
@@ -100,7 +100,7 @@ class BadDisks:
         beside.write_text(str(number))
         beside.rename(self.wrong / f"{node}.write")
 
-    def mend(self, node: str) -> None:
+    def heal(self, node: str) -> None:
         """Clear the fault."""
         (self.wrong / f"{node}.write").unlink()
 
@@ -140,14 +140,14 @@ class BadDisks:
         return lines[0]
 
 
-def records(path: Path) -> list[Lying]:
+def records(path: Path) -> list[RecordLocation]:
     """The records of an undamaged segment, in order."""
     data = path.read_bytes()
     found, at = [], SEGMENT_HEADER_BYTES
     while at < len(data):
         body = int.from_bytes(data[at : at + 4], "little")
         group = int.from_bytes(data[at + 8 : at + 12], "little")
-        found.append(Lying(path, at, body, group, data[at + 20]))
+        found.append(RecordLocation(path, at, body, group, data[at + 20]))
         at += RECORD_HEADER_BYTES + body
     return found
 
@@ -174,12 +174,12 @@ def fill(folder: Path) -> Path:
     return ballast
 
 
-def seen_by(child: Child, folder: Path) -> Path:
+def path_in_namespace(child: Child, folder: Path) -> Path:
     """The path at which the test can reach a folder of a process that may be in another mount namespace."""
     return Path(f"/proc/{child.process.pid}/root{folder}")
 
 
-def about_log(status: Any, node: str) -> list[str]:
+def log_alerts(status: Any, node: str) -> list[str]:
     """The texts of the alerts about a node's log."""
     return [
         row["text"]
@@ -188,7 +188,7 @@ def about_log(status: Any, node: str) -> list[str]:
     ]
 
 
-def everywhere_normal(status: Any) -> bool:
+def all_replicas_normal(status: Any) -> bool:
     """Whether all replicas of all groups are in the status `normal`."""
     rows = [row["status"] for group in status["groups"] for row in group["members"]]
     return rows == ["normal"] * len(rows)

@@ -27,7 +27,7 @@ STEP_S = 90.0
 """For one step on a busy machine, a reconnect included."""
 
 
-class Door:
+class GatewayProxy:
     """A proxy to a gateway that can be closed, or can hold back the gateway's output.
 
     A connection breaks after the client has received `most` bytes on it.
@@ -87,7 +87,9 @@ class Door:
         await self._server.wait_closed()
 
 
-async def _copy(source: asyncio.StreamReader, target: asyncio.StreamWriter, door: Door | None = None) -> None:
+async def _copy(
+    source: asyncio.StreamReader, target: asyncio.StreamWriter, door: GatewayProxy | None = None
+) -> None:
     passed = 0
     with contextlib.suppress(OSError):
         while data := await source.read(65_536):
@@ -112,7 +114,7 @@ class Story:
     cluster: Cluster
     driver: Driver
     prefix: str
-    doors: dict[str, list[Door]] = field(default_factory=dict)
+    doors: dict[str, list[GatewayProxy]] = field(default_factory=dict)
     users: dict[str, str] = field(default_factory=dict)
     later: dict[str, asyncio.Task[Step]] = field(default_factory=dict)
     crowd: Client | None = None
@@ -232,7 +234,7 @@ class Story:
         return own
 
     async def _build(self, name: str) -> list[str]:
-        self.doors[name] = [Door(gateway) for gateway in self.cluster.gateways]
+        self.doors[name] = [GatewayProxy(gateway) for gateway in self.cluster.gateways]
         for door in self.doors[name]:
             await door.build()
         return [f"{self.driver.scheme}127.0.0.1:{door.port}" for door in self.doors[name]]

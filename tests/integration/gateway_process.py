@@ -22,7 +22,7 @@ from gateway.routing import home_of_user
 from tests.integration.fakes.fake_workers import FakeCluster
 from tests.support.ports import free_port
 
-PATIENCE_S = 45.0
+WAIT_TIMEOUT_S = 45.0
 """How long anything may take on a busy machine before a test gives up."""
 
 
@@ -71,7 +71,7 @@ class GatewayProcess:
 
     def said(self, key: str) -> dict[str, Any]:
         """Wait for a status line with this key."""
-        end = time.monotonic() + PATIENCE_S
+        end = time.monotonic() + WAIT_TIMEOUT_S
         while True:
             while b"\n" in self._said:
                 line, _, self._said = self._said.partition(b"\n")
@@ -87,12 +87,12 @@ class GatewayProcess:
     def stop(self, how: int = signal.SIGTERM) -> int:
         if self.process.poll() is None:
             self.process.send_signal(how)
-        return self.process.wait(PATIENCE_S)
+        return self.process.wait(WAIT_TIMEOUT_S)
 
     def close(self) -> None:
         if self.process.poll() is None:
             self.process.kill()
-            self.process.wait(PATIENCE_S)
+            self.process.wait(WAIT_TIMEOUT_S)
         os.close(self._status)
         os.close(self._lifeline)
 
@@ -119,7 +119,7 @@ class Client:
     """One TCP connection. `read` returns the bytes of one message without its terminator."""
 
     def __init__(self, port: int, end: bytes = b"\n") -> None:
-        self.socket = socket.create_connection(("127.0.0.1", port), PATIENCE_S)
+        self.socket = socket.create_connection(("127.0.0.1", port), WAIT_TIMEOUT_S)
         self._end = end
         self._data = b""
 
@@ -166,7 +166,7 @@ class Client:
 
 def until(true: Callable[[], object], what: str) -> None:
     """Wait for a condition that another process makes true."""
-    end = time.monotonic() + PATIENCE_S
+    end = time.monotonic() + WAIT_TIMEOUT_S
     while not true():
         assert time.monotonic() < end, f"{what} did not happen"
         time.sleep(0.01)

@@ -287,7 +287,7 @@ class Worker(Voice):
         self.pipe.close()
 
 
-class Heart:
+class ProgressTicker:
     """A thread that advances the progress counters of running workers, as their event loops would."""
 
     def __init__(self, workers: list[Worker]) -> None:
@@ -321,7 +321,7 @@ class Cluster:
         self.context = sockets.context()
         self.children: dict[str, Child] = {}
         self.workers: list[Worker] = []
-        self._heart = Heart(self.workers)
+        self._heart = ProgressTicker(self.workers)
         self._closing: list[Any] = []
         self._count = 0
 

@@ -97,14 +97,14 @@ class Players:
         with ThreadPoolExecutor(1) as pool:
             self._playing = pool.submit(lambda: asyncio.run(self._play()))
             try:
-                self.go_on()
+                self.wait_until_served()
                 yield
             finally:
                 self._is_over.set()
             self._playing.result()
         self.check()
 
-    def go_on(self) -> None:
+    def wait_until_served(self) -> None:
         """Wait until every player has been served again."""
         before = [*self.given, *self.said.values()]
 

@@ -235,7 +235,7 @@ def test_an_archiver_that_is_suspended_before_its_commit_does_not_block_or_overw
         paused.communicate()
 
 
-class CommitEater:
+class CommitDroppingProxy:
     """A proxy to PostgreSQL that can drop the replies to COMMIT and then break the connection."""
 
     def __init__(self, dsn: str, meals: int) -> None:
@@ -290,7 +290,7 @@ class CommitEater:
 
 
 def test_retrying_a_commit_whose_reply_was_lost_is_idempotent(bench: Bench) -> None:
-    eater = CommitEater(bench.dsn, meals=3)
+    eater = CommitDroppingProxy(bench.dsn, meals=3)
     direct, bench.dsn = bench.dsn, eater.dsn
     archiver, said = bench.archiver()
     bench.dsn = direct

@@ -18,7 +18,7 @@ from connserver.storage.world import archived_world
 from partition.archive import rounds, sql
 from partition.archive.outcomes import Write
 from partition.archive.sql import Written, open_snapshot
-from partition.objects.groups import GROUPS as DIVIDED
+from partition.objects.groups import GROUPS as GROUPS_KIND
 from partition.objects.groups import GROUPS_LOCAL
 from partition.objects.rounds import ROUND, ROUND_LOCAL
 
@@ -196,7 +196,7 @@ def test_a_split_moves_the_last_partitions_to_the_new_group(postgres: str) -> No
     ensure_schema(postgres, "demo", 1)
     connection = access(postgres).connect("test", sql.WRITE_BOUNDS)
     low, high = object_id(5, 1), object_id(60_000, 1)
-    groups = Image(object_id(0, GROUPS_LOCAL), DIVIDED, 1, msgpack.packb({"firsts": [0, 32_768]}))
+    groups = Image(object_id(0, GROUPS_LOCAL), GROUPS_KIND, 1, msgpack.packb({"firsts": [0, 32_768]}))
 
     def write(group: int, op: int, round_: int, *images: Image, whole: bool = False, era: int = 1) -> None:
         assert isinstance(

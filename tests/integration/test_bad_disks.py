@@ -26,13 +26,13 @@ from gossip.wal.files import MARKER, WalFiles
 from gossip.wal.writer import STATUS_FAILED
 from tests.integration.bad_disk import (
     BadDisks,
-    about_log,
-    everywhere_normal,
+    all_replicas_normal,
     fill,
     flip,
+    log_alerts,
     may_mount,
+    path_in_namespace,
     records,
-    seen_by,
 )
 from tests.integration.cluster import wait_for
 from tests.integration.gossip_cluster import DEADLINE_S, Cluster, Table, Worker, cluster
@@ -59,7 +59,7 @@ def begin(demo: Cluster, file: Path | None = None) -> None:
     """Start all nodes with a worker for each of the three groups, and wait until all groups are served."""
     demo.start(file=file)
     demo.attach_all()
-    demo.status_when("n1", lambda status: everywhere_normal(status) and len(status["groups"]) == 3)
+    demo.status_when("n1", lambda status: all_replicas_normal(status) and len(status["groups"]) == 3)
 
 
 def primary(demo: Cluster) -> Worker:
@@ -130,7 +130,7 @@ def test_a_damaged_record_is_reported_and_its_group_recovers_from_both_peers(dis
             demo.status_when(
                 asked, partial(told, node, (found, f"{disks.folder(node)}/damaged-", "check the disk"))
             )
-            demo.status_when(asked, everywhere_normal)
+            demo.status_when(asked, all_replicas_normal)
         wanted = ["lost" if group == G else "open" for group in (0, 1, 2)]
         assert phases_of(disks.segments(node)[0]) == wanted
         assert log_on_disk(disks, node) == expected
@@ -140,7 +140,7 @@ def told(node: str, words: tuple[str, ...], status: Any) -> bool:
     """Whether an alert about a node's log contains all these words. An alert from its previous run may still
     exist.
     """
-    return any(all(word in text for word in words) for text in about_log(status, node))
+    return any(all(word in text for word in words) for text in log_alerts(status, node))
 
 
 def phases_of(path: Path) -> list[str]:
@@ -172,7 +172,7 @@ def test_a_node_with_a_full_disk_hands_off_and_rejoins_when_space_is_freed(disks
     begin(demo)
     worker = write(demo, b"before")
     node = worker.node
-    log = seen_by(demo.children[node], disks.folder(node))
+    log = path_in_namespace(demo.children[node], disks.folder(node))
     assert (log / "reserve").exists(), "the small disk is not under the log"
     ballast = fill(log)
     expected = [b"before", b"f" * 20_000]
@@ -182,7 +182,7 @@ def test_a_node_with_a_full_disk_hands_off_and_rejoins_when_space_is_freed(disks
     left = others(demo, node)
     demo.routes_when(left[0], lambda table: table[G].state == "ready" and table[G].node in left)
     for asked in demo.names:
-        demo.status_when(asked, lambda status: any("no room" in text for text in about_log(status, node)))
+        demo.status_when(asked, lambda status: any("no room" in text for text in log_alerts(status, node)))
     expected.append(b"elsewhere")
     first = write(demo, expected[-1])
     # a view change while the disk is full, in which the node must write its vote
@@ -197,14 +197,14 @@ def test_a_node_with_a_full_disk_hands_off_and_rejoins_when_space_is_freed(disks
 
     ballast.unlink()
     assert worker.learn(len(expected)) == expected
-    demo.status_when(left[0], lambda status: not about_log(status, node) and everywhere_normal(status))
+    demo.status_when(left[0], lambda status: not log_alerts(status, node) and all_replicas_normal(status))
     move(demo, demo.worker_of(second, G), node)
     expected.append(b"here again")
     assert write(demo, expected[-1]).node == node
     assert (log / "reserve").stat().st_size == 4 << 20
 
 
-def says_why(node: str, reason: str, status: Any) -> bool:
+def alert_has_reason(node: str, reason: str, status: Any) -> bool:
     """Whether an alert has the reason for which a process ended."""
     texts = [row["text"] for row in status["alerts"] if row["about"] == f"node:{node}"]
     return any(reason in text for text in texts)
@@ -238,7 +238,7 @@ def test_entries_that_cannot_be_written_are_not_acknowledged(disks: BadDisks) ->
             if not number:
                 immutable(segment, on=False)
         if number:
-            disks.mend(node)
+            disks.heal(node)
         demo.kill_node(node)
         demo.start(node, away)
         demo.attach_all(node, away)
@@ -250,7 +250,7 @@ def test_entries_that_cannot_be_written_are_not_acknowledged(disks: BadDisks) ->
         expected.append(words.encode())
         for name in demo.names:
             assert demo.worker_of(name, G).learn(len(got)) == got
-        demo.status_when(node, everywhere_normal)
+        demo.status_when(node, all_replicas_normal)
 
 
 def immutable(path: Path, *, on: bool) -> bool:
@@ -288,15 +288,15 @@ def test_a_log_of_another_node_or_cluster_is_refused_with_the_reason(disks: BadD
     assert "--state-dir" in said and str(folder) in said
     words = "Node n2 cannot start. Its gossip process reported: " + sentence(said)
     for name in ("n1", "n3"):
-        demo.status_when(name, partial(says_why, "n2", words))
+        demo.status_when(name, partial(alert_has_reason, "n2", words))
     assert {path.name: path.read_bytes() for path in folder.glob("*.wal")} == before
     shutil.rmtree(folder)
 
     WalFiles.open(folder, Boot("boot", False, "other", "n2")).files.close(clean=True)
-    peers_know_more(demo, "n2")
+    restore_stale_folder(demo, "n2")
     said = disks.refused("n2")
     assert "holds the log of node n2 of cluster other" in said and "this is node n2 of cluster demo" in said
-    demo.status_when("n1", partial(says_why, "n2", sentence(said)))
+    demo.status_when("n1", partial(alert_has_reason, "n2", sentence(said)))
     assert (folder / MARKER).exists()
     shutil.rmtree(folder)
 
@@ -310,8 +310,8 @@ def test_a_log_of_another_node_or_cluster_is_refused_with_the_reason(disks: BadD
     assert "in use by another gossip process" in disks.refused("n2")
     os.close(holder)
     assert back(demo, "n2").learn(2) == expected
-    status = demo.status_when("n2", everywhere_normal)
-    assert about_log(status, "n2") == [] and not says_why("n2", "cannot start", status)
+    status = demo.status_when("n2", all_replicas_normal)
+    assert log_alerts(status, "n2") == [] and not alert_has_reason("n2", "cannot start", status)
 
 
 def sentence(line: str) -> str:
@@ -319,7 +319,7 @@ def sentence(line: str) -> str:
     return line.partition('reason="')[2].rpartition('"')[0]
 
 
-def peers_know_more(demo: Cluster, node: str) -> None:
+def restore_stale_folder(demo: Cluster, node: str) -> None:
     """Replace a node's folder with a copy from before its last runs, which the other nodes remember."""
     folder = NodeFolder(demo.locations.node_dir(node))
     folder.keep_incarnation(1)
@@ -358,7 +358,7 @@ def test_entries_of_an_older_era_are_dropped_when_a_node_joins_the_new_one(disks
     demo.start(old.node)
     next_era(demo, old.node)
     assert demo.worker_of(old.node, G).learn(3) == expected
-    demo.status_when(old.node, everywhere_normal)
+    demo.status_when(old.node, all_replicas_normal)
     assert log_on_disk(disks, old.node) == expected
     given_up = f"the log of group {G} in era 1, up to op 3, was replaced by the log of era 2"
     demo.status_when(old.node, lambda status: any(given_up in alert["text"] for alert in status["alerts"]))
@@ -424,4 +424,4 @@ def test_a_power_failure_of_all_nodes_loses_nothing_with_durability_power(disks:
     demo.attach_all()
     for name in demo.names:
         assert demo.worker_of(name, G).learn(20) == expected
-        assert about_log(demo.status_when(name, everywhere_normal), name) == []
+        assert log_alerts(demo.status_when(name, all_replicas_normal), name) == []

@@ -115,7 +115,7 @@ class Machines:
         node = self.nodes.pop(name)
         wait_for(f"the end of {name}", lambda: not node.processes(), 30)
 
-    def wait_for_places(self, *names: str, groups: int = GROUPS) -> None:
+    def wait_for_placement(self, *names: str, groups: int = GROUPS) -> None:
         """Wait until these nodes hold all groups, and all replicas are ready to take over."""
 
         def moved() -> bool:
@@ -153,29 +153,29 @@ def test_membership_changes_under_load_lose_nothing(machines: Machines, tmp_path
         machines.add("n3")
         machines.nodes["n3"].kill()  # while groups move to it
         machines.start("n3")
-        machines.wait_for_places("n1", "n2", "n3")
-        players.go_on()
+        machines.wait_for_placement("n1", "n2", "n3")
+        players.wait_until_served()
 
         machines.add("n4")
-        machines.wait_for_places("n1", "n2", "n3", "n4")
+        machines.wait_for_placement("n1", "n2", "n3", "n4")
         machines.nodes["n2"].kill()
-        players.go_on()
+        players.wait_until_served()
         machines.replace("n2", "n5")
-        machines.wait_for_places("n1", "n3", "n4", "n5")
+        machines.wait_for_placement("n1", "n3", "n4", "n5")
 
         next_release = make_next(tmp_path)
         for name in ("n1", "n3", "n4", "n5"):
             upgrade(machines.nodes[name], next_release)
-            players.go_on()
+            players.wait_until_served()
         machines.run("upgrade", "--finish")
 
         assert json.loads(machines.run("group", "split", "0", "--yes", "--json"))["new"] == GROUPS
-        players.go_on()
+        players.wait_until_served()
 
         machines.remove("n4")
-        machines.wait_for_places("n1", "n3", "n5", groups=GROUPS + 1)
-        players.go_on()
+        machines.wait_for_placement("n1", "n3", "n5", groups=GROUPS + 1)
+        players.wait_until_served()
         machines.remove("n3")
         machines.remove("n5")
-        machines.wait_for_places("n1", groups=GROUPS + 1)
-        players.go_on()
+        machines.wait_for_placement("n1", groups=GROUPS + 1)
+        players.wait_until_served()

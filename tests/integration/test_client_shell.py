@@ -29,7 +29,7 @@ from connserver.client import (
 
 pytestmark = pytest.mark.integration
 
-PATIENCE_S = 60.0
+TEST_TIMEOUT_S = 60.0
 Message = dict[str, Any]
 Answer = Callable[["Line", Message], Awaitable[None]]
 
@@ -109,7 +109,7 @@ def run(
     story: Callable[[], Awaitable[None]], loop: Callable[[], asyncio.AbstractEventLoop] | None = None
 ) -> None:
     async def bounded() -> None:
-        async with asyncio.timeout(PATIENCE_S):
+        async with asyncio.timeout(TEST_TIMEOUT_S):
             await story()
         left = asyncio.all_tasks() - {asyncio.current_task()}
         assert not [task for task in left if "client" in repr(task.get_coro())], left
@@ -327,7 +327,7 @@ def test_a_token_function_error_is_raised_on_open(token: Any, error: type[Except
         gateway = Gateway(echo)
         me = Client(await gateway.start(), token=token)
         with pytest.raises(error):
-            await me.open(timeout_s=PATIENCE_S)
+            await me.open(timeout_s=TEST_TIMEOUT_S)
         assert me.state is State.OVER and [message["msg"] for message in gateway.heard] in (
             [],
             ["hello"],

@@ -24,7 +24,7 @@ pytestmark = pytest.mark.integration
 NODE = shutil.which("node")
 PROTOCOL = Subprotocol("connserver.v1.json")
 SILENCE_MS = 500
-PATIENCE_S = 120.0
+TEST_TIMEOUT_S = 120.0
 Message = dict[str, Any]
 
 
@@ -104,7 +104,7 @@ async def in_node(folder: Path) -> None:
 
 def test_calls_fail_over_from_an_unresponsive_gateway(tmp_path: Path) -> None:
     async def stories() -> None:
-        async with asyncio.timeout(PATIENCE_S), asyncio.TaskGroup() as group:
+        async with asyncio.timeout(TEST_TIMEOUT_S), asyncio.TaskGroup() as group:
             for scheme in ("tcp://", "ws://"):
                 group.create_task(passes_silent_gateways(InPython(scheme)))
             if NODE is not None:
@@ -122,7 +122,7 @@ def test_the_second_address_of_a_host_is_tried_if_the_first_is_unresponsive(
         return [(socket.AF_INET, socket.SOCK_STREAM, 6, "", (f"127.0.0.{last}", port)) for last in (1, 2)]
 
     async def story() -> None:
-        async with asyncio.timeout(PATIENCE_S), AsyncExitStack() as stack:
+        async with asyncio.timeout(TEST_TIMEOUT_S), AsyncExitStack() as stack:
             silent, alive = Gateway("connection"), Gateway("never")
             port = int((await silent.start(scheme, stack)).rpartition(":")[2])
             await alive.start(scheme, stack, "127.0.0.2", port)

@@ -24,7 +24,7 @@ from websockets.typing import Origin, Subprotocol
 from connserver.protocol.encodings import Encoding
 from connserver.protocol.ids import format_oid, named_id
 from tests.integration.cluster import Cluster, wait_for
-from tests.integration.voices import PATIENCE_S, Closed, Message, Voice, login, names_in_groups, values
+from tests.integration.voices import WAIT_TIMEOUT_S, Closed, Message, Voice, login, names_in_groups, values
 
 pytestmark = pytest.mark.integration
 
@@ -45,7 +45,7 @@ def address(cluster: Cluster) -> tuple[str, int]:
 
 def raw(address: tuple[str, int], data: bytes, *, half_close: bool = True) -> bytes:
     """All bytes that arrive until the gateway closes the connection."""
-    with socket.create_connection(address, timeout=PATIENCE_S) as sock:
+    with socket.create_connection(address, timeout=WAIT_TIMEOUT_S) as sock:
         sock.sendall(data)
         if half_close:
             sock.shutdown(socket.SHUT_WR)
@@ -352,9 +352,9 @@ def test_the_websockets_package_works_as_a_client(cluster: Cluster, name: str) -
     with connect(f"ws://{host}:{port}/", subprotocols=[Subprotocol(name)], proxy=None) as client:
         assert client.subprotocol == name
         client.send(write({"msg": "ping", "id": 1}))
-        answer = read(client.recv(timeout=PATIENCE_S))
+        answer = read(client.recv(timeout=WAIT_TIMEOUT_S))
         assert (answer["id"], answer["status"]) == (1, 0)
-        client.ping().wait(PATIENCE_S)
+        client.ping().wait(WAIT_TIMEOUT_S)
 
 
 @pytest.mark.parametrize(
@@ -375,7 +375,7 @@ def test_the_websockets_package_without_a_subprotocol(
     with connect(f"ws://{host}:{port}/", proxy=None) as client:
         assert client.subprotocol is None
         client.send(sent)
-        assert client.recv(timeout=PATIENCE_S) == wanted
+        assert client.recv(timeout=WAIT_TIMEOUT_S) == wanted
 
 
 def test_an_unknown_subprotocol_and_an_invalid_frame_are_refused_with_the_reason(
@@ -392,12 +392,12 @@ def test_an_unknown_subprotocol_and_an_invalid_frame_are_refused_with_the_reason
     ) as client:
         client.send("{}")
         with pytest.raises(ConnectionClosed) as closed:
-            client.recv(timeout=PATIENCE_S)
+            client.recv(timeout=WAIT_TIMEOUT_S)
         assert closed.value.rcvd is not None and closed.value.rcvd.code == 1003
     with connect(f"ws://{host}:{port}/", proxy=None, max_size=None) as client:
         client.send('{"msg":"ping","text":"' + "x" * 70_000 + '"}')
         with pytest.raises(ConnectionClosed) as closed:
-            client.recv(timeout=PATIENCE_S)
+            client.recv(timeout=WAIT_TIMEOUT_S)
         assert closed.value.rcvd is not None and closed.value.rcvd.code == 1009
 
 
@@ -421,7 +421,7 @@ def test_a_client_with_a_small_buffer(cluster: Cluster, encoding: Encoding) -> N
         def receive() -> Any:
             kept = b""
             while True:
-                frame = client.recv(timeout=PATIENCE_S)
+                frame = client.recv(timeout=WAIT_TIMEOUT_S)
                 data = frame.encode() if isinstance(frame, str) else frame
                 if data == b"?":
                     client.send(frame)
@@ -445,7 +445,10 @@ def test_a_client_with_a_small_buffer(cluster: Cluster, encoding: Encoding) -> N
 def test_the_websocket_client_package_talks_to_a_raw_socket(cluster: Cluster) -> None:
     host, port = cluster.gateways[1]
     client = websocket.create_connection(
-        f"ws://{host}:{port}/", timeout=PATIENCE_S, subprotocols=["connserver.v1.json"], http_no_proxy=["*"]
+        f"ws://{host}:{port}/",
+        timeout=WAIT_TIMEOUT_S,
+        subprotocols=["connserver.v1.json"],
+        http_no_proxy=["*"],
     )
 
     def ask(**message: Any) -> Any:
@@ -498,7 +501,7 @@ def test_netcat_works_as_a_client(address: tuple[str, int], sent: bytes, wanted:
 def http_answer(
     address: tuple[str, int], method: str, path: str, **headers: str
 ) -> tuple[int, dict[str, str], bytes]:
-    connection = http.client.HTTPConnection(*address, timeout=PATIENCE_S)
+    connection = http.client.HTTPConnection(*address, timeout=WAIT_TIMEOUT_S)
     try:
         connection.request(method, path, headers=headers)
         answer = connection.getresponse()
@@ -535,7 +538,7 @@ def test_only_pages_of_the_same_host_may_connect_by_default(address: tuple[str, 
     host, port = address
     with connect(f"ws://{host}:{port}/", origin=Origin(f"http://{host}:8000"), proxy=None) as client:
         client.send('{"msg":"ping"}')
-        assert json.loads(client.recv(timeout=PATIENCE_S))["status"] == 0
+        assert json.loads(client.recv(timeout=WAIT_TIMEOUT_S))["status"] == 0
     for origin in ("https://elsewhere.example", "null", f"http://{host}.elsewhere.example"):
         with (
             pytest.raises(InvalidStatus) as refused,

@@ -18,7 +18,7 @@ from websockets.sync.client import connect
 
 from tests.integration.fakes.fake_workers import FakeCluster
 from tests.integration.gateway_process import (
-    PATIENCE_S,
+    WAIT_TIMEOUT_S,
     Client,
     GatewayProcess,
     group_of_user,
@@ -54,7 +54,7 @@ def test_the_first_message_has_the_same_size_limit_over_websocket_and_tcp(port: 
     with connect(f"ws://127.0.0.1:{port}/", proxy=None) as web, Client(port) as client:
         web.send(text)
         client.write(text.encode() + b"\n")
-        assert json.loads(web.recv(PATIENCE_S)) == client.receive()
+        assert json.loads(web.recv(WAIT_TIMEOUT_S)) == client.receive()
 
 
 def test_a_worker_can_close_a_connection_with_a_reason(port: int) -> None:
@@ -66,9 +66,9 @@ def test_a_worker_can_close_a_connection_with_a_reason(port: int) -> None:
         assert client.rest() == b""
     with connect(f"ws://127.0.0.1:{port}/") as web:
         web.send('{"msg":"kick"}')
-        web.recv(PATIENCE_S)
+        web.recv(WAIT_TIMEOUT_S)
         with pytest.raises(ConnectionClosed):
-            web.recv(PATIENCE_S)
+            web.recv(WAIT_TIMEOUT_S)
         assert web.close_code == 4003 and web.close_reason == "kicked"
 
 
@@ -107,7 +107,7 @@ def test_many_empty_frames_do_not_delay_other_clients(tmp_path: Path) -> None:
             calm.write(ask_time * 500)
         finally:
             os.kill(gateway.process.pid, signal.SIGCONT)
-        begun, ended = (json.loads(web.recv(PATIENCE_S))["time"] for _ in range(2))
+        begun, ended = (json.loads(web.recv(WAIT_TIMEOUT_S))["time"] for _ in range(2))
         between = [at for at in (calm.receive()["time"] for _ in range(500)) if begun < at < ended]
         assert len(between) > 200, (begun, ended)
 
@@ -240,11 +240,11 @@ def test_keepalive_when_idle(tmp_path: Path) -> None:
     ):
         client.ask(msg="login", user="ann")
         web.send('{"msg":"echo"}')
-        web.recv(PATIENCE_S)
+        web.recv(WAIT_TIMEOUT_S)
         begin = time.monotonic()
         assert client.receive() == {"msg": "keepalive"}
         assert time.monotonic() - begin > 0.5
-        assert web.recv(PATIENCE_S) == '{"msg":"keepalive"}'
+        assert web.recv(WAIT_TIMEOUT_S) == '{"msg":"keepalive"}'
 
 
 # --- stopping -----------------------------------------------------------------------------------------------
@@ -257,11 +257,11 @@ def test_a_stopping_gateway_answers_open_requests_notifies_clients_and_frees_its
         client.ask(msg="login", user="ann")
         client.send({"msg": "hold", "id": 1})
         web.send('{"msg":"echo"}')
-        web.recv(PATIENCE_S)
+        web.recv(WAIT_TIMEOUT_S)
         until(lambda: cluster.states[0].held, "the request")
         gateway.process.send_signal(signal.SIGTERM)
         with pytest.raises(ConnectionClosed):
-            web.recv(PATIENCE_S)
+            web.recv(WAIT_TIMEOUT_S)
         assert web.close_code == 1012
         with pytest.raises(ConnectionRefusedError):
             Client(gateway.port)
@@ -270,7 +270,7 @@ def test_a_stopping_gateway_answers_open_requests_notifies_clients_and_frees_its
         assert client.receive()["code"] == 1012
         assert client.rest() == b""
         client.close()
-        assert gateway.process.wait(PATIENCE_S) == 0
+        assert gateway.process.wait(WAIT_TIMEOUT_S) == 0
         assert len(cluster.states[0].gone) == 2
 
 
@@ -302,7 +302,7 @@ def test_a_port_in_use_is_an_error(tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", config.nodes[0].gateways[0].port)):
         gateway = GatewayProcess(config, tmp_path / "gateway.log")
         try:
-            assert gateway.process.wait(PATIENCE_S) == 1
+            assert gateway.process.wait(WAIT_TIMEOUT_S) == 1
             assert "gateway.cannot_listen" in gateway.log.read_text()
         finally:
             gateway.close()

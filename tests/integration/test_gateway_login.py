@@ -21,7 +21,7 @@ from joserfc.jwk import OctKey
 from websockets.sync.client import connect
 
 from tests.integration.gateway_process import (
-    PATIENCE_S,
+    WAIT_TIMEOUT_S,
     Client,
     running,
     until,
@@ -65,7 +65,7 @@ def test_tokens_are_verified_while_the_identity_provider_rotates_keys_and_hangs(
         assert tcp.receive()["status"] == 0
         web = stack.enter_context(connect(f"ws://127.0.0.1:{gateway.port}/"))
         web.send(long)
-        assert json.loads(web.recv(PATIENCE_S))["status"] == 0
+        assert json.loads(web.recv(WAIT_TIMEOUT_S))["status"] == 0
 
         provider.rotate()
         provider.hangs.set()
@@ -121,7 +121,7 @@ def test_tls_and_plain_text_share_the_port(tmp_path: Path) -> None:
             assert secure.rest() == b""
         with connect(f"wss://localhost:{gateway.port}/", ssl=context, sock=_connected(gateway.port)) as web:
             web.send('{"msg":"echo","id":1}')
-            assert web.recv(PATIENCE_S) == '{"msg":"echo","id":1,"status":0}'
+            assert web.recv(WAIT_TIMEOUT_S) == '{"msg":"echo","id":1,"status":0}'
         with Client(gateway.port) as broken:
             broken.write(b"\x16\x03\x01\x00\x05hello" + b"\0" * 100)
             broken.rest()
@@ -131,7 +131,7 @@ def test_tls_and_plain_text_share_the_port(tmp_path: Path) -> None:
 
 
 def _connected(port: int) -> socket.socket:
-    return socket.create_connection(("127.0.0.1", port), PATIENCE_S)
+    return socket.create_connection(("127.0.0.1", port), WAIT_TIMEOUT_S)
 
 
 def test_limits_behind_a_proxy_use_the_clients_addresses(tmp_path: Path) -> None:
@@ -157,5 +157,5 @@ def test_the_gateway_serves_large_requests_half_closed_sockets_and_websockets(tm
         until(lambda: cluster.states[0].gone, "GONE")
         web = stack.enter_context(connect(f"ws://127.0.0.1:{gateway.port}/"))
         web.send('{"msg":"echo"}')
-        assert web.recv(PATIENCE_S) == '{"msg":"echo","status":0}'
+        assert web.recv(WAIT_TIMEOUT_S) == '{"msg":"echo","status":0}'
         assert gateway.stop() == 0

@@ -79,5 +79,5 @@ def test_a_replaced_machine_and_a_group_between_two_cut_links_raise_alerts(netwo
             network.cut(other, one)
         # group 2 is on n3, and has copies on n4 and n1
         demo.status_when("n1", lambda status: ("group-unreached", "group:2") in alerts(status))
-        network.mend_all()
+        network.heal_all()
         demo.status_when("n1", lambda status: not alerts(status))

@@ -22,7 +22,7 @@ from websockets.sync.client import ClientConnection, connect
 from websockets.typing import Origin
 
 from tests.integration.fakes.fake_workers import FakeCluster
-from tests.integration.gateway_process import PATIENCE_S, Client, GatewayProcess, running, until
+from tests.integration.gateway_process import WAIT_TIMEOUT_S, Client, GatewayProcess, running, until
 from tests.support.certificates import REQUEST_CERTIFICATE
 from tests.support.ports import free_port
 
@@ -98,7 +98,7 @@ class Site:
             raise
         finally:
             process.send_signal(signal.SIGTERM)
-            process.wait(PATIENCE_S)
+            process.wait(WAIT_TIMEOUT_S)
 
     def _listens(self) -> bool:
         with contextlib.suppress(OSError), socket.create_connection(("127.0.0.1", self.secure)):
@@ -108,7 +108,7 @@ class Site:
     def page(self, address: str, origin: str = f"https://{HOST}") -> ClientConnection:
         """A browser at this address of the machine, with a page of the site."""
         context = ssl.create_default_context(cafile=str(self.certificate))
-        own = socket.create_connection(("127.0.0.1", self.secure), PATIENCE_S, (address, 0))
+        own = socket.create_connection(("127.0.0.1", self.secure), WAIT_TIMEOUT_S, (address, 0))
         return connect(f"wss://{HOST}/game/", ssl=context, sock=own, origin=Origin(origin))
 
     def vanishes(self, address: str) -> None:
@@ -124,7 +124,7 @@ class Site:
 def ask(page: ClientConnection, **message: Any) -> dict[str, Any]:
     page.send(json.dumps(message))
     while True:
-        reply: dict[str, Any] = json.loads(page.recv(PATIENCE_S))
+        reply: dict[str, Any] = json.loads(page.recv(WAIT_TIMEOUT_S))
         if reply["msg"] != "keepalive":
             return reply
 

@@ -89,7 +89,7 @@ class ArchivedBank(Bank):
             self.give_all()
 
 
-def divided_bank(dsn: str, seed: int) -> ArchivedBank:
+def split_bank(dsn: str, seed: int) -> ArchivedBank:
     """A bank with three groups. At the consistent cut it had two, with calls in flight between them."""
     bank = ArchivedBank(dsn, seed, BEGUN)
     bank.give_all()
@@ -111,14 +111,14 @@ def divided_bank(dsn: str, seed: int) -> ArchivedBank:
 
 @pytest.mark.parametrize("seed", range(5))
 def test_nothing_is_lost_or_duplicated(postgres: str, seed: int) -> None:
-    bank = divided_bank(postgres, seed)
+    bank = split_bank(postgres, seed)
     bank.go_back()
     bank.check()
 
 
 @pytest.mark.parametrize("groups", [1, 2, 4])
 def test_another_cluster_can_start_from_the_cut(postgres: str, groups: int) -> None:
-    bank = divided_bank(postgres, groups)
+    bank = split_bank(postgres, groups)
     cut = Image(object_id(0, CURSOR_LOCAL + 1), CURSOR, 1, msgpack.packb({"source": 1, "number": 9999}))
     bank.write(0, 3, [*(image for image in bank.mesh.members[0].store.images() if image.oid != cut.oid), cut])
     with bank.connection.transaction():
@@ -184,7 +184,7 @@ def test_a_new_group_is_preloaded_before_the_split(postgres: str, is_late: bool)
 
 
 def test_no_log_replaces_a_split_world(postgres: str) -> None:
-    bank = divided_bank(postgres, 1)
+    bank = split_bank(postgres, 1)
     with pytest.raises(StorageError, match="a group was divided"):
         take_over(bank.access, None, [1])
 

@@ -15,7 +15,7 @@ import pytest
 
 from connserver.protocol.encodings import Encoding
 from tests.integration.cluster import Cluster, new_cluster, wait_for
-from tests.integration.voices import PATIENCE_S, Closed, Message, Plain, Voice, names_in_groups
+from tests.integration.voices import WAIT_TIMEOUT_S, Closed, Message, Plain, Voice, names_in_groups
 
 pytestmark = pytest.mark.integration
 
@@ -187,7 +187,7 @@ def pairs(names: list[str]) -> list[list[str]]:
 def screen_with(voice: Voice, wanted: set[str], screen: dict[str, Any] | None = None) -> dict[str, Any]:
     """Wait until a client sees these values; returns all that it sees."""
     screen = screen if screen is not None else {}
-    until = time.monotonic() + PATIENCE_S
+    until = time.monotonic() + WAIT_TIMEOUT_S
     while set(screen) != wanted:
         state = voice.event("room.state", until - time.monotonic())
         if state.get("all"):
@@ -238,7 +238,7 @@ def deaf(address: tuple[str, int]) -> Voice:
     voice.transport.socket.close()
     small = socket.socket()
     small.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4_096)
-    small.settimeout(PATIENCE_S)
+    small.settimeout(WAIT_TIMEOUT_S)
     small.connect(address)
     voice.transport.socket = small
     return voice
@@ -299,7 +299,7 @@ def snapshots(cluster: Cluster) -> list[float]:
     return [kept["fields"]["x"] for kept in cluster.archived("cs.transient")]
 
 
-def heard(voice: Voice, count: int, timeout_s: float = PATIENCE_S) -> list[tuple[str, str]]:
+def heard(voice: Voice, count: int, timeout_s: float = WAIT_TIMEOUT_S) -> list[tuple[str, str]]:
     """Return the given number of ordered events. Other messages are kept for later."""
     found, others = [], []
     until = time.monotonic() + timeout_s

@@ -194,7 +194,7 @@ def three(postgres: str) -> Iterator[Machines]:
         yield made
 
 
-def carry_out(page: Machines, tools: dict[str, Any], before: dict[str, Callable[[], None]]) -> None:
+def run_blocks(page: Machines, tools: dict[str, Any], before: dict[str, Callable[[], None]]) -> None:
     """Run all code blocks of the page. `before` has extra actions to run before the block with a given
     text.
     """
@@ -268,7 +268,7 @@ def test_the_documented_three_machine_setup_works(three: Machines, postgres: str
 
     written = three.folder / "written"
     before = {"node add n2": talk, "cs-cluster backup": begin_alone, "scp -pr": change_file}
-    carry_out(three, runpy.run_path(str(ROOT / "scripts/readme-blocks")), before)
+    run_blocks(three, runpy.run_path(str(ROOT / "scripts/readme-blocks")), before)
     acknowledged = int(written.read_text().splitlines()[-1])
     status, output = three.run("third", "cs-cluster room list --json")
     assert status == 0, output

@@ -35,7 +35,7 @@ def test_nothing_is_lost_or_duplicated_during_splits(tmp_path: Path) -> None:
                 assert done.returncode == 0, done.stderr
                 assert json.loads(done.stdout)["new"] == new
             cluster.kill_primary(2)
-            players.go_on()
+            players.wait_until_served()
         cluster.down()
         cluster.up()
         rows = cluster.ask("routes")["routes"]

@@ -1,7 +1,7 @@
 """Test clients on plain sockets with one interface for all four encodings, and an admin client.
 
 They use only the product's codecs. `values` makes values comparable across encodings, including untyped ones.
-All waits time out after RECEIVE_TIMEOUT_S.
+All waits time out after WAIT_TIMEOUT_S.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from connserver.protocol.conversion import to_text
 from connserver.protocol.encodings import Encoding, decode, encode
 from connserver.protocol.ids import even_groups, named_id
 
-PATIENCE_S = 45.0
+WAIT_TIMEOUT_S = 45.0
 """For one answer, also from a group whose worker has just died."""
 LENIENT = Limits(nesting_levels=64, fields=100_000)
 TERMINATORS = {Encoding.CLASSIC: b"\0", Encoding.XML: b"\0", Encoding.JSON: b"\n"}
@@ -36,7 +36,7 @@ class Plain:
     """A TCP socket with terminated messages."""
 
     def __init__(self, address: tuple[str, int], terminator: bytes) -> None:
-        self.socket = socket.create_connection(address, timeout=PATIENCE_S)
+        self.socket = socket.create_connection(address, timeout=WAIT_TIMEOUT_S)
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self._terminator = terminator
         self._rest = b""
@@ -117,14 +117,14 @@ class Voice:
     def send(self, msg: str, **fields: Any) -> None:
         self.transport.send(encode(self.encoding, {"msg": msg, **fields}))
 
-    def receive(self, timeout_s: float = PATIENCE_S) -> Message:
+    def receive(self, timeout_s: float = WAIT_TIMEOUT_S) -> Message:
         """The next message of any sort."""
         until = time.monotonic() + timeout_s
         while not (raw := self.transport.receive(until)):
             pass
         return decode(self.encoding, raw, LENIENT, require_msg=False)
 
-    def reply(self, timeout_s: float = PATIENCE_S) -> Message:
+    def reply(self, timeout_s: float = WAIT_TIMEOUT_S) -> Message:
         """The next reply."""
         until = time.monotonic() + timeout_s
         while "status" not in (message := self.receive(until - time.monotonic())):
@@ -144,7 +144,7 @@ class Voice:
         assert str(reply["status"]) == "0", reply
         return reply
 
-    def event(self, msg: str, timeout_s: float = PATIENCE_S) -> Message:
+    def event(self, msg: str, timeout_s: float = WAIT_TIMEOUT_S) -> Message:
         """The next event of this name; earlier ones are dropped."""
         until = time.monotonic() + timeout_s
         while True:

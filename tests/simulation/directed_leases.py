@@ -60,7 +60,7 @@ def wait_for_a_successor(stage: Stage) -> str:
     raise AssertionError("no successor")
 
 
-def taken_for_dead(stage: Stage) -> None:
+def declare_dead_while_alive(stage: Stage) -> None:
     """Make n2 and n3 find that n1 refuses connections, although it is alive and merely receives nothing."""
     stage.isolate("n1")
     for name in ("n2", "n3"):
@@ -71,7 +71,7 @@ def taken_for_dead(stage: Stage) -> None:
 def answers_wait_for_the_promises() -> None:
     """The next worker executes immediately, but learns of no commit until the lease promises expire."""
     stage = leased()
-    taken_for_dead(stage)
+    declare_dead_while_alive(stage)
     began = stage.now
     while not stage.grant("n2"):
         stage.run(LEASED.tick_ms)
@@ -86,14 +86,14 @@ def the_promises_of_others_count() -> None:
     stage.cut("n1", "n2")
     stage.run(round(PROMISE_S * 1000) + 10)
     until_a_heartbeat(stage)
-    taken_for_dead(stage)
+    declare_dead_while_alive(stage)
     wait_for_a_successor(stage)
 
 
 def what_was_not_answered_is_not_answered_by_the_next() -> None:
     """n2 executes something early and dies. n3 inherits it, and must not send its outputs at once."""
     stage = leased()
-    taken_for_dead(stage)
+    declare_dead_while_alive(stage)
     while not stage.grant("n2"):
         stage.run(LEASED.tick_ms)
     stage.submit("n2", "a")
@@ -113,7 +113,7 @@ def an_earlier_promise_outlives_a_handoff() -> None:
     stage.cut("n1", "n2")
     stage.run(round(PROMISE_S * 1000) + 10)
     until_a_heartbeat(stage)
-    taken_for_dead(stage)
+    declare_dead_while_alive(stage)
     while stage.primary != "n2":
         stage.run(LEASED.tick_ms)
     stage.run(10)
@@ -128,7 +128,7 @@ def a_repeated_acknowledgement_is_a_promise() -> None:
     stage.run(1_000)
     assert stage.sets["n2"].counters["quiet_bundles"] > 10
     until_a_heartbeat(stage)
-    taken_for_dead(stage)
+    declare_dead_while_alive(stage)
     wait_for_a_successor(stage)
 
 
@@ -139,7 +139,7 @@ def nodes_that_rely_on_no_lease_promise_too() -> None:
         stage.sets[name].timing = replace(LEASED, read_leases=False)
     stage.run(300)
     until_a_heartbeat(stage)
-    taken_for_dead(stage)
+    declare_dead_while_alive(stage)
     wait_for_a_successor(stage)
 
 
@@ -150,7 +150,7 @@ def a_restarted_replica_keeps_its_promise() -> None:
     for name in ("n2", "n3"):
         stage.crash(name)
         stage.restart(name)
-    taken_for_dead(stage)
+    declare_dead_while_alive(stage)
     while stage.primary in ("", "n1"):
         stage.run(LEASED.tick_ms)
     stage.attach(stage.primary)  # not before, because that is acknowledged, too

@@ -227,7 +227,7 @@ def reconfig_entry_for_n4(held: tuple[str, ...]) -> Stage:
     return stage
 
 
-def want_elsewhere(stage: Stage, name: str, *target: str) -> None:
+def set_target_on(stage: Stage, name: str, *target: str) -> None:
     """Tell one node a new target configuration before the others."""
     stage.sets[name].set_target_config(GROUP, target, stage.now)
     stage._perform(name)
@@ -240,7 +240,7 @@ def a_reconfig_entry_counts_on_no_log_that_is_dropped() -> None:
     stage.run(60)
     late = stage.held[("n4", "n1")]
     count = len(late)
-    want_elsewhere(stage, "n4", "n1", "n2", "n5")
+    set_target_on(stage, "n4", "n1", "n2", "n5")
     stage.deliver()
     assert count and len(late) > count
     stage.release("n4", "n1", keep=count)
@@ -409,12 +409,12 @@ def a_learner_keeps_what_a_reconfig_entry_counts_on() -> None:
         if restarts:
             stage.crash("n4")
             stage.restart("n4")
-        want_elsewhere(stage, "n4", "n1", "n2", "n5")
+        set_target_on(stage, "n4", "n1", "n2", "n5")
         stage.run(100)
         assert "n4" in stage.holders and "b" in stage.payloads("n4"), (
             "n1 has closed the configuration for nothing"
         )
-        want_elsewhere(stage, "n4", "n1", "n4", "n5")
+        set_target_on(stage, "n4", "n1", "n4", "n5")
         stage.release("n1", "n4")
         stage.write("n5")
         stage.run(400)
@@ -634,8 +634,8 @@ def a_learner_finds_out_that_it_is_not_wanted() -> None:
         stage.submit("n2", "b")
         assert stage.holders == ["n2", "n3"], stage.holders
         for _ in range(wishes):
-            want_elsewhere(stage, "n3", "n3")
-            want_elsewhere(stage, "n3", "n2")
+            set_target_on(stage, "n3", "n3")
+            set_target_on(stage, "n3", "n2")
         stage.heal()
         stage.run(2_000)
         assert stage.holders == ["n2"], "n3 asks only n1"
@@ -678,7 +678,7 @@ def a_group_recovers_on_its_target_node() -> None:
     for name in ("n1", "n2"):
         stage.crash(name)
     stage.sets["n3"].add_group(GROUP, ("n2",), stage.now, (1, 1))
-    want_elsewhere(stage, "n3", "n3")
+    set_target_on(stage, "n3", "n3")
     stage.run(6_000)
     assert ASKS_FOR_RECOVER in stage.problem("n3"), "the operator does not learn that the group has stopped"
     assert stage.begin_era("n3", 2, (1, VIEWS_PER_CONFIG)) == ""

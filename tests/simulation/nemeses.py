@@ -116,7 +116,7 @@ class Nemesis:
             self._kill, self._kill_gossip, self._kill_worker, self._pause, self._pause_primary,
             self._cut_one_way, self._cut_link, self._isolate, self._isolate_primary, self._heal_network,
             self._lose_disk, self._flip_bit, self._handoff, self._kill_all, self._archive_down,
-            self._flap, self._leave_behind, self._lose_power, self._mistake, self._suspend,
+            self._flap, self._leave_behind, self._lose_power, self._false_suspicion, self._suspend,
         )  # fmt: skip
 
     def _next(self) -> None:
@@ -212,7 +212,7 @@ class Nemesis:
             self.world.after(beat * 0.1, down)
             self.world.after(beat * 0.1 + 0.05, self.world.cuts.clear)
 
-    def _mistake(self) -> None:
+    def _false_suspicion(self) -> None:
         """Make one or both peers declare a node dead, although it may be alive."""
         node = self._serving() or self._any()
         for other in self.world.nodes.values():

@@ -72,13 +72,13 @@ def _load(folder: Path) -> Core:
         setattr(its_protocol, name, getattr(protocol, name))
     replicas = import_module("gossip.consensus.replica_set")
     timing = import_module("gossip.consensus.replica_state").ReplicaTiming
-    replicas.ReplicaHost = _with_todays_interface(replicas.ReplicaSet, timing)
+    replicas.ReplicaHost = _with_current_interface(replicas.ReplicaSet, timing)
     import_module("gossip.consensus.replica").Replica.reconfig_entry = None
     wire, encoding = import_module("gossip.consensus.wire"), import_module("gossip.wal.encoding")
     return Core(import_module("connserver.levels").KNOWN, replicas, wire, encoding)
 
 
-def _with_todays_interface(older: Any, older_timing: Any) -> Any:
+def _with_current_interface(older: Any, older_timing: Any) -> Any:
     class ReplicaHost(older):  # type: ignore[misc]
         """Knows no other nodes of a group than the first ones."""
 

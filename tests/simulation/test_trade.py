@@ -7,7 +7,7 @@ from functools import cache
 import pytest
 
 from tests.simulation.whole import trade
-from tests.simulation.whole.failpoints import in_the_source
+from tests.simulation.whole.failpoints import find_failpoints
 
 pytestmark = pytest.mark.slow
 
@@ -62,4 +62,4 @@ def test_no_failpoint_is_left_out() -> None:
     if not reached_by_dying:
         pytest.skip("the deaths were not asked for")
     reached = reached_by_dying | {name for _, name in run_without_crash().failpoints.hits}
-    assert set(in_the_source().values()) - reached == set(trade.NOT_OF_A_TRADE)
+    assert set(find_failpoints().values()) - reached == set(trade.NOT_OF_A_TRADE)

@@ -112,10 +112,10 @@ class UpgradeWorld(World):
         """Convert records to the current classes, which the simulated disk expects."""
         effects = super().flush(node, now)
         if self.is_older(node):
-            return [self._todays(each) if isinstance(each, Write) else each for each in effects]
+            return [self._to_current_format(each) if isinstance(each, Write) else each for each in effects]
         return effects
 
-    def _todays(self, write: Write) -> Write:
+    def _to_current_format(self, write: Write) -> Write:
         encoding = self.older.encoding
         encoded = [encoding.encode_record(record, at) for at, record in enumerate(write.records, start=1)]
         records = read_segment(b"".join((encoding.segment_header(1), *encoded)), 1, 1, last=True).records

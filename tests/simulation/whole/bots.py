@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 WINDOW = 4
 STALL_S = 1.5
 """How long a bot waits for an answer before it tries another gateway."""
-AGAIN_S = (0.02, 0.25)
+RECONNECT_DELAY_S = (0.02, 0.25)
 PAUSE_S = (0.0, 0.5)
 MARKS = 0.3
 """The fraction of requests that go to the room with shared state, if there is one."""
@@ -34,7 +34,7 @@ Fields = dict[str, Any]
 
 
 @dataclass(slots=True)
-class Asked:
+class SentRequest:
     """A request, whose `reply` is None until it is answered.
 
     `life` identifies the session, and `times` counts the attempts. `at` and `answered_at` are the virtual
@@ -90,8 +90,8 @@ class Bot:
         """Whether it is in the room with a state."""
         self.left = plan
         self.life = 0
-        self.asked: list[Asked] = []
-        self.open: dict[int, Asked] = {}
+        self.asked: list[SentRequest] = []
+        self.open: dict[int, SentRequest] = {}
         self.direct: list[Fields] = []
         self.logins = 0
         self.gone = False
@@ -146,7 +146,7 @@ class Bot:
 
         self._link = gateway.dial(received, lost)
         if self._link is None:
-            self._later(AGAIN_S, self._dial)
+            self._later(RECONNECT_DELAY_S, self._dial)
             return
         if self.token:
             rooms = self.rooms.items()
@@ -168,7 +168,7 @@ class Bot:
         self._calls += 1
         self._online = False
         self._link = None
-        self._later(AGAIN_S, self._dial)
+        self._later(RECONNECT_DELAY_S, self._dial)
 
     def drop(self) -> None:
         """Close the connection and try another one."""
@@ -256,7 +256,9 @@ class Bot:
         had_no_memory = asked.message["msg"] in REPEATED and reply.get("error") == "plugin_error"
         if reply["status"] and (reply["error"] in again or had_no_memory):
             asked.is_late = True
-            self._later(AGAIN_S, lambda: self._ask_again(asked) if asked.number in self.open else None)
+            self._later(
+                RECONNECT_DELAY_S, lambda: self._ask_again(asked) if asked.number in self.open else None
+            )
             return
         if reply["status"] and reply["error"] not in FINAL:
             self.world.judge.violation(f"{self.user}: {asked.message} was answered {reply}")
@@ -303,7 +305,7 @@ class Bot:
     def _work(self) -> None:
         while self._online and self.left and len(self.open) < WINDOW:
             self.left -= 1
-            self._ask(self._wish())
+            self._ask(self._next_request())
         if self.watches and self.world.settings.expires and self.done:
             self.leave()
 
@@ -320,7 +322,7 @@ class Bot:
         self.gone = False
         self._dial()
 
-    def _wish(self) -> Fields:
+    def _next_request(self) -> Fields:
         random = self.world.random
         if self.watches:
             return {"msg": "sim.get"}
@@ -346,12 +348,12 @@ class Bot:
 
     def _ask(self, message: Fields) -> None:
         self.number += 1
-        asked = Asked(self.life, self.number, {**message, "id": self.number}, self.world.now)
+        asked = SentRequest(self.life, self.number, {**message, "id": self.number}, self.world.now)
         self.asked.append(asked)
         self.open[self.number] = asked
         self._ask_again(asked)
 
-    def _ask_again(self, asked: Asked) -> None:
+    def _ask_again(self, asked: SentRequest) -> None:
         if self._online and self._link is not None:
             asked.times += 1
             self._send(asked.message)

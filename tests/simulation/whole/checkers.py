@@ -33,11 +33,11 @@ BLOCK = 256
 """A session and its replies are in one block of this many ids."""
 LATE_S = 2.0
 """An expired session must be deleted after this time; the nodes' clocks differ."""
-APART = ("cs.suspect",)
+IGNORED_KINDS = ("cs.suspect",)
 """Kinds that each replica derives from the entries by itself."""
 
 
-class Folded:
+class CommittedState:
     """The committed state of one group, built entry by entry, with the outbox messages in its log."""
 
     def __init__(self) -> None:
@@ -64,7 +64,7 @@ class WholeCheckers(Checkers):
     def __init__(self, world: WholeWorld) -> None:
         super().__init__(world)
         self._whole = world
-        self.folded = {int(group): Folded() for group in world.placements}
+        self.folded = {int(group): CommittedState() for group in world.placements}
         self._once: dict[tuple[Any, ...], tuple[int, Any]] = {}
 
     def begin_with(self, objects: Iterable[Image]) -> None:
@@ -95,19 +95,19 @@ class WholeCheckers(Checkers):
                 folded.entries[folded.op] = entry
                 self._fold(group, folded, entry)
 
-    def _fold(self, group: int, folded: Folded, entry: Entry) -> None:
+    def _fold(self, group: int, folded: CommittedState, entry: Entry) -> None:
         for image in entry.images:
             before = folded.state.get(image.oid)
             apply(folded.state, [image])
             if image.data is not None:
                 fields = msgpack.unpackb(image.data, strict_map_key=False)
                 self._written(group, folded, image, fields, before)
-        if divided := self._split_groups(group, entry):
+        if split_groups := self._split_groups(group, entry):
             for new, part in self.folded.items():
                 if new != group and not part.state:
-                    part.state = kept(folded.state, divided, new)
+                    part.state = kept(folded.state, split_groups, new)
                     part.archived = dict(part.state)
-            folded.state = kept(folded.state, divided, group)
+            folded.state = kept(folded.state, split_groups, group)
 
     @staticmethod
     def _split_groups(group: int, entry: Entry) -> Groups | None:
@@ -116,7 +116,7 @@ class WholeCheckers(Checkers):
         return layouts[0] if len(layouts) > 1 else None
 
     def _written(
-        self, group: int, folded: Folded, image: Image, fields: dict[str, Any], before: Image | None
+        self, group: int, folded: CommittedState, image: Image, fields: dict[str, Any], before: Image | None
     ) -> None:
         match image.kind:
             case "cs.session.reply" if fields["body"] is not None:
@@ -150,10 +150,10 @@ class WholeCheckers(Checkers):
             self.violation(f"g{group}: op {op} was archived, {folded.op} is committed")
         for at in range(folded.archived_op + 1, op + 1):
             apply(folded.archived, folded.entries[at].images)
-            if divided := self._split_groups(group, folded.entries[at]):
-                folded.archived = kept(folded.archived, divided, group)
+            if split_groups := self._split_groups(group, folded.entries[at]):
+                folded.archived = kept(folded.archived, split_groups, group)
         folded.archived_op = op
-        if without_apart(objects.values()) != without_apart(folded.archived.values()):
+        if comparable_objects(objects.values()) != comparable_objects(folded.archived.values()):
             self.violation(f"g{group}: the archive at op {op} is not the committed state")
 
     def era_begun(self, group: GroupId, era: int, log: ReplicaLog, archived_op: int) -> int:
@@ -198,7 +198,7 @@ class WholeCheckers(Checkers):
             backup = worker._state.backup if worker is not None else None
             if backup is None:
                 continue
-            if without_apart(backup.store.images()) != without_apart(folded.state.values()):
+            if comparable_objects(backup.store.images()) != comparable_objects(folded.state.values()):
                 self.violation(f"{node.name} g{group}: the worker's state is not that of op {folded.op}")
 
     def still_pending(self) -> str:
@@ -382,7 +382,7 @@ def kept(state: State, groups: Groups, group: int) -> State:
     return {oid: image for oid, image in state.items() if groups.of(oid) == group}
 
 
-def _steps(folded: Folded, source: int, number: int) -> bool:
+def _steps(folded: CommittedState, source: int, number: int) -> bool:
     """Reconstruct the steps of a cursor: an entry with several messages from one source stores only the
     last.
     """
@@ -398,10 +398,10 @@ def apply(state: State, images: Iterable[Image]) -> None:
             state[image.oid] = image
 
 
-def without_apart(images: Iterable[Image]) -> dict[int, tuple[str, Any]]:
-    """Return comparable objects by id, without the kinds in APART."""
+def comparable_objects(images: Iterable[Image]) -> dict[int, tuple[str, Any]]:
+    """Return comparable objects by id, without the kinds in IGNORED_KINDS."""
     return {
         image.oid: (image.kind, msgpack.unpackb(image.data, strict_map_key=False))
         for image in images
-        if image.data is not None and image.kind not in APART
+        if image.data is not None and image.kind not in IGNORED_KINDS
     }

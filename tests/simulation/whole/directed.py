@@ -15,7 +15,7 @@ from partition.group.turn import Turn
 from partition.serving.commit_queue import CommitQueue
 from partition.serving.inbound_streams import STREAM_TIMEOUT_S
 from tests.simulation.whole.bots import Bot
-from tests.simulation.whole.environment import surroundings
+from tests.simulation.whole.environment import simulated_environment
 from tests.simulation.whole.failpoints import Failpoints
 from tests.simulation.whole.processes import Process
 from tests.simulation.whole.settings import SHORT_WINDOW_S
@@ -44,7 +44,7 @@ class Scene:
     def play(self, acts: Callable[[Scene, Trader, Trader], None]) -> None:
         """Wait until both are in the room, run the acts, wait for what follows, and check."""
         world = self.world
-        with surroundings(world), self.failpoints.watching():
+        with simulated_environment(world), self.failpoints.watching():
             for node in world.nodes.values():
                 world.boot(node)
             world.run_until(0.5)
@@ -225,7 +225,7 @@ def a_client_with_an_expired_session_starts_over() -> None:
     assert scene.world.coverage["bots_expired"] == 1
 
 
-class Twice(Shards):
+class DuplicatingShards(Shards):
     """Delivers every outbox message twice."""
 
     def _outbox_message(self, source: int, target: int, number: int, body: bytes) -> bool:
@@ -235,7 +235,7 @@ class Twice(Shards):
 
 def an_outbox_message_takes_effect_once() -> None:
     """The cursor drops the second copy."""
-    shards = Twice(PluginTable())
+    shards = DuplicatingShards(PluginTable())
     room = next(f"r{n}" for n in range(100) if even_groups(2).of(named_id("room", f"r{n}")) == 1)
     user = next(f"u{n}" for n in range(100) if even_groups(2).of(named_id("user", f"u{n}")) == 0)
     shards.login(1, user)

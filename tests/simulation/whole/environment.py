@@ -165,7 +165,7 @@ def clocked(owner: Any, clocks: dict[Any, Any]) -> tuple[Any, ...]:
 
 
 @contextmanager
-def surroundings(world: WholeWorld) -> Iterator[None]:
+def simulated_environment(world: WholeWorld) -> Iterator[None]:
     """Make all code use this world for the duration of the block."""
     monotonic = _now(lambda process: process.clock(), time.monotonic)
     wall = _now(lambda process: process.wall(), time.time)

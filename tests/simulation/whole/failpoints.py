@@ -63,7 +63,7 @@ class Killed(BaseException):
 
 
 @cache
-def in_the_source() -> dict[tuple[str, int], str]:
+def find_failpoints() -> dict[tuple[str, int], str]:
     """Map the (file, line) of each failpoint to its name, "module.function: receiver.method"."""
     failpoints: dict[tuple[str, int], str] = {}
     for file in sorted(FOLDER.rglob("*.py")):
@@ -101,7 +101,7 @@ class Failpoints:
         self.armed = False
         self._kill_at, self._kill = kill_at, kill
         self._kill_before = ""
-        self._known = in_the_source()
+        self._known = find_failpoints()
 
     def kill_before(self, name: str, kill: Callable[[Process], None]) -> None:
         """Kill the next process that reaches this failpoint."""

@@ -30,7 +30,7 @@ from tests.simulation.mutation_table import Patch, mutation
 WHOLE = "whole"
 
 
-class Unwritten:
+class LossyStore:
     """A store that loses writes to some kinds."""
 
     def __init__(self, objects: Any, *kinds: str) -> None:
@@ -57,7 +57,7 @@ def forgetting(owner: type, method: str, *kinds: str) -> list[Patch]:
     original = getattr(owner, method)
 
     def patched(self: Any, *arguments: Any, **named: Any) -> Any:
-        objects, self._objects = self._objects, Unwritten(self._objects, *kinds)
+        objects, self._objects = self._objects, LossyStore(self._objects, *kinds)
         try:
             return original(self, *arguments, **named)
         finally:

@@ -9,7 +9,7 @@ from tests.simulation.nemeses import LongCut
 from tests.simulation.runner import Outcome, where
 from tests.simulation.whole.allocations import FailingAllocations
 from tests.simulation.whole.bots import Bot
-from tests.simulation.whole.environment import surroundings
+from tests.simulation.whole.environment import simulated_environment
 from tests.simulation.whole.nemesis import WholeNemesis
 from tests.simulation.whole.probes import counting
 from tests.simulation.whole.world import WholeWorld
@@ -44,7 +44,7 @@ def run(seed: int, trace: bool = False) -> Outcome:
     world = WholeWorld(seed, trace)
     error = ""
     bots: list[Bot] = []
-    with surroundings(world), counting(world.coverage):
+    with simulated_environment(world), counting(world.coverage):
         try:
             _live(world, bots)
             _restore(world)
@@ -94,7 +94,7 @@ def _restore(world: WholeWorld) -> None:
         return
     objects = world.random.choice(world.archive.worlds)
     again = WholeWorld(world.seed)
-    with surroundings(again):
+    with simulated_environment(again):
         again.archive.objects = dict(objects)
         again.judge.begin_with(objects.values())
         for node in again.nodes.values():

@@ -12,7 +12,7 @@ from connserver.cluster.messages import AdminRequest
 from connserver.protocol.ids import GroupId, Groups, even_groups, op_before
 from gossip.consensus.replica import Replica
 from tests.simulation.whole.bots import Bot
-from tests.simulation.whole.environment import surroundings
+from tests.simulation.whole.environment import simulated_environment
 from tests.simulation.whole.nemesis import WholeNemesis
 from tests.simulation.whole.runner import HEALED_S, settle
 from tests.simulation.whole.world import WholeWorld
@@ -23,7 +23,7 @@ USERS = 6
 REQUESTS = 60
 SPLIT_AT_S = 1.0
 """The time at which the operator requests the split."""
-ASK_S = 0.3
+REQUEST_RETRY_S = 0.3
 
 
 class SplitWorld(WholeWorld):
@@ -54,7 +54,7 @@ class SplitWorld(WholeWorld):
         if self._is_served:
             self.served_at = self.now
             return
-        self.after(ASK_S, self._ask)
+        self.after(REQUEST_RETRY_S, self._ask)
         if NEW not in self.archive.rows:
             request = AdminRequest(1, "worker.divide", {"firsts": [*HALVES.firsts]})
             for node in self.whole_nodes:
@@ -68,7 +68,7 @@ def run(seed: int, *, faults: bool) -> SplitWorld:
     pause.
     """
     world, bots = SplitWorld(seed), list[Bot]()
-    with surroundings(world):
+    with simulated_environment(world):
         for node in world.nodes.values():
             world.boot(node)
         world.run_until(0.5)

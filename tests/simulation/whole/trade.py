@@ -24,7 +24,7 @@ from gossip.consensus.replica_state import ReplicaTiming
 from partition.objects.kinds import NAME, SYSTEM
 from partition.objects.patches import apply_patch
 from tests.simulation.whole.bots import Bot, Fields
-from tests.simulation.whole.environment import surroundings
+from tests.simulation.whole.environment import simulated_environment
 from tests.simulation.whole.failpoints import Failpoints
 from tests.simulation.whole.processes import Process
 from tests.simulation.whole.world import WholeNode, WholeWorld
@@ -57,7 +57,7 @@ class Trader(Bot):
         self.script = list(script)
         super().__init__(world, user, [], list(rooms), len(script))
 
-    def _wish(self) -> Fields:
+    def _next_request(self) -> Fields:
         return self.script.pop(0)
 
     def ask(self, message: Fields) -> None:
@@ -98,7 +98,7 @@ class Trade:
     def run(self) -> None:
         """Run from bootstrap to the end of the trade. Raise Violation or AssertionError if a check fails."""
         world = self.world
-        with surroundings(world), self.failpoints.watching():
+        with simulated_environment(world), self.failpoints.watching():
             for node in world.nodes.values():
                 world.boot(node)
             world.run_until(0.4)
@@ -121,10 +121,10 @@ class Trade:
             world.until_equal(DONE_S)
             self._check(buyer)
             self._check_history()
-            self._afterwards()
+            self._after_trade()
             world.end()
 
-    def _afterwards(self) -> None:
+    def _after_trade(self) -> None:
         """Let a subclass continue the run after the trade."""
 
     def _until(self, done: Callable[[], bool]) -> None:

@@ -22,7 +22,7 @@ from partition.group.administration.undos import UndoRecord
 from tests.simulation.whole.failpoints import Failpoints
 from tests.simulation.whole.trade import GOLD, THINGS, Kill, Trade
 
-ASK_S = 0.3
+REQUEST_RETRY_S = 0.3
 """The operator repeats the request after this time, because its answer may be lost."""
 UNTIL = 2e9
 
@@ -34,7 +34,7 @@ class UndoneTrade(Trade):
         self._undoing = failpoints
         super().__init__(Failpoints())
 
-    def _afterwards(self) -> None:
+    def _after_trade(self) -> None:
         world, buyer = self.world, named_id("user", self.names["buyer"])
         changes = self.changes()
         bought = {change.action for change in changes if change.oid == buyer}
@@ -61,7 +61,7 @@ class UndoneTrade(Trade):
 
             def is_done() -> bool:
                 nonlocal asked_at
-                if world.now >= asked_at + ASK_S:
+                if world.now >= asked_at + REQUEST_RETRY_S:
                     asked_at = world.now
                     self._ask(group, arguments)
                 return [

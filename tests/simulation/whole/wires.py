@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
 DELAY_S = (5e-5, 6e-4)
 CONNECT_S = (0.0005, 0.004)
-AGAIN_S = (0.005, 0.03)
+RECONNECT_DELAY_S = (0.005, 0.03)
 """The interval between connection attempts."""
 CLOSED_S = 0.02
 """Time until the other end notices that a connection was closed."""
@@ -237,7 +237,7 @@ class Socket:
             return
         far = self._wires.bound.get(self._endpoint)
         if far is None or far.closed or self._wires.is_cut(self.process, far.process):
-            self._again(AGAIN_S)
+            self._again(RECONNECT_DELAY_S)
             return
         pipe = Pipe(self._wires, self, far)
         self._pipes[b""] = pipe
@@ -260,7 +260,7 @@ class Socket:
             return
         if pipe.near is self:
             self._pipes.clear()
-            self._again(AGAIN_S)
+            self._again(RECONNECT_DELAY_S)
         elif self._pipes.get(pipe.identity) is pipe:
             del self._pipes[pipe.identity]
 

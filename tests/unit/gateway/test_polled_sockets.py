@@ -29,7 +29,7 @@ from gateway.connection.client_protocol import ClientProtocol
 from gateway.connection.framer import ListenerSettings
 from gateway.connection.input_frames import WAKE_BYTES
 from gateway.input_schedule import REVIEW_S, SILENCE_S
-from tests.integration.gateway_process import PATIENCE_S
+from tests.integration.gateway_process import WAIT_TIMEOUT_S
 from tests.support.gateway_harness import PERIOD_S, Harness, line
 
 pytestmark = pytest.mark.skipif(not HAS_RECEIVE_LOW_WATER, reason="needs SO_RCVLOWAT")
@@ -44,7 +44,7 @@ class Player:
     def __init__(self, world: Harness, loop: asyncio.AbstractEventLoop, *, padding: bool = True) -> None:
         self.world, self._loop = world, loop
         with socket.create_server(("127.0.0.1", 0)) as listener:
-            self.socket = socket.create_connection(listener.getsockname(), PATIENCE_S)
+            self.socket = socket.create_connection(listener.getsockname(), WAIT_TIMEOUT_S)
             self.accepted = listener.accept()[0]
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.transport, self.client = loop.run_until_complete(
@@ -70,14 +70,14 @@ class Player:
 
     def send(self, data: bytes) -> None:
         """Send bytes, and wait until the gateway's kernel has them."""
-        expected, deadline = self.unread + len(data), time.monotonic() + PATIENCE_S
+        expected, deadline = self.unread + len(data), time.monotonic() + WAIT_TIMEOUT_S
         self.socket.sendall(data)
         while self.unread < expected:
             assert time.monotonic() < deadline
 
     def until(self, condition: Callable[[], object]) -> None:
         """Run the real event loop until the condition holds."""
-        deadline = time.monotonic() + PATIENCE_S
+        deadline = time.monotonic() + WAIT_TIMEOUT_S
         while not condition():
             assert time.monotonic() < deadline
             self._loop.run_until_complete(asyncio.sleep(0))
@@ -231,7 +231,7 @@ def test_a_reset_that_polling_finds_ends_the_connection(world: Harness, connect:
     player = connect()
     player.socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
     player.socket.close()
-    select.select([player.accepted], [], [], PATIENCE_S)
+    select.select([player.accepted], [], [], WAIT_TIMEOUT_S)
     world.loop.run(PERIOD_S)
     assert player.transport.is_closing()
 
