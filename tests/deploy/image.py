@@ -1,6 +1,6 @@
 """Builds the image without Docker and runs a cluster in it: `scripts/try-image`.
 
-The steps of the Dockerfile are carried out in root folders that begin with the packages of Debian's image.
+The steps of the Dockerfile are executed in root folders that begin with the packages of Debian's image.
 The container is a process in namespaces of its own, with the image's user, which has no name there. Needs
 root and Debian's package mmdebstrap; takes some minutes. With `--keep FOLDER` the root folders stay.
 """

@@ -118,7 +118,7 @@ def arguments() -> argparse.Namespace:
     parser.add_argument("--kill", choices=sorted(pauses.KINDS), default="worker")
     parser.add_argument("--sample", type=int, default=0, metavar="S", help="groups with clients; 0: all")
     parser.add_argument(
-        "--window", type=int, default=WINDOW, metavar="N", help="requests of a client under way"
+        "--window", type=int, default=WINDOW, metavar="N", help="requests of a client in flight"
     )
     parser.add_argument("--crowd", type=int, default=0, metavar="N")
     parser.add_argument("--control", choices=sorted(CONTROLS))

@@ -29,7 +29,7 @@ from tests.failures.transcript import Transcript
 from tests.integration.cluster import Mark, wait_for
 
 FAULT_TIMEOUT_S = 60.0
-"""The longest time until a killed process has been replaced."""
+"""The timeout for each step of a fault, such as the replacement of a killed process."""
 SERVED_S: Final = 75.0
 """The longest time until all clients are served again after the end of a fault."""
 

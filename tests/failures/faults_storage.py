@@ -102,7 +102,7 @@ class PostgresDownKillWorker(KillWorker):
 
 
 def _is_answered(connection: psycopg.Connection) -> bool:
-    """Whether the reply to the present statement has arrived; does not wait."""
+    """Whether the reply to the current statement has arrived; does not wait."""
     connection.pgconn.consume_input()
     return not connection.pgconn.is_busy()
 

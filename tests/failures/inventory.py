@@ -91,7 +91,7 @@ def still_pending(world: World, before: Objects) -> Objects:
             left = {oid: found for oid, found in pending(world).items() if oid not in before}
         return not left
 
-    until("nothing under way", is_done, PENDING_S)
+    until("nothing in flight", is_done, PENDING_S)
     return left
 
 
@@ -213,7 +213,7 @@ class Settlement:
             resident.ask("bell.set", item=1, after_s=RINGS_AFTER_S)
         os.kill(self.world.living(f"w-{self.world.primaries()[1]}-1"), signal.SIGSTOP)
         self._gift = self.late[0].begin_gift(self.late[1].user)
-        wait_for("a call under way", self._calls_in_flight, HANG_S)
+        wait_for("a call in flight", self._calls_in_flight, HANG_S)
 
     def _calls_in_flight(self) -> int:
         """The number of outbox messages that group 0 holds for group 1."""

@@ -74,7 +74,7 @@ class Result:
 
 
 State = tuple[int, frozenset[int]]
-"""A value, and which of the operations under way have happened."""
+"""A value, and which of the operations in flight have happened."""
 
 
 def check(history: Iterable[Operation], initial: int = 0, steps: int = STEPS) -> Result:

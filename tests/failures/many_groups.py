@@ -38,7 +38,7 @@ def main() -> int:
     parser.add_argument("--kill", choices=sorted(pauses.KINDS), default="node")
     parser.add_argument("--sample", type=int, default=8, metavar="S", help="groups that have clients")
     parser.add_argument(
-        "--window", type=int, default=WINDOW, metavar="N", help="requests of a client under way"
+        "--window", type=int, default=WINDOW, metavar="N", help="requests of a client in flight"
     )
     parser.add_argument("--idle-s", type=float, default=10.0, metavar="S")
     options = parser.parse_args()

@@ -1,6 +1,4 @@
-"""A rolling upgrade under load: one node is upgraded, another dies, all are upgraded, rolled back, and the
-upgrade is finished.
-"""
+"""A rolling upgrade under load, including a node failure and a rollback, while two releases run."""
 
 from __future__ import annotations
 

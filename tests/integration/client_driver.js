@@ -1,4 +1,4 @@
-// Carries out the steps of client_scenarios.toml with connserver.js, in a page or in node: each comes as a
+// Executes the steps of client_scenarios.toml with connserver.js, in a page or in node: each comes as a
 // message {number, ...step} on a socket of the test, and goes back as {number, ok} or {number, error}.
 import { Client, CallError, Refused, SessionOver } from "./connserver.js";
 

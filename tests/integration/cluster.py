@@ -69,8 +69,7 @@ def is_ready(row: dict[str, Any]) -> bool:
 
 
 def wait_for(what: str, look: Callable[[], T | None], timeout_s: float = 10.0) -> T:
-    """Poll `look` until it returns a true value, and return that. Raise AssertionError with `what` on
-    timeout.
+    """Poll `look` until it returns a true value, and return that. On timeout, fail with `what`.
 
     `timeout_s` is far above the usual time, because a machine can temporarily be SLOWEST times slower.
     Polling uses at most a quarter of the time.

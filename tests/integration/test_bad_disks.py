@@ -177,7 +177,7 @@ def test_a_node_with_a_full_disk_hands_off_and_rejoins_when_space_is_freed(disks
     ballast = fill(log)
     expected = [b"before", b"f" * 20_000]
     worker.submit(expected[1])
-    assert worker.learn(2) == expected, "what was under way has the reserve"
+    assert worker.learn(2) == expected, "entries in flight use the reserved space"
     worker.hear(Role, lambda role: role.grant == 0)
     left = others(demo, node)
     demo.routes_when(left[0], lambda table: table[G].state == "ready" and table[G].node in left)

@@ -89,7 +89,7 @@ def single() -> Iterator[Cluster]:
     """One node with one group, running."""
     with new_cluster(nodes=1, groups=1) as made:
         made.up()
-        wait_for("a call to be carried out", made.serves)
+        wait_for("a call to succeed", made.serves)
         yield made
         assert made.down() == 0
 

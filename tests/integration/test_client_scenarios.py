@@ -29,7 +29,7 @@ def cluster() -> Iterator[Cluster]:
     """One node with two gateways, one of which can be killed."""
     with new_cluster(nodes=1, gateways=2, groups=GROUPS, plugins=[HERE / "counter"]) as made:
         made.up()
-        wait_for("a call to be carried out", made.serves)
+        wait_for("a call to succeed", made.serves)
         yield made
         assert made.down() == 0
 

@@ -35,7 +35,7 @@ TYPED = (Encoding.JSON, Encoding.MSGPACK)
 
 @pytest.fixture(scope="module", autouse=True)
 def serving(cluster: Cluster) -> None:
-    wait_for("a call to be carried out", cluster.serves, 20)
+    wait_for("a call to succeed", cluster.serves, 20)
 
 
 @pytest.fixture

@@ -371,7 +371,7 @@ def test_an_installed_tree_starts_no_extra_python_process(tree: Tree) -> None:
 
 
 def is_installed() -> bool:
-    """Whether the present `cs` has installed the environment of this tree, from the present lock file."""
+    """Whether the current `cs` has installed the environment of this tree, from the current lock file."""
     name = 'echo ".made-$({ pwd; cat requirements.lock pyproject.toml; } | cksum | tr " " -)"'
     done = subprocess.run(["sh", "-c", name], cwd=ROOT, capture_output=True, text=True, check=True)
     made = ROOT / ".venv" / done.stdout.strip()

@@ -28,7 +28,7 @@ LANES = 8
 def cluster() -> Iterator[Cluster]:
     with new_cluster(nodes=1, groups=2) as made:
         made.up()
-        wait_for("a call to be carried out", made.serves)
+        wait_for("a call to succeed", made.serves)
         yield made
         assert made.down() == 0
 

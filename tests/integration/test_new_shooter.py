@@ -26,7 +26,7 @@ def test_a_player_shoots_down_a_drone(tmp_path: Path) -> None:
     shutil.copy(Path(__file__).with_name("shooter_pilot.js"), game / "web")
     with new_cluster(nodes=1, groups=1, plugins=[game / "plugin"]) as cluster:
         cluster.up()
-        wait_for("a call to be carried out", cluster.serves)
+        wait_for("a call to succeed", cluster.serves)
         gateways = json.dumps([f"{host}:{port}" for host, port in cluster.gateways])
         pilot = (
             f'<script>GATEWAYS = {gateways}</script><script type="module" src="shooter_pilot.js"></script>'

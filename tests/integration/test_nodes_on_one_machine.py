@@ -11,7 +11,7 @@ pytestmark = pytest.mark.integration
 def test_an_added_node_follows_later_changes_and_can_be_removed() -> None:
     with new_cluster(nodes=1, groups=1) as cluster:
         cluster.up()
-        wait_for("a call to be carried out", cluster.serves)
+        wait_for("a call to succeed", cluster.serves)
         # In the file first, because the default gateway port may belong to another test.
         node = f'\n[[nodes]]\nname = "n2"\ngateways = ["127.0.0.1:{free_port()}"]\n'
         cluster.file.write_text(cluster.file.read_text() + node)

@@ -65,7 +65,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     plugins = [HERE / "counter", world / "plugin"]
     with new_cluster(nodes=1, gateways=2, groups=GROUPS, plugins=plugins) as made:
         made.up()
-        wait_for("a call to be carried out", made.serves)
+        wait_for("a call to succeed", made.serves)
         yield made
         assert made.down() == 0
 

@@ -125,7 +125,7 @@ def test_another_cluster_can_start_from_the_cut(postgres: str, groups: int) -> N
         _become(bank.connection, postgres, name="other", groups=groups, cluster_id="c" * 16)
     bank.mesh.begun = even_groups(groups)
     row = bank.connection.execute("SELECT max(archived_op) FROM partition_groups").fetchone()
-    assert row is not None and 0 < row[0] < op_before(1), "so that the ops of objects grow when it is divided"
+    assert row is not None and 0 < row[0] < op_before(1), "so that the ops of objects grow when it is split"
     bank.load(even_groups(groups))
     bank.check()
 

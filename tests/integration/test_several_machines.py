@@ -39,7 +39,7 @@ LATER = ("fourth", "fifth")
 PLACES = {"each": EACH, "others": EACH[1:], "": ()}
 """Where blocks run that do not name one machine."""
 LATE = ("Adding and removing nodes", "Splitting a group")
-"""Sections that are carried out after those that follow them, which name the first three machines."""
+"""Sections that run after those that follow them, which name the first three machines."""
 LAST = ("Migrating from the embedded PostgreSQL",)
 
 SCP = """#!/bin/sh

@@ -104,7 +104,7 @@ def test_nothing_outlives_supervisor_and_fork_server_killed_together(running: Cl
 
 
 def test_a_requested_restart_does_not_count_as_a_crash(fake_cluster: Cluster) -> None:
-    (fake_cluster.folder / "w-n1-0.anew").write_bytes(b"x" * 12)
+    (fake_cluster.folder / "w-n1-0.restarts").write_bytes(b"x" * 12)
     row = next(row for row in fake_cluster.up().table if row["name"] == "w-n1-0")
     assert (row["state"], row["restarts"], row["reason"]) == ("ready", 12, "")
 

@@ -14,7 +14,7 @@ pytestmark = pytest.mark.integration
 
 
 def test_calls_from_threads_and_after_a_fork(cluster: Cluster) -> None:
-    wait_for("a call to be carried out", cluster.serves)
+    wait_for("a call to succeed", cluster.serves)
     gateways = [f"{host}:{port}" for host, port in cluster.gateways]
     found: list[object] = []
     with SyncClient(*gateways, user="view") as game:

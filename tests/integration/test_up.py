@@ -72,7 +72,7 @@ def test_a_client_is_served_by_every_gateway(cluster: Cluster) -> None:
     for host, port in cluster.gateways:
         done = cluster.cli("send", '{"msg":"ping","id":7}', "--gateway", f"{host}:{port}")
         assert json.loads(done.stdout) == {"msg": "ping", "id": 7, "status": 0}
-    wait_for("a call to be carried out", cluster.serves)
+    wait_for("a call to succeed", cluster.serves)
 
 
 @pytest.mark.parametrize("name", ["w-n2-1", "storage"])
@@ -89,7 +89,7 @@ def test_a_killed_process_is_restarted_and_the_cluster_serves(cluster: Cluster, 
         ),
         20,
     )
-    wait_for("a call to be carried out", cluster.serves, 20)
+    wait_for("a call to succeed", cluster.serves, 20)
 
 
 def test_a_killed_postgres_raises_an_alert_and_is_restarted(cluster: Cluster) -> None:
@@ -117,7 +117,7 @@ def test_everything_restarts_after_the_fork_server_dies(cluster: Cluster) -> Non
     old = cluster.named()["forkserver"]
     os.kill(old, signal.SIGKILL)
     wait_for("a new fork server", lambda: cluster.named().get("forkserver", old) != old)
-    wait_for("a call to be carried out", cluster.serves, 30)
+    wait_for("a call to succeed", cluster.serves, 30)
     wait_for("storage to be ok", lambda: cluster.status()["storage"]["state"] == "ok", 20)
 
 
@@ -129,7 +129,7 @@ def database_files(cluster: Cluster) -> dict[Path, int]:
 
 def test_a_restarted_cluster_keeps_its_state_and_database(single: Cluster) -> None:
     single.up()
-    wait_for("a call to be carried out", single.serves)
+    wait_for("a call to succeed", single.serves)
     with Voice(single.gateways[0]) as voice:
         token = voice.good("login", user="keeper")["resume"]
         voice.good("world.go", zone="cave")
@@ -140,7 +140,7 @@ def test_a_restarted_cluster_keeps_its_state_and_database(single: Cluster) -> No
     single.up()
     assert made and database_files(single) == made, "initdb takes most of a first start"
     assert single.status()["nodes"][0]["incarnation"] == 2
-    wait_for("a call to be carried out", single.serves)
+    wait_for("a call to succeed", single.serves)
     with Voice(single.gateways[0]) as voice:
         voice.good("session.resume", resume=token, rooms=[{"room": "hall", "seq": 0}])
         assert voice.event("room.message")["text"] == "kept"
@@ -163,7 +163,7 @@ def test_a_cluster_stops_if_its_state_folder_is_deleted(single: Cluster) -> None
     assert "was deleted while the cluster ran" in single.errors()
     assert not any(mark.alive() for mark in below)
     single.up()
-    wait_for("a call to be carried out", single.serves)
+    wait_for("a call to succeed", single.serves)
     assert single.down() == 0
 
 

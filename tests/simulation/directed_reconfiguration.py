@@ -666,7 +666,7 @@ def a_lost_era_leaves_no_replica() -> None:
     stage.replica("n1").on_recover_response("n3", unasked)
     assert "n1" in stage.holders, "such a message only says which generation is known"
     stage.run(300)
-    assert stage.holders == ["n3"], "n1 waits for ever for the log of its era"
+    assert stage.holders == ["n3"], "n1 waits forever for the log of its era"
 
 
 def a_group_recovers_on_its_target_node() -> None:

@@ -210,7 +210,7 @@ def _() -> list[Patch]:
     return [(ViewChange, "become_primary", become_primary)]
 
 
-@mutation("votes_never_expire", "a vote counts for ever")
+@mutation("votes_never_expire", "a vote counts forever")
 def _() -> list[Patch]:
     original = ViewChange.on_exit_view
 

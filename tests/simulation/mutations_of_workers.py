@@ -133,7 +133,7 @@ def _() -> list[Patch]:
     return [(workers.Worker, "may_leave", lambda self, waiting: waiting.token <= self.passed)]
 
 
-@mutation("barrier_reset", "barrier numbers begin anew in a primary that goes on after a restart")
+@mutation("barrier_reset", "barrier numbers start over in a primary that continues after a restart")
 def _() -> list[Patch]:
     def on_prepare_ok(self: Any, sender: str, message: Any) -> None:
         _, number = message.barrier

@@ -1,8 +1,8 @@
-"""A process of the cluster that does nothing: it is ready at once and exits on SIGTERM. A gossip process
-lets the supervisor restart its node at once for changed settings.
+"""A stub cluster process that is ready at once and exits on SIGTERM. As a gossip process, it lets the
+supervisor restart its node immediately for changed settings.
 
-Files in the folder of the cluster.toml change this: with `<name>.dies` the process exits at its start, with
-`<name>.anew` it requests a restart as often as the file has bytes, and with `<name>.deaf` it ignores SIGTERM.
+Files beside cluster.toml change its behaviour: with `<name>.dies` it exits at startup, with `<name>.restarts`
+it requests one restart per byte of the file, and with `<name>.deaf` it ignores SIGTERM.
 """
 
 from __future__ import annotations
@@ -36,9 +36,9 @@ def main(options: ProcessOptions) -> int:
     if (folder / f"{options.name}.dies").exists():
         print(f"{options.name} was told to die")
         return 3
-    anew = folder / f"{options.name}.anew"
-    if anew.exists() and (left := anew.read_bytes()):
-        anew.write_bytes(left[1:])
+    restarts = folder / f"{options.name}.restarts"
+    if restarts.exists() and (left := restarts.read_bytes()):
+        restarts.write_bytes(left[1:])
         return RESTART_STATUS
     print(options.name, "starts, log level", options.config.log.level, flush=True)
     loop = asyncio.new_event_loop()

@@ -183,11 +183,15 @@ class WholeCheckers(Checkers):
             case OutboxBatch():
                 to = int(target.name.rpartition("-")[2])
                 if max(message.numbers) > folded.sent.get(to, 0):
-                    self.violation(f"{source.name}: parcel {max(message.numbers)} to {to} left uncommitted")
+                    self.violation(
+                        f"{source.name}: outbox message {max(message.numbers)} to {to} left uncommitted"
+                    )
             case OutboxAck():
                 to = int(target.name.rpartition("-")[2])
                 if message.upto > folded.had.get(to, 0):
-                    self.violation(f"{source.name}: parcel {message.upto} of {to} confirmed uncommitted")
+                    self.violation(
+                        f"{source.name}: outbox message {message.upto} of {to} confirmed uncommitted"
+                    )
 
     # --- at the end ---
 

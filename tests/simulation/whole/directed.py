@@ -65,7 +65,7 @@ class Scene:
         """Run until all requests have been answered."""
         end = self.world.now + OVER_S
         while not all(bot.done and bot.number for bot in self.bots) or self.world.judge.still_pending():
-            assert self.world.now < end, "they wait for ever"
+            assert self.world.now < end, "they wait forever"
             self.world.run_until(self.world.now + 0.05)
 
     def say(self, bot: Trader, item: int) -> None:

@@ -148,7 +148,7 @@ def _() -> list[Patch]:
     return [(Distribution, "_is_new", lambda self, link, number, message: True)]
 
 
-@mutation("sessions_never_expire", "a session whose client never comes back stays for ever", WHOLE)
+@mutation("sessions_never_expire", "a session whose client never comes back stays forever", WHOLE)
 def _() -> list[Patch]:
     return [(SessionRegistry, "expired", lambda self, now: [])]
 
@@ -161,12 +161,12 @@ def _() -> list[Patch]:
 # --- between groups ---
 
 
-@mutation("cursor_not_logged", "the cursor of another group's parcels is kept in memory only", WHOLE)
+@mutation("cursor_not_logged", "the cursor of another group's outbox is kept in memory only", WHOLE)
 def _() -> list[Patch]:
     return forgetting(Outbox, "accept", "cs.cursor")
 
 
-@mutation("cursor_ignored", "a parcel that comes again has its effect again", WHOLE)
+@mutation("cursor_ignored", "a redelivered outbox message takes effect again", WHOLE)
 def _() -> list[Patch]:
     original = Outbox.accept
 
@@ -177,7 +177,7 @@ def _() -> list[Patch]:
     return [(Outbox, "accept", accept)]
 
 
-@mutation("outbox_deleted_when_sent", "a parcel is forgotten before the other side has committed it", WHOLE)
+@mutation("outbox_deleted_when_sent", "an outbox message is deleted before its receiver commits it", WHOLE)
 def _() -> list[Patch]:
     original = Primary._release
 
@@ -190,9 +190,7 @@ def _() -> list[Patch]:
     return [(Primary, "_release", release)]
 
 
-@mutation(
-    "confirmed_before_commit", "a parcel is confirmed when it has run, not when that has committed", WHOLE
-)
+@mutation("confirmed_before_commit", "an outbox message is confirmed on execution, before the commit", WHOLE)
 def _() -> list[Patch]:
     original = Primary._outbox_messages
 
@@ -204,7 +202,7 @@ def _() -> list[Patch]:
     return [(Primary, "_outbox_messages", outbox_messages)]
 
 
-@mutation("parcel_not_logged", "a parcel is in memory only until it is confirmed", WHOLE)
+@mutation("parcel_not_logged", "an outbox message is in memory only until it is confirmed", WHOLE)
 def _() -> list[Patch]:
     return forgetting(Outbox, "_write", "cs.parcel")
 

@@ -59,7 +59,7 @@ def _probes(count: Counter[str]) -> list[tuple[type, str, Probe]]:
     def couriers_sent(result: Any, courier: Any, outbox_messages: Any) -> None:
         numbers = {number for number, _ in outbox_messages if number}
         before = sent.setdefault((courier._group, courier.route.group), set())
-        count["parcels_resent"] += len(numbers & before)
+        count["outbox_resent"] += len(numbers & before)
         before |= numbers
 
     sent: dict[tuple[int, int], set[int]] = {}

@@ -28,7 +28,7 @@ BOARD_FROM = 25
 
 MINIMA = {
     "worlds_whole": 1, "worlds_expiring": 1, "resumes": 1, "resumes_with_replay": 1, "rooms_resumed": 1,
-    "duplicates_answered": 1, "duplicates_in_progress": 1, "outputs_replayed": 1, "parcels_resent": 1,
+    "duplicates_answered": 1, "duplicates_in_progress": 1, "outputs_replayed": 1, "outbox_resent": 1,
     "cursors_refused": 1, "parked": 1, "timers_fired": 1, "timers_after_failover": 1, "expiries": 1,
     "bots_expired": 1, "gateway_deaths_with_requests": 1, "gateway_killed_alone": 1, "gateways_stopped": 1,
     "workers_stopped": 1, "worker_killed": 1, "worker_began_anew": 1, "connections_broken": 1,
