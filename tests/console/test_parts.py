@@ -55,8 +55,8 @@ def test_a_failed_job_reports_its_error() -> None:
         raise ClusterError("the cluster does not run")
 
     job.run(work)
-    found = job.document()
-    assert (found["state"], found["error"]) == ("failed", "the cluster does not run")
+    document = job.document()
+    assert (document["state"], document["error"]) == ("failed", "the cluster does not run")
 
 
 def test_method_timings_are_aggregated_over_all_groups() -> None:
@@ -79,14 +79,14 @@ def test_the_timeline_of_a_drill_shows_its_pause() -> None:
 def test_the_console_keeps_running_for_an_hour_after_its_last_use(tmp_path: Path) -> None:
     followed = FollowedConsole(tmp_path)
     assert followed.listen == "" and not followed.has_changed()
-    wanted = want(tmp_path, "127.0.0.1:1")
+    request = want(tmp_path, "127.0.0.1:1")
     assert followed.has_changed() and followed.listen == "127.0.0.1:1"
-    assert want(tmp_path, "127.0.0.1:1") == wanted and not followed.has_changed(), "everyone stays logged in"
+    assert want(tmp_path, "127.0.0.1:1") == request and not followed.has_changed(), "everyone stays logged in"
     assert (tmp_path / "console.json").stat().st_mode & 0o077 == 0, "it has the key"
     old = time.time() - IDLE_S - 1
     os.utime(tmp_path / "console.json", (old, old))
     assert read_wanted(tmp_path) is None
     keep(tmp_path)
-    assert read_wanted(tmp_path) == wanted
+    assert read_wanted(tmp_path) == request
     assert end(tmp_path) and followed.has_changed() and followed.listen == ""
     assert not end(tmp_path)

@@ -22,10 +22,10 @@ pytestmark = pytest.mark.integration
 
 @pytest.fixture(scope="module")
 def running() -> Iterator[Cluster]:
-    with new_cluster(groups=2, more=f"{PATIENT}[storage]\nhistory_days = 1\n") as made:
-        made.up()
-        yield made
-        assert made.down() == 0
+    with new_cluster(groups=2, more=f"{PATIENT}[storage]\nhistory_days = 1\n") as started:
+        started.up()
+        yield started
+        assert started.down() == 0
 
 
 class Page:
@@ -73,11 +73,11 @@ def test_the_console_shows_the_cluster(page: Page, running: Cluster) -> None:
     assert all("changes_per_s" in group for group in status["groups"])
     (console,) = [row for row in running.status()["processes"] if row["role"] == "console"]
     assert console["endpoint"] == page.host
-    found = page.call("resources")
-    assert not any(row["error"] for row in [*found["nodes"], *found["workers"]]), found
-    assert all(0 < row["disk_free_bytes"] < row["disk_bytes"] for row in found["nodes"])
-    assert all(0 < row["memory_free_bytes"] < row["memory_bytes"] for row in found["nodes"])
-    assert all(row["memory_bytes"] > 1 << 20 for row in found["workers"])
+    resources = page.call("resources")
+    assert not any(row["error"] for row in [*resources["nodes"], *resources["workers"]]), resources
+    assert all(0 < row["disk_free_bytes"] < row["disk_bytes"] for row in resources["nodes"])
+    assert all(0 < row["memory_free_bytes"] < row["memory_bytes"] for row in resources["nodes"])
+    assert all(row["memory_bytes"] > 1 << 20 for row in resources["workers"])
 
 
 def test_players_can_be_found_and_edited_and_the_edit_undone(page: Page, running: Cluster) -> None:
@@ -92,8 +92,8 @@ def test_players_can_be_found_and_edited_and_the_edit_undone(page: Page, running
         gold = page.call("object.get", oid="user:Hanna")["fields"]["gold"]
         page.call("object.put", oid=oid, kind=kind, fields={"gold": gold + 7})
         assert {"kind": kind, "objects": 1} in page.call("kind.list")["kinds"]
-        (found,) = page.call("object.list", search="hanna", kind=kind)["objects"]
-        assert found["fields"]["gold"] == gold + 7
+        (player_row,) = page.call("object.list", search="hanna", kind=kind)["objects"]
+        assert player_row["fields"]["gold"] == gold + 7
 
         change = page.call("object.history", oid=oid)["changes"][-1]
         assert (change["by"], change["called"]) == ("operator anna", "object.put")

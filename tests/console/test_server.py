@@ -50,9 +50,9 @@ class Browser:
                 connection.putheader(name, text)
         connection.endheaders(content.encode())
         response = connection.getresponse()
-        found = response.status, response.msg, response.read()
+        result = response.status, response.msg, response.read()
         connection.close()
-        return found
+        return result
 
     def call(self, name: str, given: Any = None, **headers: str) -> tuple[int, Any]:
         """Status and answer of an operation."""
@@ -80,10 +80,12 @@ def clock() -> Clock:
 def server(tmp_path: Path, clock: Clock) -> Iterator[ConsoleServer]:
     config = ClusterConfig()
     config = replace(config, local=replace(config.local, state_dir=tmp_path))
-    made = ConsoleServer(Endpoint("127.0.0.1", 0), Console(config, Locations(config)), Access(KEY, clock))
-    made.start()
-    yield made
-    made.close()
+    console_server = ConsoleServer(
+        Endpoint("127.0.0.1", 0), Console(config, Locations(config)), Access(KEY, clock)
+    )
+    console_server.start()
+    yield console_server
+    console_server.close()
 
 
 def logged_in(server: ConsoleServer, role: str) -> Browser:
@@ -103,9 +105,9 @@ def test_each_operation_needs_its_role(server: ConsoleServer, name: str) -> None
 
 
 def test_a_viewer_cannot_change_anything() -> None:
-    harmless = {name for name, one in OPERATIONS.items() if one.role == VIEWER}
+    harmless = {name for name, operation in OPERATIONS.items() if operation.role == VIEWER}
     assert not any(OPERATIONS[name].harms for name in harmless)
-    others = {name for name, one in OPERATIONS.items() if one.role == MODERATOR}
+    others = {name for name, operation in OPERATIONS.items() if operation.role == MODERATOR}
     assert all(name.startswith(("user.", "session.")) for name in others), "moderators act on players only"
 
 
@@ -188,8 +190,8 @@ def test_the_page_can_load_nothing_from_elsewhere(server: ConsoleServer) -> None
 
 def test_the_audit_log_omits_field_values(server: ConsoleServer) -> None:
     browser = logged_in(server, OPERATOR)
-    given = {"oid": "0:1", "kind": "player", "fields": {"diary": "hidden"}}
-    status, answer = browser.call("object.put", given)
+    arguments = {"oid": "0:1", "kind": "player", "fields": {"diary": "hidden"}}
+    status, answer = browser.call("object.put", arguments)
     assert (status, answer["code"]) == (409, "refused") and "does not run" in answer["error"]
     _, answer = browser.call("operator.history")
     newest, login = answer["result"]["operations"]

@@ -45,15 +45,15 @@ class Stage:
 def stages(text: str) -> list[Stage]:
     """The stages of a Dockerfile; the last one is the image."""
     lines = [line for line in text.splitlines() if line.strip() and not line.startswith("#")]
-    found: list[Stage] = []
+    parsed: list[Stage] = []
     for line in re.sub(r"\\\n\s*", "", "\n".join(lines)).splitlines():
         word, _, rest = line.partition(" ")
         if word == "FROM":
             base, _, name = rest.partition(" AS ")
-            found.append(Stage(name, base))
+            parsed.append(Stage(name, base))
         else:
-            found[-1].steps.append(Step(word, rest))
-    return found
+            parsed[-1].steps.append(Step(word, rest))
+    return parsed
 
 
 def is_ignored(file: str) -> bool:

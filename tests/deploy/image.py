@@ -197,18 +197,18 @@ def main() -> None:
     parser.add_argument(
         "--keep", type=Path, metavar="FOLDER", help="keep the image there, and use it if it exists"
     )
-    kept = parser.parse_args().keep
+    keep_folder = parser.parse_args().keep
     if os.geteuid() != 0 or shutil.which("mmdebstrap") is None:
         sys.exit("try-image: run this as root, after: apt-get install mmdebstrap")
-    folder = kept or Path(tempfile.mkdtemp(prefix="connserver-image-"))
+    folder = keep_folder or Path(tempfile.mkdtemp(prefix="connserver-image-"))
     folder.mkdir(exist_ok=True)
     folder.chmod(0o755)
     try:
-        found = stages(DOCKERFILE.read_text())
-        image, root = found[-1], folder / "image"
+        all_stages = stages(DOCKERFILE.read_text())
+        image, root = all_stages[-1], folder / "image"
         if not root.exists():
             builder = Builder(folder)
-            for stage in found:
+            for stage in all_stages:
                 builder.build(stage)
         health = image.last("HEALTHCHECK").text.partition("CMD ")[2]
         container = Container(root, image)
@@ -218,7 +218,7 @@ def main() -> None:
         finally:
             container.kill()
     finally:
-        if kept is None:
+        if keep_folder is None:
             shutil.rmtree(folder)
 
 

@@ -86,19 +86,21 @@ def test_compose_runs_the_nodes_of_its_configuration(tmp_path: Path) -> None:
 @pytest.fixture(scope="module")
 def manifests() -> dict[str, Any]:
     """The objects of Kubernetes by kind and name."""
-    found = [
-        one for path in sorted(KUBERNETES.glob("*.yaml")) for one in yaml.safe_load_all(path.read_text())
+    objects = [
+        manifest
+        for path in sorted(KUBERNETES.glob("*.yaml"))
+        for manifest in yaml.safe_load_all(path.read_text())
     ]
-    assert {one["metadata"]["namespace"] for one in found} == {"connserver"}
-    return {f"{one['kind']} {one['metadata']['name']}": one for one in found}
+    assert {manifest["metadata"]["namespace"] for manifest in objects} == {"connserver"}
+    return {f"{manifest['kind']} {manifest['metadata']['name']}": manifest for manifest in objects}
 
 
 def ports(workload: Any) -> set[int]:
     """The ports of its container, of which the probes use some."""
     (container,) = workload["spec"]["template"]["spec"]["containers"]
-    found = {port["name"]: port["containerPort"] for port in container["ports"]}
-    assert container["readinessProbe"]["httpGet"]["port"] in found
-    return set(found.values())
+    by_name = {port["name"]: port["containerPort"] for port in container["ports"]}
+    assert container["readinessProbe"]["httpGet"]["port"] in by_name
+    return set(by_name.values())
 
 
 def test_kubernetes_runs_the_nodes_of_its_configuration(tmp_path: Path, manifests: dict[str, Any]) -> None:

@@ -66,10 +66,16 @@ def test_nodes_find_each_other_and_are_reachable(
     """Kubernetes writes all of a pod's addresses to its /etc/hosts, but DNS has only one address per pod."""
     if not possible():
         pytest.skip("needs root and network namespaces")
-    given = {pod: " ".join(form.format(number) for form in addresses) for number, pod in enumerate(PODS, 11)}
-    with TemporaryDirectory(prefix="cs-pods-") as folder, machines(**given) as inside, ExitStack() as ended:
+    pod_addresses = {
+        pod: " ".join(form.format(number) for form in addresses) for number, pod in enumerate(PODS, 11)
+    }
+    with (
+        TemporaryDirectory(prefix="cs-pods-") as folder,
+        machines(**pod_addresses) as inside,
+        ExitStack() as ended,
+    ):
         Path(folder).chmod(0o711)
-        nodes = [start(Path(folder), pod, given, in_dns, inside[pod], postgres) for pod in PODS]
+        nodes = [start(Path(folder), pod, pod_addresses, in_dns, inside[pod], postgres) for pod in PODS]
         for node in nodes:
             ended.callback(node.communicate)
             ended.callback(node.terminate)
@@ -77,7 +83,7 @@ def test_nodes_find_each_other_and_are_reachable(
             assert node.stdout is not None
             line = node.stdout.readline()
             assert line and json.loads(line), "it did not start"
-        visit = [sys.executable, "-c", VISIT, *" ".join(given.values()).split()]
+        visit = [sys.executable, "-c", VISIT, *" ".join(pod_addresses.values()).split()]
         subprocess.run([*inside[PODS[0]], *visit], check=True, cwd=ROOT, timeout=START_S)
 
 
@@ -86,7 +92,7 @@ def start(
 ) -> subprocess.Popen[str]:
     """Start the node of this pod."""
     objects = list(yaml.safe_load_all(MANIFEST.read_text()))
-    (text,) = (one["data"]["cluster.toml"] for one in objects if one["kind"] == "ConfigMap")
+    (text,) = (manifest["data"]["cluster.toml"] for manifest in objects if manifest["kind"] == "ConfigMap")
     own = folder / pod
     own.mkdir()
     (own / "plugins").symlink_to(ROOT / "plugins")

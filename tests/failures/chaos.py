@@ -79,16 +79,16 @@ def world_for(options: argparse.Namespace, **given: Any) -> AbstractContextManag
 def trade(world: World, options: argparse.Namespace) -> int:
     """Run trades while processes are killed; returns the exit status."""
     done, good = 0, True
-    for one in trades.rounds(world, options.kills, tag=f"t{options.seed}-"):
-        done, good = done + one.kills, good and one.verdict.good
-        verdict = one.verdict
+    for trade_round in trades.rounds(world, options.kills, tag=f"t{options.seed}-"):
+        done, good = done + trade_round.kills, good and trade_round.verdict.good
+        verdict = trade_round.verdict
         counts = f"{verdict.asked} asked, {verdict.acked} done, {verdict.unknown} unknown"
         print(f"{done} kills: {counts}: {verdict.words}")
         for reason in verdict.reasons:
             print("   ", reason)
         if not verdict.good:
             options.keep.mkdir(parents=True, exist_ok=True)
-            one.transcript.save(options.keep / f"trade-{done}.jsonl")
+            trade_round.transcript.save(options.keep / f"trade-{done}.jsonl")
             keep_logs(world, options.keep / f"trade-{done}")
         sys.stdout.flush()
     return int(not good)
@@ -137,7 +137,10 @@ def plan(options: argparse.Namespace) -> Iterator[tuple[str, str]]:
     if options.control:
         left_out |= NEED_TAMPERING
     pairs = list(
-        itertools.product(options.workload or WORKLOADS, [one for one in faults if one not in left_out])
+        itertools.product(
+            options.workload or WORKLOADS,
+            [fault_class for fault_class in faults if fault_class not in left_out],
+        )
     )
     while pairs:
         random.shuffle(pairs)
@@ -207,13 +210,15 @@ def refresh(world: World) -> bool:
     world.renew()
     if until("a cluster in full", world.in_full, FULL_S):
         return True
-    found = world.status()
+    status = world.status()
     rows = (
-        [f"{row['name']} {row['state']}" for row in found["processes"] if row["state"] != "ready"]
-        if found
+        [f"{row['name']} {row['state']}" for row in status["processes"] if row["state"] != "ready"]
+        if status
         else []
     )
-    groups = [f"group {row['id']} {row['state']} {row['reason']}" for row in found["groups"]] if found else []
+    groups = (
+        [f"group {row['id']} {row['state']} {row['reason']}" for row in status["groups"]] if status else []
+    )
     print(f"    NOT in full {FULL_S:g} s after the last: {rows or 'no node answers'} {groups}", flush=True)
     again(world)
     return False
@@ -243,19 +248,19 @@ def measure(world: World, options: argparse.Namespace) -> int:
 
 def report(rounds: Iterator[pauses.Round], what: str) -> int:
     """Print each round, and the percentiles of all pauses at the end; returns 1 if a round failed."""
-    found: list[float] = []
+    pauses_ms: list[float] = []
     good = True
     for number, done in enumerate(rounds, 1):
         good = good and done.verdict.good
-        found += done.pauses_ms
+        pauses_ms += done.pauses_ms
         print(
-            f"round {number}: {done.verdict.words}, pauses {sorted(round(one) for one in done.pauses_ms)}",
+            f"round {number}: {done.verdict.words}, pauses {sorted(round(ms) for ms in done.pauses_ms)}",
             flush=True,
         )
         for reason in done.verdict.reasons:
             print("   ", reason)
     shares = {"p50": 0.5, "p90": 0.9, "p99": 0.99, "max": 1.0}
-    words = ", ".join(f"{name} {pauses.percentile(found, share):.0f}" for name, share in shares.items())
+    words = ", ".join(f"{name} {pauses.percentile(pauses_ms, share):.0f}" for name, share in shares.items())
     print(f"{what}: pause {words} ms")
     return int(not good)
 

@@ -66,13 +66,13 @@ def run(world: World, clients: int, *, tag: str, seed: int = 1) -> trial.Result:
         world, f"crowd {clients}", fault, load, seed, Thresholds(min_acked=clients * IN_FLIGHT), full=True
     )
     struck = next(at for at, text in notes(result.transcript) if text.startswith("strike"))
-    histories = [one for one in read(result.transcript) if one.part.role != AUDITOR]
-    idle = [one.part.user for one in histories if open_at(one, struck) < IN_FLIGHT]
+    histories = [history for history in read(result.transcript) if history.part.role != AUDITOR]
+    idle = [history.part.user for history in histories if open_at(history, struck) < IN_FLIGHT]
     if idle:
         result.ineffective = (
             f"{len(idle)} of {clients} clients had fewer than {IN_FLIGHT} requests open: {idle[:3]}"
         )
-    stayed = [one.part.user for one in histories if one.connections < 2]
+    stayed = [history.part.user for history in histories if history.connections < 2]
     if stayed:
         result.verdict.add_error("weak", f"{len(stayed)} clients did not resume elsewhere: {stayed[:3]}")
     return result
@@ -81,4 +81,4 @@ def run(world: World, clients: int, *, tag: str, seed: int = 1) -> trial.Result:
 def open_at(history: History, at: float) -> int:
     """The number of a client's unanswered requests at this time."""
     asked = history.asked.values()
-    return sum(one.begun <= at and (not one.answers or one.ended > at) for one in asked)
+    return sum(request.begun <= at and (not request.answers or request.ended > at) for request in asked)

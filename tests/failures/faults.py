@@ -315,8 +315,8 @@ class LoseDiskAndNode(Fault):
         self.alone = began, time.monotonic()
 
     def _shows_reasons(self, world: World) -> bool:
-        found = world.status(self._leader)
-        rows = found["groups"] if found else []
+        status = world.status(self._leader)
+        rows = status["groups"] if status else []
         self.reasons = [row["reason"] for row in rows if row["state"] == "unavailable"]
         return len(self.reasons) == len(self.groups) and all("lost its log" in text for text in self.reasons)
 

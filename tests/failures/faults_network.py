@@ -46,8 +46,8 @@ class Cut(Fault):
 
     def heal(self, world: World) -> None:
         for name in world.nodes if self.until_served else ():
-            found = world.status(name)
-            self.alerts[name] = "\n".join(row["text"] for row in found["alerts"]) if found else ""
+            status = world.status(name)
+            self.alerts[name] = "\n".join(row["text"] for row in status["alerts"]) if status else ""
         for source, target in self.ways_cut:
             world.network.heal(source, target)
 
@@ -134,7 +134,7 @@ class IsolateAll(Cut):
     def ways(self, world: World) -> Iterable[Way]:
         self.groups = frozenset(range(world.groups))
         nodes = world.network.nodes
-        return [(one, other) for one in nodes for other in nodes if one != other]
+        return [(source, other) for source in nodes for other in nodes if source != other]
 
 
 class Flapping(Isolate):

@@ -53,10 +53,10 @@ def _run(node: Node, *words: str) -> None:
 
 def _holders(world: World) -> set[str]:
     """The nodes that have groups; empty while one moves."""
-    found = world.status()
-    if found is None or any(row["moving_to"] for row in found["groups"]):
+    status = world.status()
+    if status is None or any(row["moving_to"] for row in status["groups"]):
         return set()
-    return {name for row in found["groups"] for name in row["replicas"]}
+    return {name for row in status["groups"] for name in row["replicas"]}
 
 
 class ChangeNodes(Fault):

@@ -62,9 +62,9 @@ class ClockJumps(Fault):
         """The processes that have not read the wrong time yet. Backups' workers are left out: they never read
         it."""
         node = self._node
-        wanted = {f"g-{node}", f"gw-{node}-0", *(f"w-{node}-{group}" for group in self.groups)}
+        expected = {f"g-{node}", f"gw-{node}-0", *(f"w-{node}-{group}" for group in self.groups)}
         pids, misled = world.nodes[node].pids(), _tampering(world).misled(node)
-        return {name for name in wanted if pids.get(name) not in misled}
+        return {name for name in expected if pids.get(name) not in misled}
 
     def heal(self, world: World) -> None:
         _tampering(world).set_clock(self._node, 0)
@@ -252,9 +252,9 @@ class DieReplacingTail(Isolate):
         self._node = ""
 
     def ways(self, world: World) -> Iterable[tuple[str, str]]:
-        found = list(super().ways(world))
-        self._node = found[0][0]
-        return found
+        directions = list(super().ways(world))
+        self._node = directions[0][0]
+        return directions
 
     def heal(self, world: World) -> None:
         _tampering(world).die_in_install(self._node, on=True)

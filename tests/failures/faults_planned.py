@@ -64,8 +64,8 @@ class NewSettings(Fault):
         rows: list[int] = []
 
         def look() -> bool:
-            found = world.status()
-            rows[:] = [row["incarnation"] for row in found["nodes"]] if found else []
+            status = world.status()
+            rows[:] = [row["incarnation"] for row in status["nodes"]] if status else []
             return bool(rows)
 
         assert until("the status", look, FAULT_TIMEOUT_S)

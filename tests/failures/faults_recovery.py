@@ -69,8 +69,8 @@ class PowerFailure(KillAll):
 
 
 def _all_living(world: World) -> bool:
-    found = world.status()
-    return found is not None and all(row["state"] == "alive" for row in found["nodes"])
+    status = world.status()
+    return status is not None and all(row["state"] == "alive" for row in status["nodes"])
 
 
 class DumpAndRestore(Fault):
@@ -93,7 +93,7 @@ class DumpAndRestore(Fault):
     def check_hidden_errors(self, world: World, transcript: Transcript, add_error: AddError) -> None:
         payers = [part for part in transcript.parts if part.role == "payer"]
         numbers = {part.number for part in payers}
-        theirs = Transcript(payers, [one for one in transcript.records if one.client in numbers])
+        theirs = Transcript(payers, [record for record in transcript.records if record.client in numbers])
         with restored(world, self._file) as other:
             if calls := still_pending(other, {}):
                 add_error("lost", f"calls are pending {PENDING_S:g} s after the dump was restored: {calls}")

@@ -88,9 +88,9 @@ class MemoryLimit(Fault):
         return False
 
     def end(self, world: World) -> None:
-        given = world.file.read_text()
-        if LIMITED in given:
-            world.restart(given.replace(LIMITED, "[limits]"))
+        config_text = world.file.read_text()
+        if LIMITED in config_text:
+            world.restart(config_text.replace(LIMITED, "[limits]"))
 
     def check_hidden_errors(self, world: World, transcript: Transcript, add_error: AddError) -> None:
         for what in self._unanswered:

@@ -108,5 +108,5 @@ def _is_answered(connection: psycopg.Connection) -> bool:
 
 
 def _in_trouble(world: World) -> bool:
-    found = world.status()
-    return found is not None and found["storage"]["state"] in ("lagging", "down")
+    status = world.status()
+    return status is not None and status["storage"]["state"] in ("lagging", "down")

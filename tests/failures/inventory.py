@@ -63,7 +63,7 @@ Objects = dict[str, tuple[str, Fields]]
 
 def inventory(world: World, *kinds: str) -> Objects:
     """Object id → (kind, fields), of all objects of these kinds (default: all kinds) in all groups."""
-    found: Objects = {}
+    objects: Objects = {}
     with world.nodes["n1"].admin(RetryingAdmin) as admin:
         for kind in kinds or ALL_KINDS:
             for group in admin.groups:
@@ -71,9 +71,9 @@ def inventory(world: World, *kinds: str) -> Objects:
                 while after != "":
                     asked = {"kind": kind, "after": after or "", "limit": PAGE, "group": group}
                     page: Any = admin.ask("object.list", **asked)
-                    found |= {row["oid"]: (kind, row["fields"]) for row in page["objects"]}
+                    objects |= {row["oid"]: (kind, row["fields"]) for row in page["objects"]}
                     after = str(page["next"])
-    return found
+    return objects
 
 
 def pending(world: World) -> Objects:
@@ -88,7 +88,9 @@ def still_pending(world: World, before: Objects) -> Objects:
     def is_done() -> bool:
         nonlocal left
         with contextlib.suppress(ConnServerError):
-            left = {oid: found for oid, found in pending(world).items() if oid not in before}
+            left = {
+                oid: pending_object for oid, pending_object in pending(world).items() if oid not in before
+            }
         return not left
 
     until("nothing in flight", is_done, PENDING_S)
@@ -97,18 +99,18 @@ def still_pending(world: World, before: Objects) -> Objects:
 
 def differences(before: Objects, after: Objects) -> list[str]:
     """Descriptions of objects and fields that are missing or changed."""
-    found = []
+    problems = []
     for oid, (kind, fields) in before.items():
         now = after.get(oid, ("", {}))[1]
         if oid not in after:
-            found.append(f"{kind} {oid} is gone")
+            problems.append(f"{kind} {oid} is gone")
             continue
         for name, value in fields.items():
             rises = kind in RISING or name in COUNTED.get(kind, ())
             same = now[name] >= value if rises else now[name] == value
             if not same and name not in PLACES.get(kind, ()):
-                found.append(f"{kind} {oid}: {name} was {value!r} and is {now[name]!r}")
-    return found
+                problems.append(f"{kind} {oid}: {name} was {value!r} and is {now[name]!r}")
+    return problems
 
 
 class Resident:

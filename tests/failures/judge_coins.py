@@ -16,7 +16,7 @@ def check(clients: list[History], auditors: list[History], add_error: AddError, 
     payers = [history for history in clients if history.part.role == "payer"]
     if not payers:
         return
-    made = [asked for history in payers for asked in history.of("coin.make")]
+    mints = [asked for history in payers for asked in history.of("coin.make")]
     shown = {
         history.part.user: str(asked.answers[0][1]["items"]).split()
         for history in auditors
@@ -27,9 +27,9 @@ def check(clients: list[History], auditors: list[History], add_error: AddError, 
         add_error("weak", "the coins of users could not be read at the end")
         return
     there = Counter(int(coin) for coins in shown.values() for coin in coins)
-    possible = {int(one.fields["item"]) for one in made if not one.refused}
-    kept = {int(one.fields["item"]) for one in made if one.acked and one.ended <= kept_until}
-    lost = sorted(kept - there.keys())
+    possible = {int(mint.fields["item"]) for mint in mints if not mint.refused}
+    durable = {int(mint.fields["item"]) for mint in mints if mint.acked and mint.ended <= kept_until}
+    lost = sorted(durable - there.keys())
     doubled = sorted(coin for coin, times in there.items() if times > 1 or coin not in possible)
     if lost:
         add_error("lost", f"coins have vanished: {lost[:5]}", len(lost))

@@ -36,10 +36,10 @@ def check(clients: list[History], auditors: list[History], add_error: AddError) 
 
 
 def _by_user(histories: Iterable[History]) -> dict[str, list[History]]:
-    found: dict[str, list[History]] = {}
+    by_user: dict[str, list[History]] = {}
     for history in histories:
-        found.setdefault(history.part.user, []).append(history)
-    return found
+        by_user.setdefault(history.part.user, []).append(history)
+    return by_user
 
 
 def _final(audits: list[History], method: str, name: str) -> int | None:
@@ -51,8 +51,8 @@ def _final(audits: list[History], method: str, name: str) -> int | None:
 def _totals(what: str, asked: list[RequestRecord], final: int | None, add_error: AddError) -> None:
     """The final value is at least the number of acknowledged operations, and at most that plus the unknown
     ones."""
-    acked = sum(one.acked for one in asked)
-    unknown = sum(one.unknown for one in asked)
+    acked = sum(request.acked for request in asked)
+    unknown = sum(request.unknown for request in asked)
     if final is None:
         add_error("weak", f"{what} could not be read at the end")
     elif final < acked:
@@ -145,8 +145,8 @@ def _gifts(clients: list[History], auditors: list[History], add_error: AddError)
         _totals(f"gifts by {user}", own, shown[user].number("given"), add_error)
         to_user = [asked for _, asked in gifts if asked.fields["to"] == user]
         _totals(f"gifts to {user}", to_user, shown[user].number("taken"), add_error)
-    given = sum(shown[user].number("given") for user in users)
+    total_given = sum(shown[user].number("given") for user in users)
     taken = sum(shown[user].number("taken") for user in users)
-    if given != taken:
-        kind = "lost" if taken < given else "doubled"
-        add_error(kind, f"{given} gifts were given and {taken} taken", abs(given - taken))
+    if total_given != taken:
+        kind = "lost" if taken < total_given else "doubled"
+        add_error(kind, f"{total_given} gifts were given and {taken} taken", abs(total_given - taken))

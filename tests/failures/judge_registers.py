@@ -15,18 +15,20 @@ def check(clients: list[History], auditors: list[History], add_error: AddError) 
     registers: dict[str, list[Operation]] = {}
     for history in (*clients, *auditors):
         for asked in history.of("cell.read", "cell.write", "cell.swap"):
-            one = operation(asked)
-            if one is not None:
-                registers.setdefault(str(asked.fields["cell"]), []).append(one)
+            parsed = operation(asked)
+            if parsed is not None:
+                registers.setdefault(str(asked.fields["cell"]), []).append(parsed)
     for name, operations in sorted(registers.items()):
-        found = linearizable.check(operations)
-        if found.outcome is Outcome.UNDECIDED:
+        result = linearizable.check(operations)
+        if result.outcome is Outcome.UNDECIDED:
             add_error(
                 "weak",
                 f"register {name}: too many operations at once to decide whether they are linearizable",
             )
-        elif found.at is not None:
-            add_error("impossible", f"register {name}: {found.at} when it could only be {found.possible[:5]}")
+        elif result.at is not None:
+            add_error(
+                "impossible", f"register {name}: {result.at} when it could only be {result.possible[:5]}"
+            )
 
 
 def operation(asked: RequestRecord) -> Operation | None:
@@ -42,7 +44,7 @@ def operation(asked: RequestRecord) -> Operation | None:
     if asked.msg == "cell.write":
         return linearizable.write(asked.begun, ended, item)
     expected = int(asked.fields["expected"])
-    found = None
+    observed = None
     if asked.acked:  # the reply has the value afterwards, and all values differ
-        found = expected if asked.number() == item else asked.number()
-    return linearizable.cas(asked.begun, ended, expected, item, found)
+        observed = expected if asked.number() == item else asked.number()
+    return linearizable.cas(asked.begun, ended, expected, item, observed)

@@ -43,11 +43,11 @@ def _last(room: str, audits: list[History], add_error: AddError) -> int | None:
 
 def _first_received(members: list[History]) -> dict[int, float]:
     """`seq` → when a member first received this event."""
-    found: dict[int, float] = {}
+    first_times: dict[int, float] = {}
     for member in members:
         for at, seq, _, _ in member.room.events:
-            found[seq] = min(at, found.get(seq, at))
-    return found
+            first_times[seq] = min(at, first_times.get(seq, at))
+    return first_times
 
 
 def _dense(

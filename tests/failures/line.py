@@ -48,8 +48,8 @@ class Line:
             pass
         finally:
             self._socket.settimeout(ANSWER_S)
-        found, self._answers = self._answers, []
-        return found
+        replies, self._answers = self._answers, []
+        return replies
 
     def ask(self, message: Fields) -> Fields:
         """Send a request, and return its reply; replies to other requests are skipped."""

@@ -113,25 +113,31 @@ def _events(operations: list[Operation]) -> list[tuple[float, int, int]]:
     """The events of all operations in the order of time, as (time, event, index of the operation)."""
     needed = _last_needed(operations)
     events = []
-    for number, one in enumerate(operations):
-        last = needed.get(one.sets, -inf)
-        if one.ended == inf and last < one.begun:
+    for number, operation in enumerate(operations):
+        last = needed.get(operation.sets, -inf)
+        if operation.ended == inf and last < operation.begun:
             continue
-        events.append((one.begun, BEGUN, number))
-        if one.ended != inf:
-            events.append((one.ended, ENDED, number))
-        if (one.ended == inf or one.needs is None) and max(one.begun, last) < one.ended:
-            events.append((max(one.begun, last), UNNEEDED, number))
+        events.append((operation.begun, BEGUN, number))
+        if operation.ended != inf:
+            events.append((operation.ended, ENDED, number))
+        if (operation.ended == inf or operation.needs is None) and max(
+            operation.begun, last
+        ) < operation.ended:
+            events.append((max(operation.begun, last), UNNEEDED, number))
     return sorted(events)
 
 
 def _last_needed(operations: list[Operation]) -> dict[int | None, float]:
     """Value → the time of the last reply that needs it, directly or after operations without a reply."""
     needed: dict[int | None, float] = {}
-    for one in operations:
-        if one.ended != inf:
-            needed[one.needs] = max(one.ended, needed.get(one.needs, -inf))
-    links = [(one.needs, one.sets) for one in operations if one.ended == inf and one.needs is not None]
+    for operation in operations:
+        if operation.ended != inf:
+            needed[operation.needs] = max(operation.ended, needed.get(operation.needs, -inf))
+    links = [
+        (operation.needs, operation.sets)
+        for operation in operations
+        if operation.ended == inf and operation.needs is not None
+    ]
     changed = True
     while changed:
         changed = False
@@ -161,7 +167,7 @@ class _Search:
 
     def completed(self, states: set[State], number: int) -> set[State] | None:
         """All states in which this operation has happened, without it; None if that takes too many steps."""
-        found: set[State] = set()
+        results: set[State] = set()
         seen, left = set(states), list(states)
         while left:
             self._steps -= 1
@@ -169,17 +175,17 @@ class _Search:
                 return None
             value, done = left.pop()
             if number in done:
-                found.add((value, done - {number}))
+                results.add((value, done - {number}))
                 continue
             for other in self.open - done:
-                one = self._operations[other]
-                if one.sets is None or one.needs not in (None, value):
+                operation = self._operations[other]
+                if operation.sets is None or operation.needs not in (None, value):
                     continue
                 after = done | {other}
-                if one.needs is None:  # nothing needs the value that this write replaces
+                if operation.needs is None:  # nothing needs the value that this write replaces
                     after |= self.unneeded
-                state = self.settled(one.sets, after)
+                state = self.settled(operation.sets, after)
                 if state not in seen:
                     seen.add(state)
                     left.append(state)
-        return found
+        return results

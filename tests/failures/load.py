@@ -303,11 +303,11 @@ class Load:
 
     def room_seqs(self) -> dict[str, set[int]]:
         """Room → the last `seq` of each member, without duplicates."""
-        found: dict[str, set[int]] = {}
+        seqs: dict[str, set[int]] = {}
         for client in self.clients:
             if client.part.room:
-                found.setdefault(client.part.room, set()).add(client.room_seq or 0)
-        return found
+                seqs.setdefault(client.part.room, set()).add(client.room_seq or 0)
+        return seqs
 
     def close(self) -> Transcript:
         """End all connections and the thread; returns the transcript."""

@@ -71,13 +71,15 @@ class NameServer:
 
     def _answer(self, query: bytes, name: str, kind: int) -> bytes:
         known = self.names.get(name)
-        found = [
+        packed_addresses = [
             ip_address(text).packed for text in known or () if ip_address(text).version == TYPES.get(kind)
         ]
         flags = 0x8580 if known is not None else 0x8583  # an authoritative answer; 3: no such name
-        header = query[:2] + struct.pack(">5H", flags, 1, len(found), 0, 0)
+        header = query[:2] + struct.pack(">5H", flags, 1, len(packed_addresses), 0, 0)
         # 0xC00C: the name is that of the question
-        rows = (struct.pack(">3HIH", 0xC00C, kind, 1, TTL_S, len(packed)) + packed for packed in found)
+        rows = (
+            struct.pack(">3HIH", 0xC00C, kind, 1, TTL_S, len(packed)) + packed for packed in packed_addresses
+        )
         return header + query[12:] + b"".join(rows)
 
 
@@ -92,8 +94,8 @@ def named(world: World) -> Iterator[NameServer]:
     network.use_name_server()
     with NameServer(
         network.outside, {f"{node}.test": [network.address(node)] for node in network.nodes}
-    ) as made:
-        yield made
+    ) as server:
+        yield server
 
 
 def _question(query: bytes) -> tuple[str, int, int]:

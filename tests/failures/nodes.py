@@ -118,13 +118,13 @@ class Node:
             file = self.state / "boot"
             file.write_text(self.boot_id)
             inside += ["sh", "-c", BOOTED, str(file)]
-        given = ["--cluster", str(self.file), "--state-dir", str(self.state), "--node", self.name]
-        return [*inside, sys.executable, "-P", "-m", *self.program, *given, *arguments]
+        options = ["--cluster", str(self.file), "--state-dir", str(self.state), "--node", self.name]
+        return [*inside, sys.executable, "-P", "-m", *self.program, *options, *arguments]
 
     def _environ(self) -> dict[str, str]:
-        kept = {name: value for name, value in os.environ.items() if not name.startswith("CS_")}
+        inherited = {name: value for name, value in os.environ.items() if not name.startswith("CS_")}
         own = {name: value.replace(NODE, self.name) for name, value in self.environment.items()}
-        return {**kept, "NO_COLOR": "1", **own}
+        return {**inherited, "NO_COLOR": "1", **own}
 
     def wait_up(self, timeout_s: float = START_S) -> None:
         """Wait until `up` reports that the node is ready."""
@@ -136,25 +136,25 @@ class Node:
 
     def processes(self) -> list[Mark]:
         """All running processes of the node, the supervisor first."""
-        found: list[Mark] = []
+        running: list[Mark] = []
         if self.process is None:
-            return found
+            return running
         with contextlib.suppress(psutil.NoSuchProcess):
             root = psutil.Process(self.process.pid)
             for process in (root, *root.children(recursive=True)):
                 with contextlib.suppress(psutil.NoSuchProcess):
-                    found.append(Mark.of(process))
-        return [mark for mark in found if mark.alive()]
+                    running.append(Mark.of(process))
+        return [mark for mark in running if mark.alive()]
 
     def pids(self) -> dict[str, int]:
         """Name → pid of the running processes of the cluster; a name is, for example, `w-n1-0`."""
-        found = {}
+        by_name = {}
         for mark in self.processes():
             with contextlib.suppress(psutil.NoSuchProcess):
                 name = psutil.Process(mark.pid).name()
                 if name.startswith("cs:"):
-                    found[name.removeprefix("cs:")] = mark.pid
-        return found
+                    by_name[name.removeprefix("cs:")] = mark.pid
+        return by_name
 
     def kill(self) -> None:
         """Kill the supervisor if it still runs, and wait until all processes of the node have ended."""
@@ -243,49 +243,49 @@ class World:
         for name in (node,) if node else self.nodes:
             try:
                 with self.nodes[name].admin() as admin:
-                    found = admin.ask("status", verbose=True)
-                assert isinstance(found, dict)
-                alert_coverage.observe(found)
-                return found
+                    status = admin.ask("status", verbose=True)
+                assert isinstance(status, dict)
+                alert_coverage.observe(status)
+                return status
             except ConnServerError:
                 continue
         return None
 
     def in_full(self) -> bool:
         """Whether all processes of all nodes are ready, and all groups have a ready primary."""
-        found = self.status()
-        if found is None:
+        status = self.status()
+        if status is None:
             return False
-        groups = max(self.groups, len(found["groups"]))
-        wanted = 3 * (len(self.nodes) + groups)
-        rows = [row for row in found["processes"] if row["role"] != "storage"]
+        groups = max(self.groups, len(status["groups"]))
+        expected_count = 3 * (len(self.nodes) + groups)
+        rows = [row for row in status["processes"] if row["role"] != "storage"]
         ready = [row for row in rows if row["state"] == "ready"]
-        served = [row for row in found["groups"] if row["primary"] and row["state"] == "ready"]
-        return len(ready) == len(rows) >= wanted and len(served) == groups
+        served = [row for row in status["groups"] if row["primary"] and row["state"] == "ready"]
+        return len(ready) == len(rows) >= expected_count and len(served) == groups
 
     def has_settings(self) -> bool:
         """Whether all nodes run with the settings of cluster.toml, and none restarts for them any more."""
         with contextlib.suppress(ConnServerError), next(iter(self.nodes.values())).admin() as admin:
-            found = admin.ask("settings")
-            uses = found["nodes"].values()
-            is_used = all({use["running"], use["file"]} == {found["digest"]} for use in uses)
+            settings = admin.ask("settings")
+            uses = settings["nodes"].values()
+            is_used = all({use["running"], use["file"]} == {settings["digest"]} for use in uses)
             return is_used and len(uses) == len(self.nodes) and not any(use["turn"] for use in uses)
         return False
 
     def primaries(self) -> dict[int, str]:
         """Group → node of its primary; without groups that have none."""
-        found = self.status()
-        return {row["id"]: row["primary"] for row in found["groups"] if row["primary"]} if found else {}
+        status = self.status()
+        return {row["id"]: row["primary"] for row in status["groups"] if row["primary"]} if status else {}
 
     def views(self) -> dict[int, int]:
         """Group → view."""
-        found = self.status()
-        return {row["id"]: row["view"] for row in found["groups"]} if found else {}
+        status = self.status()
+        return {row["id"]: row["view"] for row in status["groups"]} if status else {}
 
     def commits(self) -> dict[int, int]:
         """Group → the last committed op; {0: 0} if no node answers."""
-        found = self.status()
-        return {row["id"]: row["commit"] for row in found["groups"]} if found else {0: 0}
+        status = self.status()
+        return {row["id"]: row["commit"] for row in status["groups"]} if status else {0: 0}
 
     def pid(self, name: str) -> int:
         """The pid of a running process, for example `w-n1-0`; 0 if there is none."""
@@ -299,12 +299,12 @@ class World:
 
     def bugs(self) -> set[str]:
         """The lines of all logs in which a process reports an exception that it did not expect."""
-        found: set[str] = set()
+        bug_lines: set[str] = set()
         for node in self.nodes.values():
             for log in (node.state / "failures" / "log").glob("*.log"):
                 with contextlib.suppress(FileNotFoundError):  # it is being rotated
-                    found.update(_BUG.findall(log.read_text(errors="replace")))
-        return found
+                    bug_lines.update(_BUG.findall(log.read_text(errors="replace")))
+        return bug_lines
 
     def rest(self, deaths: int = 2) -> None:
         """Wait until no process has crashed more often in the last minute; after five, it would stay down."""

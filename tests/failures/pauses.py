@@ -119,12 +119,12 @@ def _round(
         transcript = load.close()
     audit(world, transcript)
     verdict = judge(transcript, Thresholds(min_acked=100 * len(targets), in_flight=min(window, WINDOW)))
-    found = []
+    pauses_ms = []
     for history in read(transcript):
-        for one in strikes:
+        for kill in strikes:
             if history.part.role == "writer":
-                found += [1000 * pause_s for pause_s in one.pauses_s(history)]
-    return Round(found, verdict)
+                pauses_ms += [1000 * pause_s for pause_s in kill.pauses_s(history)]
+    return Round(pauses_ms, verdict)
 
 
 def strike(world: World, load: Load, fault: Fault, group: int) -> Strike:
@@ -157,12 +157,12 @@ def routes_since(world: World, change: Strike) -> tuple[tuple[int, float], ...]:
     node = next(iter(world.nodes.values()))
     log = (node.state / "failures" / "log" / f"gw-{node.name}-0.log").read_text()
     offset = time.time() - time.monotonic()
-    found = []
+    routes = []
     for text, number in ROUTED.findall(log):
         at, group = datetime.fromisoformat(text).timestamp() - offset, int(number)
         if change.at < at <= change.until and group < world.groups:
-            found.append((group, at))
-    return tuple(found)
+            routes.append((group, at))
+    return tuple(routes)
 
 
 def gap_around_s(history: History, moment: float) -> float:

@@ -95,6 +95,6 @@ def start(node: Node) -> None:
 def upgrade(node: Node, environment: dict[str, str]) -> str:
     """Switch a node to another release, and return the command's output."""
     node.environment = environment
-    said = run(node, "upgrade", "--yes")
+    output = run(node, "upgrade", "--yes")
     follow(node)
-    return said
+    return output

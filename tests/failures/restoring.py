@@ -34,19 +34,21 @@ def restored(world: World, file: Path) -> Iterator[World]:
     dsn = make_conninfo(world.database.dsn, dbname=name)
     folder = world.folder / name
     folder.mkdir(mode=0o711)
-    given = world.file.read_text().replace(world.database.dsn, dsn)
+    config_text = world.file.read_text().replace(world.database.dsn, dsn)
     address = world.network.outside
     cluster = folder / "cluster.toml"
-    cluster.write_text(given.partition("[[nodes]]")[0] + NODE.format(address=address, port=GATEWAY_PORT))
+    cluster.write_text(
+        config_text.partition("[[nodes]]")[0] + NODE.format(address=address, port=GATEWAY_PORT)
+    )
     create_secret_file(find_secret_file(cluster, {}), ["a-secret-of-the-restored-cluster"])
     node = Node("n1", address, folder, cluster, [], ("connserver.cli",))
-    made = World(folder, world.groups, world.network, world.database, {"n1": node})
+    restored_world = World(folder, world.groups, world.network, world.database, {"n1": node})
     with psycopg.connect(world.database.dsn, autocommit=True) as connection:
         connection.execute(f'CREATE DATABASE "{name}"')
         try:
             node.start("--from", str(file))
             node.wait_up()
-            yield made
+            yield restored_world
         finally:
             node.kill()
             connection.execute(f'DROP DATABASE "{name}" WITH (FORCE)')

@@ -138,6 +138,6 @@ class Tampering:
 def read_log(folder: Path) -> dict[int, DurableGroup]:
     """Group → the state that a restart reads from a log's folder."""
     paths = sorted(folder.glob("????????????.wal"))
-    found = restore([(int(path.stem), path.read_bytes()) for path in paths])
-    assert not found.damage, found.damage
-    return {int(group): durable for group, durable in found.node.groups.items()}
+    state = restore([(int(path.stem), path.read_bytes()) for path in paths])
+    assert not state.damage, state.damage
+    return {int(group): durable for group, durable in state.node.groups.items()}

@@ -60,13 +60,13 @@ def test_the_judge_detects_replies_from_an_isolated_primary(
         parts = [Part(at + 2, user, cut_off, JSON), Part(at + 3, user, elsewhere, JSON)]
         roles = {"reader": "looker", "writer": "keeper"}
         parts += [
-            Part(one.number + len(NODES), other, roles[one.role], JSON, others=(other,)) for one in parts
+            Part(part.number + len(NODES), other, roles[part.role], JSON, others=(other,)) for part in parts
         ]
         load = Load(world.gateways, parts, period_s=0.03)
         fault = IsolateReaders(load.clients[1::2]) if cut_off == "reader" else Isolate()
-        found = trial.run_with_load(world, "counter", fault, load, 1, None)
-    assert not found.ineffective, found.ineffective
-    assert found.verdict.found[kind] and found.verdict.found["impossible"], found.verdict.reasons
+        result = trial.run_with_load(world, "counter", fault, load, 1, None)
+    assert not result.ineffective, result.ineffective
+    assert result.verdict.found[kind] and result.verdict.found["impossible"], result.verdict.reasons
 
 
 class DeafGateway(Cut):
@@ -91,6 +91,6 @@ def test_the_judge_detects_requests_that_ran_twice() -> None:
         at = world.network.nodes.index(fault.backup(world))
         part = Part(at + 2, names("user", "again", world.groups)[0], "appender", JSON)
         load = Load(world.gateways, [part], period_s=0.03)
-        found = trial.run_with_load(world, "list", fault, load, 1, None)
-    assert not found.ineffective, found.ineffective
-    assert found.verdict.found["doubled"]
+        result = trial.run_with_load(world, "list", fault, load, 1, None)
+    assert not result.ineffective, result.ineffective
+    assert result.verdict.found["doubled"]

@@ -35,12 +35,12 @@ def world() -> Iterator[World]:
     files, are on small disks."""
     if os.geteuid() != 0:
         pytest.skip("only root may mount a small disk")
-    with new_world(groups=2) as made:
-        cgroup = made.folder / "cgroup"
+    with new_world(groups=2) as created:
+        cgroup = created.folder / "cgroup"
         cgroup.mkdir()
         for name, text in MEMORY.items():
             (cgroup / f"memory.{name}").write_text(text)
-        for node in made.nodes.values():
+        for node in created.nodes.values():
             folders = [node.folder / "log", node.folder.parent / "log"]
             for folder in folders:
                 folder.mkdir(mode=0o700, parents=True)
@@ -55,7 +55,7 @@ def world() -> Iterator[World]:
                 DISK,
                 *map(str, folders),
             ]
-        yield made.up()
+        yield created.up()
 
 
 def disk(world: World, node: str) -> Path:
@@ -72,14 +72,14 @@ def nearly_fill(folder: Path) -> Path:
 
 def names(world: World) -> set[str]:
     """The names of all alerts."""
-    found = world.status()
-    return {row["name"] for row in found["alerts"]} if found else set()
+    status = world.status()
+    return {row["name"] for row in status["alerts"]} if status else set()
 
 
 def full(world: World) -> set[str]:
     """The nodes with an alert about a full disk."""
-    found = world.status()
-    alerts = found["alerts"] if found else []
+    status = world.status()
+    alerts = status["alerts"] if status else []
     return {row["about"].removeprefix("node:") for row in alerts if "no room on the disk" in row["text"]}
 
 

@@ -35,14 +35,14 @@ def world() -> Iterator[World]:
     """A cluster with one group and with tokens. With `old.toml`, everyone could log in."""
     if not possible():
         pytest.skip("needs network namespaces, which only root may make")
-    with new_world(groups=1, more=PATIENT) as made:
-        file = made.nodes["n1"].file
-        (made.folder / "secret").write_text("0123456789abcdef" * 4)
+    with new_world(groups=1, more=PATIENT) as created:
+        file = created.nodes["n1"].file
+        (created.folder / "secret").write_text("0123456789abcdef" * 4)
         secret = 'secret_file = "secret"'
-        (made.folder / "old.toml").write_text(file.read_text().replace("[auth]", f"[auth]\n{secret}"))
+        (created.folder / "old.toml").write_text(file.read_text().replace("[auth]", f"[auth]\n{secret}"))
         tokens = f'provider = "hmac"\n{secret}'
         file.write_text(file.read_text().replace("allow_anonymous = true", tokens))
-        yield made.up()
+        yield created.up()
 
 
 def address(world: World, node: str) -> str:

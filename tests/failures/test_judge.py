@@ -342,12 +342,14 @@ def test_a_gap_is_allowed_only_after_more_events_than_a_room_keeps(newest: int, 
 
 @pytest.mark.parametrize("encoding", [JSON, CLASSIC])
 def test_messages_can_arrive_in_arbitrary_chunks(encoding: str) -> None:
-    said = [{"msg": "count.add", "id": 1}, {"msg": "room.send", "room": "a", "k": 2, "id": 2}]
-    data = b"".join(frame(encoding, message) for message in said)
+    messages = [{"msg": "count.add", "id": 1}, {"msg": "room.send", "room": "a", "k": 2, "id": 2}]
+    data = b"".join(frame(encoding, message) for message in messages)
     for size in (1, 3, len(data)):
         cutter = MessageSplitter(encoding)
-        found = [one for at in range(0, len(data), size) for one in cutter.feed(data[at : at + size])]
-        assert found == said
+        received = [
+            payload for at in range(0, len(data), size) for payload in cutter.feed(data[at : at + size])
+        ]
+        assert received == messages
 
 
 def test_rooms_of_a_resume_are_parsed_in_the_classic_encoding() -> None:

@@ -38,18 +38,18 @@ def test_small_histories_have_the_expected_outcome(history: list[Operation], out
 
 def test_the_first_impossible_reply_is_named() -> None:
     stale = read(4, 5, 1)
-    found = check([write(0, 1, 1), write(2, 3, 2), stale, read(6, 7, 2)])
-    assert (found.at, found.possible) == (stale, (2,))
+    result = check([write(0, 1, 1), write(2, 3, 2), stale, read(6, 7, 2)])
+    assert (result.at, result.possible) == (stale, (2,))
 
 
 def explained(value: int, left: list[Operation]) -> bool:
     """Whether an order explains all replies, by trying all orders."""
-    if all(one.ended == inf for one in left):
+    if all(operation.ended == inf for operation in left):
         return True
     return any(
-        explained(value if one.sets is None else one.sets, left[:index] + left[index + 1 :])
-        for index, one in enumerate(left)
-        if one.needs in (None, value) and not any(other.ended < one.begun for other in left)
+        explained(value if operation.sets is None else operation.sets, left[:index] + left[index + 1 :])
+        for index, operation in enumerate(left)
+        if operation.needs in (None, value) and not any(other.ended < operation.begun for other in left)
     )
 
 
@@ -61,13 +61,13 @@ def test_the_checker_agrees_with_brute_force() -> None:
         for _ in range(random.randint(2, 7)):
             begun = random.randint(0, 12)
             ended = begun + random.randint(1, 6)
-            expected, found, value = (random.randint(0, 3) for _ in range(3))
+            expected, observed, value = (random.randint(0, 3) for _ in range(3))
             history += random.choice(
                 [
-                    [read(begun, ended, found)],
+                    [read(begun, ended, observed)],
                     [write(begun, ended, value)],
                     [write(begun, inf, value)],
-                    [cas(begun, ended, expected, value, found)],
+                    [cas(begun, ended, expected, value, observed)],
                     [cas(begun, ended, expected, value, None)],
                 ]
             )

@@ -147,8 +147,8 @@ def test_clients_are_served_during_a_network_partition(world: World, fault: faul
         if isinstance(fault, faults_network.Isolate):
             assert f"Node {cut_off} is {'isolated' if name == cut_off else 'dead'}" in alerts, name
         else:
-            one, two = sorted([cut_off, other])
-            assert f"{one} and {two} cannot reach each other" in alerts, name
+            first, two = sorted([cut_off, other])
+            assert f"{first} and {two} cannot reach each other" in alerts, name
 
 
 def test_nothing_is_acknowledged_without_a_majority(world: World) -> None:
@@ -169,7 +169,7 @@ def test_groups_are_unavailable_if_a_disk_is_lost_while_another_node_is_down(wor
     result = holds(world, fault, START_MS)
     begin, end = fault.alone
     begin += REPLY_DELAY_S
-    answered = [at for one in read(result.transcript) for at in one.ack_times() if begin < at < end]
+    answered = [at for history in read(result.transcript) for at in history.ack_times() if begin < at < end]
     assert end - begin > fault.hold_s and not answered, "something was answered without a majority"
 
 
@@ -209,8 +209,8 @@ def truncate_logs(world: World) -> None:
             def is_truncated(line: Line = line, group: int = group, sizes: Iterator[int] = sizes) -> bool:
                 line.ask({"msg": "mass.put", "size": next(sizes)})  # refused if the archive is far behind
                 with world.nodes["n1"].admin() as admin:
-                    found = [admin.ask("recover.look", group=group, node=node) for node in world.nodes]
-                return all(row["base"] > 0 for row in found)
+                    replicas = [admin.ask("recover.look", group=group, node=node) for node in world.nodes]
+                return all(row["base"] > 0 for row in replicas)
 
             wait_for(f"a truncated log of group {group}", is_truncated, FULL_S)
             # `status` can be older than the last entries
@@ -270,10 +270,10 @@ def test_a_dead_node_raises_one_alert_and_a_graceful_restart_none(world: World, 
     before = {row["about"] for row in (world.status("n1") or {"alerts": []})["alerts"]}  # of earlier faults
 
     def sees(state: str) -> bool:
-        found = world.status("n1") or {"alerts": [], "nodes": []}
-        raised.update((row["name"], row["about"]) for row in found["alerts"] if row["about"] not in before)
-        shown = {row["name"]: row["state"] for row in found["nodes"]}
-        served = all(row["state"] == "ready" and row["primary"] != "n3" for row in found.get("groups", []))
+        status = world.status("n1") or {"alerts": [], "nodes": []}
+        raised.update((row["name"], row["about"]) for row in status["alerts"] if row["about"] not in before)
+        shown = {row["name"]: row["state"] for row in status["nodes"]}
+        served = all(row["state"] == "ready" and row["primary"] != "n3" for row in status.get("groups", []))
         return shown.get("n3") == state and (served or state == "alive")
 
     node = world.nodes["n3"]

@@ -41,8 +41,8 @@ def test_clock_jumps_have_no_effect(world: World) -> None:
 @pytest.mark.skipif(COMPILER is None, reason="needs a C compiler for the clock")
 def test_a_wrong_clock_raises_an_alert(world: World) -> None:
     def told() -> list[str]:
-        found = world.status("n1")
-        return [row["about"] for row in found["alerts"] if row["name"] == "clock-off"] if found else []
+        status = world.status("n1")
+        return [row["about"] for row in status["alerts"] if row["name"] == "clock-off"] if status else []
 
     assert world.tampering is not None
     world.tampering.set_clock("n3", 60)
@@ -67,8 +67,8 @@ def test_a_node_gets_the_entries_that_zeromq_dropped(world: World) -> None:
 
 def equal_logs(world: World) -> bool:
     """Whether all replicas of all groups have all committed entries."""
-    found = world.status()
-    groups = found["groups"] if found else []
+    status = world.status()
+    groups = status["groups"] if status else []
     rows = [(row["status"], row["head"] - group["commit"]) for group in groups for row in group["members"]]
     return rows == [("normal", 0)] * (3 * world.groups)
 

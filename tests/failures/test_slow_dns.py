@@ -21,8 +21,8 @@ LOGINS_PER_LOOKUP = 20
 
 def states(world: World, node: str) -> dict[str, str]:
     """The states of all nodes, as this one sees them."""
-    found = world.status(node)
-    return {row["name"]: row["state"] for row in found["nodes"]} if found else {}
+    status = world.status(node)
+    return {row["name"]: row["state"] for row in status["nodes"]} if status else {}
 
 
 def log_in(world: World, node: str, user: str) -> None:

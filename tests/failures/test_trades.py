@@ -18,6 +18,6 @@ def test_no_gold_or_thing_is_lost_or_duplicated() -> None:
     with new_world(plugin=trades.WORLD) as world:
         world.up()
         done = list(trades.rounds(world, KILLS, period_s=PERIOD_S))
-    assert sum(one.kills for one in done) == KILLS
-    for one in done:
-        assert one.verdict.good, "\n".join(one.verdict.reasons)
+    assert sum(trade_round.kills for trade_round in done) == KILLS
+    for trade_round in done:
+        assert trade_round.verdict.good, "\n".join(trade_round.verdict.reasons)

@@ -60,8 +60,8 @@ def shows(world: World, *versions: str) -> None:
     """Wait until n1 has heard that the nodes run these versions."""
 
     def heard() -> tuple[str, ...]:
-        found = world.status("n1")
-        return tuple(row["version"].partition("+")[0] for row in found["nodes"]) if found else ()
+        status = world.status("n1")
+        return tuple(row["version"].partition("+")[0] for row in status["nodes"]) if status else ()
 
     wait_for(f"the versions {versions}", lambda: heard() == versions)
 
@@ -69,11 +69,11 @@ def shows(world: World, *versions: str) -> None:
 @pytest.fixture
 def world(tmp_path: Path) -> Iterator[World]:
     """Three machines whose clusters run in the background."""
-    with new_world(groups=2, more=PATIENT) as made:
+    with new_world(groups=2, more=PATIENT) as created:
         with ThreadPoolExecutor() as pool:
-            list(pool.map(start, made.nodes.values()))
-        wait_for("all groups", made.in_full, 180)
-        yield made
+            list(pool.map(start, created.nodes.values()))
+        wait_for("all groups", created.in_full, 180)
+        yield created
 
 
 def schema(world: World) -> Any:

@@ -42,17 +42,17 @@ class Round:
 
 def parts(tag: str, groups: int) -> list[Part]:
     """Pairs of traders; the two of a pair are in different groups."""
-    found: list[Part] = []
+    traders: list[Part] = []
     number = 0
-    while len(found) < TRADERS:
+    while len(traders) < TRADERS:
         user = f"{tag}-trader{number}"
         number += 1
         group = home("user", user, groups)
-        index = len(found)
-        if index % 2 and group == found[-1].group:
+        index = len(traders)
+        if index % 2 and group == traders[-1].group:
             continue
-        found.append(Part(index, user, "trader", BOTH[index // 2 % len(BOTH)], group))
-    return [replace(part, others=(found[part.number ^ 1].user,)) for part in found]
+        traders.append(Part(index, user, "trader", BOTH[index // 2 % len(BOTH)], group))
+    return [replace(part, others=(traders[part.number ^ 1].user,)) for part in traders]
 
 
 def rounds(

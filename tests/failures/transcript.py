@@ -82,8 +82,8 @@ class Transcript:
         with file.open() as stream:
             rows = json.loads(stream.readline())
             parts = [Part(**{**row, "others": tuple(row["others"])}) for row in rows]
-            made = cls(parts)
+            transcript = cls(parts)
             for line in stream:
                 at, client, connection, what, data = json.loads(line)
-                made.add(at, client, connection, what, base64.b64decode(data))
-        return made
+                transcript.add(at, client, connection, what, base64.b64decode(data))
+        return transcript

@@ -27,23 +27,23 @@ def frame(encoding: str, fields: Mapping[str, Any]) -> bytes:
 
 
 def _flat(fields: Mapping[str, Any]) -> list[tuple[str, Any]]:
-    found: list[tuple[str, Any]] = []
+    pairs: list[tuple[str, Any]] = []
     for name, value in fields.items():
         if isinstance(value, list):
             for index, entry in enumerate(value):
-                found += [(f"{name}.{index}.{inner}", one) for inner, one in entry.items()]
+                pairs += [(f"{name}.{index}.{inner}", item) for inner, item in entry.items()]
         else:
-            found.append((name, value))
-    return found
+            pairs.append((name, value))
+    return pairs
 
 
 def fields(encoding: str, payload: bytes) -> Fields:
     """Decode a message without its terminator; ValueError if it is invalid."""
     if encoding == JSON:
-        found = json.loads(payload)
-        if not isinstance(found, dict):
+        decoded = json.loads(payload)
+        if not isinstance(decoded, dict):
             raise ValueError(f"expected a map: {payload!r}")
-        return found
+        return decoded
     pairs = [line.partition(":") for line in payload.decode().splitlines() if line]
     return {name: _value(name, value) for name, _, value in pairs}
 

@@ -30,12 +30,12 @@ def home(kind: str, name: str, groups: int) -> int:
 
 def names(kind: str, prefix: str, groups: int) -> list[str]:
     """One name for each group, in the order of the groups, whose user or room is in that group."""
-    found: dict[int, str] = {}
+    by_group: dict[int, str] = {}
     for number in count():
         name = f"{prefix}{number}"
-        found.setdefault(home(kind, name, groups), name)
-        if len(found) == groups:
-            return [found[group] for group in range(groups)]
+        by_group.setdefault(home(kind, name, groups), name)
+        if len(by_group) == groups:
+            return [by_group[group] for group in range(groups)]
     raise AssertionError
 
 

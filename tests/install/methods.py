@@ -23,11 +23,11 @@ PRIVATE_FILES = ("my-game/plugin/main.py", "cluster.secret", "deploy/docker/secr
 
 def run(*command: str | Path, cwd: Path, **variables: str) -> str:
     """Run a command without this environment's Python settings; returns its output."""
-    kept = {
+    inherited = {
         k: v for k, v in os.environ.items() if not re.match("PYTHON|PYTEST|VIRTUAL_ENV|CS_|CONNSERVER", k)
     }
     done = subprocess.run(
-        command, cwd=cwd, env=kept | variables, stdin=subprocess.DEVNULL, capture_output=True, text=True
+        command, cwd=cwd, env=inherited | variables, stdin=subprocess.DEVNULL, capture_output=True, text=True
     )
     assert done.returncode == 0, f"{' '.join(map(str, command))}\n{done.stdout}{done.stderr}"
     return done.stdout
@@ -61,8 +61,8 @@ def package(pattern: str) -> Path:
         run(UV, "build", "-q", "--python", sys.executable, "--wheel", "-o", target / "direct", cwd=source)
         shutil.rmtree(source)
 
-    (found,) = once("packages", build).glob(pattern)
-    return found
+    (artifact,) = once("packages", build).glob(pattern)
+    return artifact
 
 
 @dataclass(frozen=True)

@@ -80,7 +80,9 @@ def test_dependencies_come_from_the_package_index(pattern: str) -> None:
     (name,) = (name for name in files_of(package(pattern)) if name.endswith(".dist-info/METADATA"))
     with zipfile.ZipFile(package(pattern)) as wheel:
         required = re.findall(r"^Requires-Dist: (.*)", wheel.read(name).decode(), re.MULTILINE)
-    assert required and not [one for one in required if "@" in one or one.startswith("connserver-")]
+    assert required and not [
+        requirement for requirement in required if "@" in requirement or requirement.startswith("connserver-")
+    ]
 
 
 @pytest.mark.parametrize("pattern", ["direct/connserver-*.whl", "connserver-*.tar.gz"])

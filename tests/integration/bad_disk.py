@@ -120,11 +120,11 @@ class BadDisks:
         """Simulate a power failure: delete what was not synced; returns the number of bytes."""
         lost = 0
         for path in self.segments(node):
-            kept = self.wrong / f"{node}.kept" / path.name
-            lost += path.stat().st_size - (kept.stat().st_size if kept.exists() else 0)
+            saved = self.wrong / f"{node}.kept" / path.name
+            lost += path.stat().st_size - (saved.stat().st_size if saved.exists() else 0)
             path.unlink()
-            if kept.exists():
-                shutil.copyfile(kept, path)
+            if saved.exists():
+                shutil.copyfile(saved, path)
         return lost
 
     def refused(self, node: str) -> str:
@@ -132,24 +132,24 @@ class BadDisks:
         child = Child(self.cluster, node, self.cluster.file)
         try:
             assert child.process.wait(DEADLINE_S) == 1
-            said = child.log.read_text()
+            output = child.log.read_text()
         finally:
             child.close()
-        lines = [line for line in said.splitlines() if line.strip()]
-        assert len(lines) == 1 and "Traceback" not in said, said
+        lines = [line for line in output.splitlines() if line.strip()]
+        assert len(lines) == 1 and "Traceback" not in output, output
         return lines[0]
 
 
 def records(path: Path) -> list[RecordLocation]:
     """The records of an undamaged segment, in order."""
     data = path.read_bytes()
-    found, at = [], SEGMENT_HEADER_BYTES
+    locations, at = [], SEGMENT_HEADER_BYTES
     while at < len(data):
         body = int.from_bytes(data[at : at + 4], "little")
         group = int.from_bytes(data[at + 8 : at + 12], "little")
-        found.append(RecordLocation(path, at, body, group, data[at + 20]))
+        locations.append(RecordLocation(path, at, body, group, data[at + 20]))
         at += RECORD_HEADER_BYTES + body
-    return found
+    return locations
 
 
 def flip(path: Path, at: int) -> None:

@@ -59,16 +59,16 @@ class InPython:
             return {"ok": plain(await getattr(self, "_" + step["do"])(step))}
         except ClientError as error:
             kind = "Refused" if error.error == "refused" else "CallError"
-            told = {"kind": kind, "error": error.error, "reason": error.reason, "code": error.code}
+            error_fields = {"kind": kind, "error": error.error, "reason": error.reason, "code": error.code}
             wait = {"retry_after_ms": error.retry_after_ms}
-            return {"error": {**told, **wait, "mayHaveRun": error.may_have_run}}
+            return {"error": {**error_fields, **wait, "mayHaveRun": error.may_have_run}}
         except SessionOver as error:
             why = type(error).__name__.removeprefix("Session").lower()
             return {"error": {"kind": "SessionOver", "why": why, "mayHaveRun": error.may_have_run}}
 
     async def _open(self, step: Step) -> Step:
         options = step.get("options", {})
-        made = self._clients[step["as"]] = Client(
+        new_client = self._clients[step["as"]] = Client(
             *step["gateways"],
             user=step["user"],
             keep=options.get("keep"),
@@ -79,8 +79,8 @@ class InPython:
             compact=options.get("compact", True),
             on_state=lambda _: self._changed.set(),
         )
-        await made.open()
-        return {"user": made.user}
+        await new_client.open()
+        return {"user": new_client.user}
 
     async def _call(self, step: Step) -> Any:
         return await self._clients[step["as"]].call(step["method"], **step.get("fields", {}))

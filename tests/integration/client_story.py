@@ -204,25 +204,25 @@ class Story:
         assert sent == [event["seq"] for event in read["ok"]] == list(range(1, len(sent) + 1))
 
     async def _drive(self, step: Step) -> None:
-        given = {key: value for key, value in step.items() if key not in ("fails", "later")}
-        if "user" in given:
-            given["user"] = self.prefix + given["user"]
-        if "kind" in given:
-            given["room"] = given.pop("kind")
-        elif "room" in given:
-            kind, colon, rest = given["room"].rpartition(":")
-            given["room"] = kind + colon + self.prefix + rest
-        if "room" in given.get("fields", {}):
-            given["fields"] = {**given["fields"], "room": self.prefix + given["fields"]["room"]}
+        arguments = {key: value for key, value in step.items() if key not in ("fails", "later")}
+        if "user" in arguments:
+            arguments["user"] = self.prefix + arguments["user"]
+        if "kind" in arguments:
+            arguments["room"] = arguments.pop("kind")
+        elif "room" in arguments:
+            kind, colon, rest = arguments["room"].rpartition(":")
+            arguments["room"] = kind + colon + self.prefix + rest
+        if "room" in arguments.get("fields", {}):
+            arguments["fields"] = {**arguments["fields"], "room": self.prefix + arguments["fields"]["room"]}
         if step["do"] == "open":
-            self.users[step["as"]] = given["user"]
-            given["gateways"] = await self._build(step["as"])
+            self.users[step["as"]] = arguments["user"]
+            arguments["gateways"] = await self._build(step["as"])
         if step["do"] == "state":
-            given["gives"] = {
+            arguments["gives"] = {
                 key: {self.prefix + sender: value for sender, value in by.items()}
                 for key, by in step["gives"].items()
             }
-        doing = asyncio.create_task(self.driver.do(given))
+        doing = asyncio.create_task(self.driver.do(arguments))
         if "later" in step:
             self.later[step["later"]] = doing
             await asyncio.sleep(0)

@@ -67,11 +67,11 @@ class Child:
     def __init__(self, cluster: Cluster, node: str, file: Path) -> None:
         lifeline, self._lifeline = os.pipe()
         self._status, status = os.pipe()
-        given = {"node": node, "name": f"g-{node}", "file": str(file), "state": str(cluster.state)}
+        options = {"node": node, "name": f"g-{node}", "file": str(file), "state": str(cluster.state)}
         self.log = cluster.folder / f"g-{node}-{time.monotonic_ns()}.log"
         with self.log.open("wb") as log:
             streams = 0, log.fileno(), log.fileno()
-            self.process = Forked(CHILD, [json.dumps(given)], streams, (lifeline, status))
+            self.process = Forked(CHILD, [json.dumps(options)], streams, (lifeline, status))
         os.close(lifeline)
         os.close(status)
 
@@ -168,16 +168,16 @@ class BlockingPipe:
 
     def _open(self, until: float) -> socket.socket | None:
         while self._socket is None and time.monotonic() < until:
-            made = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
-            made.settimeout(DEADLINE_S)
+            connection = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
+            connection.settimeout(DEADLINE_S)
             try:
-                made.connect(self._path)
-                made.sendall(len(self._name).to_bytes(4, "little") + self._name)
+                connection.connect(self._path)
+                connection.sendall(len(self._name).to_bytes(4, "little") + self._name)
             except OSError:
-                made.close()
+                connection.close()
                 time.sleep(0.01)
             else:
-                self._socket, self._unread = made, b""
+                self._socket, self._unread = connection, b""
         return self._socket
 
     def send(self, payload: bytes) -> None:
@@ -443,8 +443,8 @@ class Cluster:
 @contextmanager
 def cluster(nodes: int = 3, groups: int = 3, hosts: Mapping[str, str] | None = None) -> Iterator[Cluster]:
     """A cluster that is removed at the end."""
-    made = Cluster(nodes, groups, hosts)
+    created = Cluster(nodes, groups, hosts)
     try:
-        yield made
+        yield created
     finally:
-        made.close()
+        created.close()

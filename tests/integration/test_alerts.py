@@ -76,33 +76,33 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     broken = place / "broken"
     code = {"alarm": ALARM.format(broken=str(broken)), "bell": BELL}
     plugins = [plugin_folder(place / name, name, text) for name, text in code.items()]
-    with new_cluster(groups=GROUPS, plugins=plugins, more=MORE) as made, contextlib.ExitStack() as stack:
-        made.environment["CS_METRICS_LISTEN"] = f"127.0.0.1:{free_port()}"
-        made.up()
-        damage_an_object(made)
-        silent = made.pid("gw-n3-0")
-        wait_for("a gateway that is left down", lambda: crash(made, "gw-n2-0"), 30)
+    with new_cluster(groups=GROUPS, plugins=plugins, more=MORE) as started, contextlib.ExitStack() as stack:
+        started.environment["CS_METRICS_LISTEN"] = f"127.0.0.1:{free_port()}"
+        started.up()
+        damage_an_object(started)
+        silent = started.pid("gw-n3-0")
+        wait_for("a gateway that is left down", lambda: crash(started, "gw-n2-0"), 30)
         user = names_in_groups("user", "ann", GROUPS)[0]
-        with login(made.gateways[0], user) as voice:
+        with login(started.gateways[0], user) as voice:
             voice.good("bell.set")
-            made.ask("plugin", "detach", "bell")
+            started.ask("plugin", "detach", "bell")
             voice.good("alarm.sleep")
             assert voice.call("alarm.fail")["error"] == "plugin_error"
-            database = stack.enter_context(connected(made))
+            database = stack.enter_context(connected(started))
             database.execute("LOCK TABLE objects, newer IN ACCESS EXCLUSIVE MODE")
             voice.good("alarm.sleep")
-        host, port = made.gateways[0]
+        host, port = started.gateways[0]
         with pytest.raises(InvalidStatus, match="403"):
             connect(f"ws://{host}:{port}/", origin=Origin("https://other.example"), proxy=None)
         broken.touch()
-        os.kill(made.pid(backup(made, 1)), signal.SIGKILL)
+        os.kill(started.pid(backup(started, 1)), signal.SIGKILL)
         os.kill(silent, signal.SIGSTOP)
         try:
-            yield made
+            yield started
         finally:
             database.rollback()
             os.kill(silent, signal.SIGCONT)
-        assert made.down() == 0
+        assert started.down() == 0
 
 
 def connected(cluster: Cluster) -> psycopg.Connection:
@@ -168,9 +168,9 @@ def test_alert_metrics_identify_their_subject(cluster: Cluster) -> None:
     address = cluster.environment["CS_METRICS_LISTEN"]
     with urllib.request.urlopen(f"http://{address}/metrics", timeout=60) as response:
         families = text_string_to_metric_families(response.read().decode())
-        (found,) = (family.samples for family in families if family.name == "connserver_alert_info")
+        (samples,) = (family.samples for family in families if family.name == "connserver_alert_info")
     expected = {"severity": "critical", "about": "process", "subject": "gw-n2-0", "name": "process-down"}
-    assert any(expected.items() <= sample.labels.items() for sample in found)
+    assert any(expected.items() <= sample.labels.items() for sample in samples)
 
 
 def test_worker_memory_alert_precedes_refused_calls(cluster: Cluster) -> None:

@@ -47,20 +47,20 @@ class Bench:
     def archiver(
         self, group: int = 0, *, view: int = 0, archived_op: int = 0, era: int = 1, dirty_bytes: int = 1 << 28
     ) -> tuple[Archiver, queue.SimpleQueue[Outcome]]:
-        said: queue.SimpleQueue[Outcome] = queue.SimpleQueue()
+        outcomes: queue.SimpleQueue[Outcome] = queue.SimpleQueue()
         archiver = Archiver(
             access(self.dsn),
             group,
             era=era,
             view=view,
             archived_op=archived_op,
-            on_outcome=said.put,
+            on_outcome=outcomes.put,
             archive_interval_ms=20,
             dirty_bytes=dirty_bytes,
         )
         archiver.start()
         self.archivers.append(archiver)
-        return archiver, said
+        return archiver, outcomes
 
     def stored(self, group: int = 0) -> tuple[int, int, dict[int, Image]]:
         """archived_op, view and objects of a group."""
@@ -94,12 +94,12 @@ def image(oid: int, data: bytes | None = b"x") -> Image:
 
 
 def test_images_and_tombstones_are_stored_unchanged(bench: Bench) -> None:
-    archiver, said = bench.archiver()
+    archiver, outcomes = bench.archiver()
     archiver.promote(1)
     archiver.add(1, [image(1, b"one"), image(2, b"\x00\xff"), Image(3, "", 2**31 - 1, b"")])
     archiver.add(2, [image(1, b"two"), image(2, None), image(99, None)])
     archiver.add(3, [])
-    until(said, Flushed, lambda flushed: flushed.op == 3)
+    until(outcomes, Flushed, lambda flushed: flushed.op == 3)
     expected = {1: image(1, b"two"), 3: Image(3, "", 2**31 - 1, b"")}
     assert bench.stored() == (3, 1, expected)
     assert archiver.status().state == "ok"
@@ -122,13 +122,13 @@ def test_objects_with_the_lowest_and_highest_ids_are_written_and_loaded(postgres
         archiver.add(1, list(own.values()))
         assert archiver.stop().archived_op == 1
         assert bench.stored(group) == (1, 1, own)
-        archiver, said = bench.archiver(
+        archiver, outcomes = bench.archiver(
             group, archived_op=2
         )  # lower than before: everything is written again
         archiver.promote(1)
-        until(said, WentBack)
+        until(outcomes, WentBack)
         archiver.readd_all(2, [image(oid, b"new") for oid in own])
-        until(said, Flushed)
+        until(outcomes, Flushed)
         archiver.stop()
         assert bench.stored(group) == (2, 1, {oid: image(oid, b"new") for oid in own})
     with psycopg.connect(postgres) as connection:
@@ -163,10 +163,10 @@ def test_an_older_view_is_refused(bench: Bench) -> None:
 def test_another_era_is_refused_before_anything_is_written(bench: Bench) -> None:
     with psycopg.connect(bench.dsn) as connection:
         connection.execute("UPDATE partition_groups SET era = 2")
-    archiver, said = bench.archiver()
+    archiver, outcomes = bench.archiver()
     archiver.promote(7)
     archiver.add(1, [image(1)])
-    assert until(said, Deposed) == Deposed(0, 2)
+    assert until(outcomes, Deposed) == Deposed(0, 2)
     archiver.stop()
     assert bench.stored() == (0, 0, {})
 
@@ -174,13 +174,13 @@ def test_another_era_is_refused_before_anything_is_written(bench: Bench) -> None
 def test_an_archive_with_a_later_op_is_not_overwritten(bench: Bench) -> None:
     with psycopg.connect(bench.dsn) as connection:
         connection.execute("UPDATE partition_groups SET archived_op = 2, view = 1")
-    archiver, said = bench.archiver()
+    archiver, outcomes = bench.archiver()
     archiver.add(1, [image(1, b"one")])
     archiver.promote(3)
-    assert until(said, Behind) == Behind(2)
+    assert until(outcomes, Behind) == Behind(2)
     archiver.add(2, [image(1, b"two")])
     archiver.add(3, [image(2, b"three")])
-    until(said, Flushed, lambda flushed: flushed.op == 3)
+    until(outcomes, Flushed, lambda flushed: flushed.op == 3)
     assert bench.stored() == (3, 3, {2: image(2, b"three")})
 
 
@@ -222,10 +222,10 @@ def test_an_archiver_that_is_suspended_before_its_commit_does_not_block_or_overw
         assert paused.stdout is not None
         _, status = os.waitpid(paused.pid, os.WUNTRACED)
         assert os.WIFSTOPPED(status)
-        successor, said = bench.archiver()
+        successor, outcomes = bench.archiver()
         successor.promote(2)
         successor.add(1, [image(1, b"new")])
-        until(said, Flushed)  # after PostgreSQL has ended the transaction that holds the lock
+        until(outcomes, Flushed)  # after PostgreSQL has ended the transaction that holds the lock
         paused.send_signal(signal.SIGCONT)
         assert paused.stdout.readline().startswith("Down(")
         assert paused.stdout.readline() == "Deposed(view=2, era=1)\n"
@@ -292,7 +292,7 @@ class CommitDroppingProxy:
 def test_retrying_a_commit_whose_reply_was_lost_is_idempotent(bench: Bench) -> None:
     eater = CommitDroppingProxy(bench.dsn, meals=3)
     direct, bench.dsn = bench.dsn, eater.dsn
-    archiver, said = bench.archiver()
+    archiver, outcomes = bench.archiver()
     bench.dsn = direct
     try:
         archiver.promote(1)
@@ -300,7 +300,7 @@ def test_retrying_a_commit_whose_reply_was_lost_is_idempotent(bench: Bench) -> N
         for op in range(1, 6):
             archiver.add(op, [image(op, b"%d" % op), image(100, b"%d" % op)])
             while not seen or seen[-1] != Flushed(op):
-                seen.append(said.get(timeout=WAIT_S))
+                seen.append(outcomes.get(timeout=WAIT_S))
         assert eater.eaten == 3
         assert sum(isinstance(outcome, Down) for outcome in seen) == 3
         assert [outcome for outcome in seen if not isinstance(outcome, Down)] == [
@@ -315,40 +315,40 @@ def test_retrying_a_commit_whose_reply_was_lost_is_idempotent(bench: Bench) -> N
 
 
 def test_a_restored_backup_is_detected_and_updated(bench: Bench) -> None:
-    archiver, said = bench.archiver()
+    archiver, outcomes = bench.archiver()
     archiver.promote(1)
     archiver.add(1, [image(1, b"one"), image(2, b"one")])
     archiver.add(2, [image(2, None), image(3, b"two")])
-    until(said, Flushed, lambda flushed: flushed.op == 2)
+    until(outcomes, Flushed, lambda flushed: flushed.op == 2)
     with psycopg.connect(bench.dsn) as connection:  # as it was after operation 1
         connection.execute("UPDATE partition_groups SET archived_op = 1")
         connection.execute("DELETE FROM objects WHERE oid = 3")
         connection.execute("INSERT INTO objects VALUES (2, 'thing', 1, 'one')")
     archiver.add(3, [image(4, b"three")])
-    assert until(said, WentBack) == WentBack(1)
+    assert until(outcomes, WentBack) == WentBack(1)
     assert bench.stored()[0] == 1, "nothing is written with a gap before it"
     state = {1: image(1, b"one"), 3: image(3, b"two"), 4: image(4, b"three")}
     archiver.readd_all(3, list(state.values()))
-    assert until(said, Flushed) == Flushed(3)
+    assert until(outcomes, Flushed) == Flushed(3)
     assert bench.stored() == (3, 1, state)
 
 
 def test_a_snapshot_is_consistent(bench: Bench) -> None:
     """The snapshot stays consistent even if the group is written while it is being read."""
-    archiver, said = bench.archiver()
+    archiver, outcomes = bench.archiver()
     archiver.promote(1)
     ids = [object_id(partition, local) for partition in (32767, 32768) for local in range(1500)]
     before = {oid: image(oid, b"before") for oid in ids}
     archiver.add(1, list(before.values()))
-    until(said, Flushed)
+    until(outcomes, Flushed)
     with open_snapshot(access(bench.dsn), 0) as snapshot:
         archiver.add(2, [image(oid, b"after" if oid % 2 else None) for oid in ids])
-        until(said, Flushed, lambda flushed: flushed.op == 2)
+        until(outcomes, Flushed, lambda flushed: flushed.op == 2)
         batches = snapshot.batches()
         images = next(batches)
         assert 0 < len(images) < len(before)
         archiver.add(3, [image(oid + 1500, b"new") for oid in ids])
-        until(said, Flushed, lambda flushed: flushed.op == 3)
+        until(outcomes, Flushed, lambda flushed: flushed.op == 3)
         images += [image for batch in batches for image in batch]
     assert (snapshot.archived_op, snapshot.view, snapshot.era) == (1, 1, 1)
     assert {image.oid: image for image in images} == before
@@ -375,14 +375,14 @@ def test_a_new_primary_continues_the_archive_where_the_last_one_stopped(bench: B
 
 
 def test_entries_that_overflow_the_buffer_are_requested_again(bench: Bench) -> None:
-    archiver, said = bench.archiver(dirty_bytes=2000)
+    archiver, outcomes = bench.archiver(dirty_bytes=2000)
     for op in range(1, 21):
         archiver.add(op, [image(op)])
     assert archiver.status().dirty_bytes <= 2000
     archiver.promote(1)
-    until(said, Overflowed)
+    until(outcomes, Overflowed)
     archiver.readd_all(20, [image(op) for op in range(1, 21)])
-    until(said, Flushed)
+    until(outcomes, Flushed)
     assert bench.stored() == (20, 1, {op: image(op) for op in range(1, 21)})
 
 
@@ -390,10 +390,10 @@ def test_entries_that_overflow_the_buffer_are_requested_again(bench: Bench) -> N
 def test_an_object_of_another_group_stops_the_archiver_with_an_error(postgres: str) -> None:
     ensure_schema(postgres, "demo", 2)
     bench = Bench(postgres)
-    archiver, said = bench.archiver(1)
+    archiver, outcomes = bench.archiver(1)
     archiver.promote(1)
     archiver.add(1, [image(object_id(0, 5))])
-    assert "belongs to another group" in until(said, Down).error
+    assert "belongs to another group" in until(outcomes, Down).error
     assert archiver.status().state == "down"
     archiver.stop()
     assert bench.stored(1) == (0, 0, {})

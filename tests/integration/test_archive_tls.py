@@ -55,9 +55,9 @@ def relay(client: ssl.SSLSocket, server: socket.socket) -> None:
 @pytest.fixture
 def managed(postgres: str, tmp_path: Path) -> Iterator[str]:
     """The DSN of the server behind the relay. `cert` is the CA that signed its certificate."""
-    made = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=x"
+    command = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=x"
     named = "-addext subjectAltName=IP:127.0.0.1 -keyout key -out cert"
-    subprocess.run([*made.split(), *named.split()], check=True, capture_output=True, cwd=tmp_path)
+    subprocess.run([*command.split(), *named.split()], check=True, capture_output=True, cwd=tmp_path)
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(tmp_path / "cert", tmp_path / "key")
     info = conninfo_to_dict(postgres)
@@ -82,8 +82,8 @@ def test_system_certificate_authorities_are_trusted(
     with pytest.raises(StorageError, match="certificate verify failed"):
         connect(managed, "test", Bounds())
     names = ssl.get_default_verify_paths()
-    found: Any = SimpleNamespace(**{**names._asdict(), "cafile": str(tmp_path / "cert"), "capath": None})
-    monkeypatch.setattr(ssl, "get_default_verify_paths", lambda: found)
+    paths: Any = SimpleNamespace(**{**names._asdict(), "cafile": str(tmp_path / "cert"), "capath": None})
+    monkeypatch.setattr(ssl, "get_default_verify_paths", lambda: paths)
     use_system_authorities()
     with connect(managed, "test", Bounds()) as connection:
         assert connection.pgconn.ssl_in_use

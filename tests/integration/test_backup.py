@@ -132,15 +132,15 @@ def test_a_backup_starts_a_different_cluster(tmp_path: Path) -> None:
             wait_for("trade", lambda: market.given > 100)
             known = about(first)
             assert first.ask("backup", str(file))["complete"] is False
-            given = market.given
-            wait_for("trade after the backup", lambda: market.given > given + 20)
+            given_before = market.given
+            wait_for("trade after the backup", lambda: market.given > given_before + 20)
         assert first.down() == 0
         shutil.rmtree(first.folder / "world")
 
-        found = first.ask("backup", "check", str(file))
-        assert (found["cluster"], found["partition_groups"], found["damaged"]) == ("test", 3, 0)
-        assert found["objects"] == {"player": PLAYERS, "thing": 12, "world": 1}
-        assert found["plugins"] == {"world": "2.0.0"}
+        report = first.ask("backup", "check", str(file))
+        assert (report["cluster"], report["partition_groups"], report["damaged"]) == ("test", 3, 0)
+        assert report["objects"] == {"player": PLAYERS, "thing": 12, "world": 1}
+        assert report["plugins"] == {"world": "2.0.0"}
 
         second.up("--from", str(file))
         assert about(second) == known
@@ -323,8 +323,8 @@ def test_backup_overwrites_only_backup_files(
         targets = (backup, tmp_path / "empty", tmp_path, tmp_path)
         results = [back_up(config, target) for target in targets]
     assert [result.replaced_bytes for result in results] == [50_000, 0, 0, 0]
-    said = capsys.readouterr().out.splitlines()
-    assert len(said) == 1 and f"replaces the earlier backup in {backup}" in said[0]
+    lines = capsys.readouterr().out.splitlines()
+    assert len(lines) == 1 and f"replaces the earlier backup in {backup}" in lines[0]
     files = {Path(result.file) for result in results}
     assert len(files) == 4 and {file.parent for file in files} == {tmp_path}
     assert {file.stat().st_mode & 0o777 for file in files} == {0o600}

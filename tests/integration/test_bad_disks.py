@@ -50,9 +50,9 @@ ENTRIES = (APPEND, 10)
 @pytest.fixture
 def disks(monkeypatch: pytest.MonkeyPatch) -> Iterator[BadDisks]:
     """Three nodes that are not started yet."""
-    with cluster() as made:
-        yield BadDisks(made, monkeypatch)
-        made.context.destroy(linger=0)  # also closes the sockets that a failed test left open
+    with cluster() as created:
+        yield BadDisks(created, monkeypatch)
+        created.context.destroy(linger=0)  # also closes the sockets that a failed test left open
 
 
 def begin(demo: Cluster, file: Path | None = None) -> None:
@@ -125,10 +125,10 @@ def test_a_damaged_record_is_reported_and_its_group_recovers_from_both_peers(dis
         flip(hit.path, hit.at + RECORD_HEADER_BYTES + hit.body - 1)
 
         assert back(demo, node).learn(len(expected)) == expected
-        found = f"segment {int(hit.path.stem)}: damaged records of groups {G}"
+        damage_text = f"segment {int(hit.path.stem)}: damaged records of groups {G}"
         for asked in demo.names:
             demo.status_when(
-                asked, partial(told, node, (found, f"{disks.folder(node)}/damaged-", "check the disk"))
+                asked, partial(told, node, (damage_text, f"{disks.folder(node)}/damaged-", "check the disk"))
             )
             demo.status_when(asked, all_replicas_normal)
         wanted = ["lost" if group == G else "open" for group in (0, 1, 2)]
@@ -152,8 +152,8 @@ def phases_of(path: Path) -> list[str]:
 
 def log_on_disk(disks: BadDisks, node: str) -> list[bytes]:
     """The group's entries that a restart would read."""
-    found = restore([(int(path.stem), path.read_bytes()) for path in disks.segments(node)])
-    return [entry.payload for entry in found.node.groups[G].dense_entries() or []]  # type: ignore[index]
+    state = restore([(int(path.stem), path.read_bytes()) for path in disks.segments(node)])
+    return [entry.payload for entry in state.node.groups[G].dense_entries() or []]  # type: ignore[index]
 
 
 def move(demo: Cluster, worker: Worker, to: str) -> None:
@@ -283,10 +283,12 @@ def test_a_log_of_another_node_or_cluster_is_refused_with_the_reason(disks: BadD
 
     shutil.copytree(disks.folder("n1"), folder)
     before = {path.name: path.read_bytes() for path in folder.glob("*.wal")}
-    said = disks.refused("n2")
-    assert "holds the log of node n1 of cluster demo" in said and "this is node n2 of cluster demo" in said
-    assert "--state-dir" in said and str(folder) in said
-    words = "Node n2 cannot start. Its gossip process reported: " + sentence(said)
+    message = disks.refused("n2")
+    assert (
+        "holds the log of node n1 of cluster demo" in message and "this is node n2 of cluster demo" in message
+    )
+    assert "--state-dir" in message and str(folder) in message
+    words = "Node n2 cannot start. Its gossip process reported: " + sentence(message)
     for name in ("n1", "n3"):
         demo.status_when(name, partial(alert_has_reason, "n2", words))
     assert {path.name: path.read_bytes() for path in folder.glob("*.wal")} == before
@@ -294,9 +296,12 @@ def test_a_log_of_another_node_or_cluster_is_refused_with_the_reason(disks: BadD
 
     WalFiles.open(folder, Boot("boot", False, "other", "n2")).files.close(clean=True)
     restore_stale_folder(demo, "n2")
-    said = disks.refused("n2")
-    assert "holds the log of node n2 of cluster other" in said and "this is node n2 of cluster demo" in said
-    demo.status_when("n1", partial(alert_has_reason, "n2", sentence(said)))
+    message = disks.refused("n2")
+    assert (
+        "holds the log of node n2 of cluster other" in message
+        and "this is node n2 of cluster demo" in message
+    )
+    demo.status_when("n1", partial(alert_has_reason, "n2", sentence(message)))
     assert (folder / MARKER).exists()
     shutil.rmtree(folder)
 

@@ -137,11 +137,11 @@ class Machines:
 def machines(postgres: str) -> Iterator[Machines]:
     network = Network(NAMES, cuttable=True)
     with contextlib.closing(network), tempfile.TemporaryDirectory(prefix="cs-") as folder:
-        made = Machines(Path(folder), postgres, network)
+        created = Machines(Path(folder), postgres, network)
         try:
-            yield made
+            yield created
         finally:
-            made.close()
+            created.close()
 
 
 @pytest.mark.timeout(1_200)

@@ -87,11 +87,11 @@ def run(*arguments: str, folder: Path | None = None, **environment: str) -> subp
 @pytest.fixture(scope="module")
 def single() -> Iterator[Cluster]:
     """One node with one group, running."""
-    with new_cluster(nodes=1, groups=1) as made:
-        made.up()
-        wait_for("a call to succeed", made.serves)
-        yield made
-        assert made.down() == 0
+    with new_cluster(nodes=1, groups=1) as started:
+        started.up()
+        wait_for("a call to succeed", started.serves)
+        yield started
+        assert started.down() == 0
 
 
 class TestBench:
@@ -257,9 +257,9 @@ class TestLookingIn:
     def test_routes_and_route(self, single: Cluster) -> None:
         (entry,) = single.ask("routes")["routes"]
         assert (entry["node"], entry["replicas"]) == ("n1", ["n1"])
-        found = single.ask("route", "room:lobby")
-        assert (found["group"], found["primary"]["node"]) == (0, "n1")
-        assert "n1" in single.cli("route", found["oid"]).stdout
+        route = single.ask("route", "room:lobby")
+        assert (route["group"], route["primary"]["node"]) == (0, "n1")
+        assert "n1" in single.cli("route", route["oid"]).stdout
         assert single.cli("route", "nonsense").returncode == 1
 
     def test_a_group_with_one_replica_cannot_move(self, single: Cluster) -> None:
@@ -277,8 +277,8 @@ class TestLookingIn:
         assert "world" in single.cli("plugin", "list").stdout
 
     def test_an_object_is_created_shown_changed_and_deleted(self, single: Cluster) -> None:
-        made = single.ask("object", "put", "new", "--kind", "thing", '{"zone": "z1", "name": "lamp"}')
-        oid = made["oid"]
+        created = single.ask("object", "put", "new", "--kind", "thing", '{"zone": "z1", "name": "lamp"}')
+        oid = created["oid"]
         assert single.ask("object", "get", oid)["fields"]["name"] == "lamp"
         single.ask("object", "put", oid, "--kind", "thing", '{"zone": "z2", "name": "lamp"}')
         listed = single.ask("object", "list", "--kind", "thing")["objects"]
@@ -353,7 +353,7 @@ class TestLookingIn:
 
     def test_logs_of_all_processes_are_one_stream_in_order(self, single: Cluster) -> None:
         lines = single.cli("logs", "-n", "1000").stdout.splitlines()
-        times = [found[1] for line in lines if (found := re.match(r"time=(\S+) ", line))]
+        times = [match[1] for line in lines if (match := re.match(r"time=(\S+) ", line))]
         assert len(times) > 5 and times == sorted(times)
         rows = [json.loads(line) for line in single.cli("logs", "--json").stdout.splitlines()]
         assert {"w-n1-0", "g-n1", "gw-n1-0"} <= {row["process"] for row in rows}

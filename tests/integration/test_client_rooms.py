@@ -43,7 +43,7 @@ def test_python_client() -> None:
 
 
 def _under_new_ids(session: Session) -> None:
-    for call in [one for one in session.calls.in_flight.values() if one.sends]:
+    for call in [pending for pending in session.calls.in_flight.values() if pending.sends]:
         session.calls.postpone(call, 0.0)
 
 

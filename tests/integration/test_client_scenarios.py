@@ -27,11 +27,11 @@ START_S = 120.0
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[Cluster]:
     """One node with two gateways, one of which can be killed."""
-    with new_cluster(nodes=1, gateways=2, groups=GROUPS, plugins=[HERE / "counter"]) as made:
-        made.up()
-        wait_for("a call to succeed", made.serves)
-        yield made
-        assert made.down() == 0
+    with new_cluster(nodes=1, gateways=2, groups=GROUPS, plugins=[HERE / "counter"]) as started:
+        started.up()
+        wait_for("a call to succeed", started.serves)
+        yield started
+        assert started.down() == 0
 
 
 async def all_stories(cluster: Cluster, driver: Driver, prefix: str) -> None:
@@ -65,7 +65,9 @@ def test_the_room_page_joins_its_room(cluster: Cluster, tmp_path: Path) -> None:
         gateways = [f"{host}:{port}" for host, port in cluster.gateways]
         async with Client(*gateways, user="host") as host, javascript() as server:
             room = await host.join("parlour")
-            query = urlencode([("room", "parlour"), ("user", "web"), *(("gateway", one) for one in gateways)])
+            query = urlencode(
+                [("room", "parlour"), ("user", "web"), *(("gateway", gateway) for gateway in gateways)]
+            )
             url = server.page.replace("/page", f"/room.html?{query}")
             with Browser(tmp_path / "profile", url):
                 async with asyncio.timeout(START_S):

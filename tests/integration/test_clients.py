@@ -49,10 +49,10 @@ def raw(address: tuple[str, int], data: bytes, *, half_close: bool = True) -> by
         sock.sendall(data)
         if half_close:
             sock.shutdown(socket.SHUT_WR)
-        found = b""
+        received = b""
         while part := sock.recv(65_536):
-            found += part
-    return found
+            received += part
+    return received
 
 
 # --- one scenario over all encodings --------------------------------------------------------------------
@@ -281,9 +281,9 @@ def test_no_file_contains_a_resume_token(cluster: Cluster) -> None:
         tokens.append(after.good("session.resume", resume=tokens[0])["resume"])
         secrets = [token.partition(".")[2] for token in tokens]
         search = ["grep", "-rlF", *(f"--regexp={text}" for text in (*secrets, "discreet")), cluster.folder]
-        found = subprocess.run(search, capture_output=True, text=True, check=False).stdout.split()
-        assert any("wal" in file for file in found), "the session is in a log"
-        search = ["grep", "-rcF", *(f"--regexp={secret}" for secret in secrets), *found]
+        result = subprocess.run(search, capture_output=True, text=True, check=False).stdout.split()
+        assert any("wal" in file for file in result), "the session is in a log"
+        search = ["grep", "-rcF", *(f"--regexp={secret}" for secret in secrets), *result]
         assert subprocess.run(search, capture_output=True, check=False).returncode == 1
 
 
@@ -437,8 +437,8 @@ def test_a_client_with_a_small_buffer(cluster: Cluster, encoding: Encoding) -> N
         send(msg="login", user=f"engine{int(encoding)}", id=1)
         assert receive()["status"] == 0
         send(msg="room.join", room=room, history=5, id=2)
-        found = [receive() for _ in range(7)]  # one is the state of a room that a sample plugin has
-        assert [one["text"] for one in found if one["msg"] == "room.message"] == texts
+        messages = [receive() for _ in range(7)]  # one is the state of a room that a sample plugin has
+        assert [one["text"] for one in messages if one["msg"] == "room.message"] == texts
     assert numbers == list(range(1, 10))
 
 
@@ -516,9 +516,9 @@ def test_http_responses(address: tuple[str, int]) -> None:
     status, headers, _ = http_answer(address, "GET", "/")
     assert (status, headers["upgrade"]) == (426, "websocket")
     assert http_answer(address, "HEAD", "/healthz")[::2] == (200, b"")
-    for method, wanted in (("POST", 405), ("DELETE", 405), ("OPTIONS", 200)):
+    for method, expected_status in (("POST", 405), ("DELETE", 405), ("OPTIONS", 200)):
         status, headers, _ = http_answer(address, method, "/healthz")
-        assert (status, headers["allow"]) == (wanted, "GET, HEAD, OPTIONS")
+        assert (status, headers["allow"]) == (expected_status, "GET, HEAD, OPTIONS")
     assert raw(address, b"GET / HTTP/1.1\r\n" + b"X: y\r\n" * 3000 + b"\r\n").startswith(b"HTTP/1.1 431 ")
     assert raw(address, b"GET nonsense\r\n\r\n").startswith(b"HTTP/1.1 400 ")
 

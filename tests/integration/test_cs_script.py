@@ -136,9 +136,9 @@ class Tree:
 
 @pytest.fixture
 def tree(tmp_path: Path) -> Iterator[Tree]:
-    made = Tree(tmp_path)
-    yield made
-    made.stop()
+    created = Tree(tmp_path)
+    yield created
+    created.stop()
 
 
 def wait_for_line(process: subprocess.Popen[str], word: str) -> str:
@@ -374,8 +374,8 @@ def is_installed() -> bool:
     """Whether the current `cs` has installed the environment of this tree, from the current lock file."""
     name = 'echo ".made-$({ pwd; cat requirements.lock pyproject.toml; } | cksum | tr " " -)"'
     done = subprocess.run(["sh", "-c", name], cwd=ROOT, capture_output=True, text=True, check=True)
-    made = ROOT / ".venv" / done.stdout.strip()
-    return made.exists() and made.stat().st_mtime > (ROOT / "cs").stat().st_mtime
+    marker = ROOT / ".venv" / done.stdout.strip()
+    return marker.exists() and marker.stat().st_mtime > (ROOT / "cs").stat().st_mtime
 
 
 @pytest.mark.timeout(900)

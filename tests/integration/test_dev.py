@@ -123,10 +123,10 @@ def player(dev: Dev, gateway_port: int) -> Iterator[Player]:
     origin = Origin(dev.urls["page"].rstrip("/"))
     where = f"ws://127.0.0.1:{gateway_port}/"
     with connect(where, origin=origin, subprotocols=[Subprotocol("connserver.v1.json")]) as socket:
-        made = Player(socket)
-        assert made.call("login", user="ann")["status"] == 0
-        assert made.call("room.join", room="field")["status"] == 0
-        yield made
+        connected = Player(socket)
+        assert connected.call("login", user="ann")["status"] == 0
+        assert connected.call("room.join", room="field")["status"] == 0
+        yield connected
 
 
 def test_the_new_game_passes_its_own_test(game: Path) -> None:
@@ -211,8 +211,8 @@ def test_saving_a_plugin_reloads_it_without_a_disconnect(dev: Dev, game: Path, p
     assert dev.next(5) == {"reload": "level.tmx: reloaded"}
 
     file.write_text("def broken(:\n")
-    told = dev.next(10)["reload"]
-    assert told.startswith("plugin/main.py:1: SyntaxError") and "not reloaded" in told
+    report = dev.next(10)["reload"]
+    assert report.startswith("plugin/main.py:1: SyntaxError") and "not reloaded" in report
     assert wait_for("a call", lambda: collect().get("stars"))
 
     file.write_text(text.replace("member.key] += 1", "member.key] += one"))

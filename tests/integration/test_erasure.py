@@ -28,21 +28,21 @@ PERSONAL = ("marlow@example.org", "Ann Marlow", "Mill Lane", "owes me money")
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[Cluster]:
     scaffold(Game(name="game", gateway_port=9000), tmp_path / "game", "trade")
-    with new_cluster(groups=2, plugins=[tmp_path / "game" / "plugin"], more=SETTINGS) as made:
-        made.up()
-        yield made
-        assert made.down() == 0
+    with new_cluster(groups=2, plugins=[tmp_path / "game" / "plugin"], more=SETTINGS) as started:
+        started.up()
+        yield started
+        assert started.down() == 0
 
 
 def found_in_database(cluster: Cluster, texts: tuple[str, ...]) -> set[tuple[str, str]]:
     """The tables in which each text occurs, in any column."""
-    found = set()
+    hits = set()
     with psycopg.connect(embedded_dsn(cluster.folder / "state" / "test" / "storage")) as connection:
         for (table,) in connection.execute("SELECT tablename FROM pg_tables WHERE schemaname = 'public'"):
             query = sql.SQL("SELECT stored::text FROM {} AS stored").format(sql.Identifier(table))
             for (row,) in connection.execute(query):  # a bytea column is in hexadecimal
-                found |= {(table, text) for text in texts if text in row or text.encode().hex() in row}
-    return found
+                hits |= {(table, text) for text in texts if text in row or text.encode().hex() in row}
+    return hits
 
 
 def test_nothing_of_an_erased_player_is_left_in_the_database(cluster: Cluster, tmp_path: Path) -> None:

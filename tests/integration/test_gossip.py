@@ -32,12 +32,12 @@ def serves_nothing(node: str, table: Table) -> bool:
 @pytest.fixture
 def demo() -> Iterator[Cluster]:
     """Three nodes, each with a worker for each of three groups."""
-    with cluster() as made:
-        made.start()
-        made.attach_all()
-        for name in made.names:
-            made.routes_when(name, all_ready)
-        yield made
+    with cluster() as started:
+        started.start()
+        started.attach_all()
+        for name in started.names:
+            started.routes_when(name, all_ready)
+        yield started
 
 
 def test_a_graceful_stop_is_not_a_failure(demo: Cluster) -> None:
@@ -76,21 +76,21 @@ def test_wrong_workers_wrong_placements_and_lost_disks_raise_alerts() -> None:
     def are(*names: str) -> Callable[[Any], bool]:
         return lambda status: set(names) <= {row["name"] for row in status["alerts"]}
 
-    with cluster(nodes=4) as made:
-        made.start("n1", "n2", "n4")
-        made.status_when("n2", are("placement-waits"))
-        made.start("n3")
-        made.worker("n1", 0)
-        second = Worker(made, "n1", 0)
-        made.workers.append(second)
+    with cluster(nodes=4) as created:
+        created.start("n1", "n2", "n4")
+        created.status_when("n2", are("placement-waits"))
+        created.start("n3")
+        created.worker("n1", 0)
+        second = Worker(created, "n1", 0)
+        created.workers.append(second)
         second.say(second.model.hello())
-        made.status_when("n2", are("process-waits", "group-starting"))
-        made.kill_node("n4")
-        made.start("n4", file=made.write("other.toml", groups=5))
-        made.status_when("n4", are("placement-differs"))
-        made.status_when("n1", are("node-refused"))
+        created.status_when("n2", are("process-waits", "group-starting"))
+        created.kill_node("n4")
+        created.start("n4", file=created.write("other.toml", groups=5))
+        created.status_when("n4", are("placement-differs"))
+        created.status_when("n1", are("node-refused"))
         for lost in ("n1", "n2"):
-            made.kill_node(lost)
-            shutil.rmtree(made.locations.node_dir(lost))
-        made.start("n1", "n2")
-        made.status_when("n3", are("group-log"))
+            created.kill_node(lost)
+            shutil.rmtree(created.locations.node_dir(lost))
+        created.start("n1", "n2")
+        created.status_when("n3", are("group-log"))

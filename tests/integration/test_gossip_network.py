@@ -36,14 +36,14 @@ os.close(space)
 @pytest.fixture
 def network(monkeypatch: pytest.MonkeyPatch) -> Iterator[Network]:
     """Each gossip process runs in the namespace that has the address of its node."""
-    made = Network(NODES, cuttable=True)
+    created = Network(NODES, cuttable=True)
     try:
-        made.add(OLD)
-        spaces = {made.address(name): made.inside(name)[-1] for name in (*NODES, OLD)}
+        created.add(OLD)
+        spaces = {created.address(name): created.inside(name)[-1] for name in (*NODES, OLD)}
         monkeypatch.setattr(gossip_cluster, "CHILD", ENTER.format(spaces=spaces) + gossip_cluster.CHILD)
-        yield made
+        yield created
     finally:
-        made.close()
+        created.close()
 
 
 def alerts(status: Any) -> set[tuple[str, str]]:

@@ -49,12 +49,12 @@ def told(history: HistoryReader, client: Client, since: datetime) -> list[tuple[
     changes = history.changes_by(history.actions_of(parse_oid(client.oid), since, 100))
     return [
         (
-            one.user,
-            one.called,
-            title(one.after or one.before),
-            change_row(one).what,
+            change.user,
+            change.called,
+            title(change.after or change.before),
+            change_row(change).what,
         )
-        for one in changes
+        for change in changes
     ]
 
 
@@ -103,12 +103,18 @@ def test_history_records_moderator_actions_on_a_user(postgres: str) -> None:
         with reading(postgres) as history:
             oid = parse_oid(cheater.oid)
             changes = history.changes_by(history.actions_of(oid, before, 100, include_penalties=True))
-            done = [(one.user, fields_of(one.after)) for one in changes if one.kind == "moderation-conduct"]
+            done = [
+                (change.user, fields_of(change.after))
+                for change in changes
+                if change.kind == "moderation-conduct"
+            ]
             assert [(by, fields["player"]) for by, fields in done if fields] == [
                 ("mod", "cheater"), ("operator", "cheater"),
             ]  # fmt: skip
             undone = history.changes_by(history.actions_of(oid, before, 100))
-            assert "moderation-conduct" not in {one.kind for one in undone}, "an undo must not end a ban"
+            assert "moderation-conduct" not in {change.kind for change in undone}, (
+                "an undo must not end a ban"
+            )
             assert other.closed
 
 
@@ -208,8 +214,11 @@ def test_history_is_rolled_back_with_the_world(postgres: str) -> None:
         archive.close()
         take_over(ArchiveAccess(postgres, "c" * 16, has_log=True), None, [], back=True)
         with reading(postgres) as history:
-            assert [one.called for one in history.changes(parse_oid(ann.oid))] == ["login"]
-            assert [one.called for one in history.changes(parse_oid(bob.oid))] == ["object.put", "login"]
+            assert [change.called for change in history.changes(parse_oid(ann.oid))] == ["login"]
+            assert [change.called for change in history.changes(parse_oid(bob.oid))] == [
+                "object.put",
+                "login",
+            ]
 
 
 def signed(client: Client) -> int:

@@ -26,11 +26,11 @@ LANES = 8
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[Cluster]:
-    with new_cluster(nodes=1, groups=2) as made:
-        made.up()
-        wait_for("a call to succeed", made.serves)
-        yield made
-        assert made.down() == 0
+    with new_cluster(nodes=1, groups=2) as started:
+        started.up()
+        wait_for("a call to succeed", started.serves)
+        yield started
+        assert started.down() == 0
 
 
 @pytest.fixture(scope="module")

@@ -38,14 +38,14 @@ secret_file = "secret"
 
 @pytest.fixture(scope="module")
 def till() -> Iterator[Cluster]:
-    with new_cluster(groups=GROUPS, plugins=[ROOT / "tests/integration/till"], more=SETTINGS) as made:
-        shutil.copytree(ROOT / "tests/integration/till/web", made.folder / "web")
-        shutil.copy(ROOT / "connserver/client/connserver.min.js", made.folder / "web")
-        (made.folder / "secret").write_text("x" * 40)
-        made.up()
-        assert made.cli("secret", "set", "TILL_SECRET", given="sesame\n").returncode == 0
-        yield made
-        assert made.down() == 0
+    with new_cluster(groups=GROUPS, plugins=[ROOT / "tests/integration/till"], more=SETTINGS) as started:
+        shutil.copytree(ROOT / "tests/integration/till/web", started.folder / "web")
+        shutil.copy(ROOT / "connserver/client/connserver.min.js", started.folder / "web")
+        (started.folder / "secret").write_text("x" * 40)
+        started.up()
+        assert started.cli("secret", "set", "TILL_SECRET", given="sesame\n").returncode == 0
+        yield started
+        assert started.down() == 0
 
 
 def call(cluster: Cluster, user: str, method: str, key: str = "", **arguments: object) -> object:

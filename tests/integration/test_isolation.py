@@ -112,11 +112,11 @@ def work(ctx: Context, me: Object, ms: int) -> None:
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     folder = plugin_folder(tmp_path_factory.mktemp("plugins") / "harm", "harm", HARM)
     more = f"{PATIENT}[limits]\nworker_memory_mb = {MEMORY_MB}\n"
-    with new_cluster(groups=GROUPS, plugins=[folder], more=more) as made:
-        made.up()
-        wait_for("what the gossip processes know of each other", made.in_full)
-        yield made
-        assert made.down() == 0
+    with new_cluster(groups=GROUPS, plugins=[folder], more=more) as started:
+        started.up()
+        wait_for("what the gossip processes know of each other", started.in_full)
+        yield started
+        assert started.down() == 0
 
 
 def alert(cluster: Cluster, word: str) -> str | None:
@@ -152,8 +152,8 @@ def test_a_failing_call_affects_no_other_call(cluster: Cluster, method: str, err
         there = voice.good("harm.count")["there"]
         refused = voice.call(method)
         assert (refused["error"], voice.good("harm.count")["there"]) == (error, there + 1)
-    told = cluster.cli("logs", "--incident", refused["incident"]).stdout
-    assert word in told and f"{method} of plugin harm 1.0" in told
+    output = cluster.cli("logs", "--incident", refused["incident"]).stdout
+    assert word in output and f"{method} of plugin harm 1.0" in output
     shown = wait_for("an alert", lambda: alert(cluster, f"{method} of plugin harm 1.0"))
     assert f"`cs-cluster logs --incident {refused['incident']}`" in shown
     assert {row["name"]: row["pid"] for row in cluster.status()["processes"]} == before
@@ -167,10 +167,10 @@ def test_a_request_that_crashes_its_worker_is_quarantined(cluster: Cluster, meth
         refused: Message = voice.reply(30)
         assert refused["error"] == "quarantined"
         other.good("harm.count")
-    told = wait_for("an alert", lambda: alert(cluster, method))
+    alert_text = wait_for("an alert", lambda: alert(cluster, method))
     incident = refused["incident"]
-    assert f"{method} of plugin harm 1.0 crashed its worker" in told and f"group {group}" in told
-    assert f"`cs-cluster plugin release {incident}`" in told
+    assert f"{method} of plugin harm 1.0 crashed its worker" in alert_text and f"group {group}" in alert_text
+    assert f"`cs-cluster plugin release {incident}`" in alert_text
     assert method in cluster.cli("logs", "--incident", incident).stdout
     assert cluster.ask("plugin", "release", incident)["released"][0]["method"] == method
     wait_for("the end of the alert", lambda: alert(cluster, method) is None)

@@ -148,21 +148,21 @@ def cluster(armed: Path) -> Iterator[Cluster]:
         folder() / "cobra", C.replace("ARMED", str(armed)), *KEPT_APART, plugin="cobra", version="2.1.0"
     )
     more = f"{PATIENT}[auth]\nresume_window_s = 1\n"
-    with new_cluster(groups=GROUPS, plugins=[python, native], more=more) as made:
-        made.up()
-        yield made
-        assert made.down() == 0
+    with new_cluster(groups=GROUPS, plugins=[python, native], more=more) as started:
+        started.up()
+        yield started
+        assert started.down() == 0
 
 
 def quarantined(cluster: Cluster) -> dict[str, dict[str, str]]:
     """Plugin → the text of its alert in `status`."""
-    found = {}
+    alerts = {}
     for row in cluster.status()["alerts"]:
-        told = TOLD.fullmatch(row["text"])
-        if told is not None:
-            assert row["about"] == f"plugin:{told['plugin']}"
-            found[told["plugin"]] = told.groupdict()
-    return found
+        match = TOLD.fullmatch(row["text"])
+        if match is not None:
+            assert row["about"] == f"plugin:{match['plugin']}"
+            alerts[match["plugin"]] = match.groupdict()
+    return alerts
 
 
 def users(prefix: str = "") -> list[str]:
@@ -189,13 +189,13 @@ def check_quarantine(cluster: Cluster, armed: Path, callback: str, begin: Any) -
 
     def both() -> dict[str, dict[str, str]] | None:
         # a new primary can show its state from before the release for a moment
-        found = quarantined(cluster)
-        named = [row["method"] for row in found.values()]
-        return found if sorted(named) == sorted(f"{plugin}.{callback}" for plugin in PLUGINS) else None
+        alerts = quarantined(cluster)
+        named = [row["method"] for row in alerts.values()]
+        return alerts if sorted(named) == sorted(f"{plugin}.{callback}" for plugin in PLUGINS) else None
 
-    found = wait_for("both in quarantine", both, 60)
+    alerts = wait_for("both in quarantine", both, 60)
     for group, (plugin, version) in enumerate(zip(PLUGINS, ("1.0.0", "2.1.0"), strict=True)):
-        row = found[plugin]
+        row = alerts[plugin]
         assert (row["method"], row["version"], row["group"]) == (f"{plugin}.{callback}", version, str(group))
         with login(cluster.gateways[1], users()[group]) as voice:
             voice.good(f"{plugin}.fine")
@@ -205,7 +205,7 @@ def check_quarantine(cluster: Cluster, armed: Path, callback: str, begin: Any) -
     for plugin in PLUGINS:
         assert (armed / f"{plugin}-{callback}").read_bytes() == b"xx", "one x for each death of it"
         (armed / f"{plugin}-{callback}").unlink()
-        done = cluster.cli("plugin", "release", found[plugin]["incident"])
+        done = cluster.cli("plugin", "release", alerts[plugin]["incident"])
         assert f"{plugin}.{callback} of plugin {plugin}" in done.stdout, done.stdout + done.stderr
     wait_for("the end of the alerts", lambda: not quarantined(cluster))
 

@@ -55,12 +55,12 @@ def test_the_gateway_restarts_when_the_configuration_changes(temporary: Path) ->
         with subprocess.Popen([*command, listen], env=env, stderr=subprocess.PIPE, text=True) as gateway:
             try:
                 assert gateway.stderr is not None
-                said = (line for line in gateway.stderr if "joins demo" in line)
-                next(said)
+                join_lines = (line for line in gateway.stderr if "joins demo" in line)
+                next(join_lines)
                 demo.children["n1"].kill()
                 file.write_text(f"{file.read_text()}[gateway]\nkeepalive_ms = 20000\n")
                 demo.start("n1", file=file)
-                next(said)
+                next(join_lines)
             finally:
                 gateway.kill()
 

@@ -53,11 +53,11 @@ CS_EXPORT const cs_plugin *connserver_plugin(const cs_host *table) {
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[Cluster]:
     faults = library(folder() / "faults", FAULTS, *KEPT_APART, plugin="faults")
-    with new_cluster(groups=GROUPS, plugins=[faults], more=PATIENT) as made:
-        made.up()
-        wait_for("a cluster in full", made.in_full, 40)
-        yield made
-        assert made.down() == 0
+    with new_cluster(groups=GROUPS, plugins=[faults], more=PATIENT) as started:
+        started.up()
+        wait_for("a cluster in full", started.in_full, 40)
+        yield started
+        assert started.down() == 0
 
 
 def test_an_infinite_loop_that_kills_two_workers_is_quarantined(cluster: Cluster) -> None:
@@ -109,8 +109,8 @@ extern "C" const cs_plugin *connserver_plugin(const cs_host *table) {
 
 
 def test_dev_compiles_saved_sources_and_shows_the_compilers_output() -> None:
-    with new_cluster(nodes=1, groups=1, plugins=[]) as made:
-        sign = made.folder / "sign"
+    with new_cluster(nodes=1, groups=1, plugins=[]) as created:
+        sign = created.folder / "sign"
         sign.mkdir()
         (sign / "plugin.toml").write_text(
             'name = "sign"\nversion = "1.0.0"\nlanguage = "c++"\nentry = "libsign.so"\n'
@@ -118,27 +118,27 @@ def test_dev_compiles_saved_sources_and_shows_the_compilers_output() -> None:
         source = sign / "sign.cpp"
         source.write_text(SIGN.replace("SAYS", '"old"'))
         compiler()
-        with made.file.open("a") as file:
+        with created.file.open("a") as file:
             file.write(f'\n[[plugins]]\npath = "{sign}"\n')
-        build = made.cli("plugin", "build", str(sign), timeout_s=600)
+        build = created.cli("plugin", "build", str(sign), timeout_s=600)
         assert build.returncode == 0, build.stderr
-        made.process = subprocess.Popen(
-            [*made.command, "dev", "--port", "0", "--json"],
+        created.process = subprocess.Popen(
+            [*created.command, "dev", "--port", "0", "--json"],
             stdout=subprocess.PIPE,
             text=True,
-            env=made.environ(),
+            env=created.environ(),
         )
-        assert "gateways" in told(made, 60)
-        with login(made.gateways[0], "ann") as voice:
+        assert "gateways" in told(created, 60)
+        with login(created.gateways[0], "ann") as voice:
             assert voice.good("sign.read")["sign"] == "old"
             source.write_text(SIGN.replace("SAYS", '"new"'))
-            assert told(made, 120) == {"reload": "sign.cpp: reloaded"}
+            assert told(created, 120) == {"reload": "sign.cpp: reloaded"}
             wait_for("the new plugin", lambda: voice.good("sign.read")["sign"] == "new")
             source.write_text(SIGN)
-            reload = str(told(made, 120)["reload"])
+            reload = str(told(created, 120)["reload"])
             assert "not reloaded" in reload and "error: " in reload and "sign.cpp" in reload
             assert voice.good("sign.read")["sign"] == "new"
-        assert made.down(signal.SIGINT) == 0
+        assert created.down(signal.SIGINT) == 0
 
 
 def told(cluster: Cluster, timeout_s: float) -> dict[str, object]:

@@ -55,10 +55,10 @@ def game(tmp_path: Path) -> Path:
 
 @pytest.fixture
 def cluster(game: Path) -> Iterator[Cluster]:
-    with new_cluster(groups=1, plugins=[game / "plugin"]) as made:
-        made.up()
-        yield made
-        assert made.down() == 0
+    with new_cluster(groups=1, plugins=[game / "plugin"]) as started:
+        started.up()
+        yield started
+        assert started.down() == 0
 
 
 def test_a_match_continues_when_its_node_is_killed(cluster: Cluster, game: Path, tmp_path: Path) -> None:
@@ -78,7 +78,7 @@ def test_a_match_continues_when_its_node_is_killed(cluster: Cluster, game: Path,
         while True:
             report = next_report()
             drawn = all(map(set.issuperset, map(set, report["drawn"]), report["scores"]))
-            if drawn and all(len(one) == 4 and sum(one.values()) >= gems for one in report["scores"]):
+            if drawn and all(len(score) == 4 and sum(score.values()) >= gems for score in report["scores"]):
                 assert {"ann", "bob"} < report["scores"][0].keys() == report["scores"][1].keys()
                 return report
 

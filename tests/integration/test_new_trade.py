@@ -45,11 +45,11 @@ def game(tmp_path: Path) -> Path:
 
 @pytest.fixture
 def cluster(game: Path) -> Iterator[Cluster]:
-    with new_cluster(groups=2, plugins=[game / "plugin"], more=LOGINS) as made:
-        made.environment = {**made.environment, "PAY_SECRET": "sesame"}
-        made.up()
-        yield made
-        assert made.down() == 0
+    with new_cluster(groups=2, plugins=[game / "plugin"], more=LOGINS) as started:
+        started.environment = {**started.environment, "PAY_SECRET": "sesame"}
+        started.up()
+        yield started
+        assert started.down() == 0
 
 
 class Provider:
@@ -124,14 +124,14 @@ def test_three_players_trade_and_no_coin_is_lost(cluster: Cluster, game: Path, t
                     for count in range(4)
                 ]
                 paid += 7 + 8 + 9 + 10
-                for one in payments:
-                    one.start()
+                for payment in payments:
+                    payment.start()
                 node = cluster.primary(number % 2)
                 for name, pid in cluster.named().items():
                     if f"-{node}" in name:
                         os.kill(pid, signal.SIGKILL)
-                for one in payments:
-                    one.join()
+                for payment in payments:
+                    payment.join()
                 provider.pay(next(iter(players)), f"{number} {next(iter(players))} 0", 7)  # it came already
                 wait_for("all nodes to be back", cluster.in_full, 60)
             assert [*gold().values()] == [115 + paid] * 3

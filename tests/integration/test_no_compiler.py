@@ -35,11 +35,11 @@ def programs(tmp_path_factory: pytest.TempPathFactory) -> Path:
 def cluster(programs: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     """The samples in Python, with an empty cache of compiled files."""
     nothing = tmp_path_factory.mktemp("cache")
-    with new_cluster(nodes=1, groups=1) as made:
-        made.environment = {"PATH": str(programs), "CS_NATIVE_CACHE": str(nothing), "CC": "", "CXX": ""}
-        made.up()
-        yield made
-        assert made.down() == 0
+    with new_cluster(nodes=1, groups=1) as created:
+        created.environment = {"PATH": str(programs), "CS_NATIVE_CACHE": str(nothing), "CC": "", "CXX": ""}
+        created.up()
+        yield created
+        assert created.down() == 0
 
 
 def test_plugins_in_python_work(cluster: Cluster) -> None:

@@ -63,11 +63,11 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     world = tmp_path_factory.mktemp("game") / "world"
     scaffold(Game(name="world", gateway_port=9000), world, "plain")
     plugins = [HERE / "counter", world / "plugin"]
-    with new_cluster(nodes=1, gateways=2, groups=GROUPS, plugins=plugins) as made:
-        made.up()
-        wait_for("a call to succeed", made.serves)
-        yield made
-        assert made.down() == 0
+    with new_cluster(nodes=1, gateways=2, groups=GROUPS, plugins=plugins) as started:
+        started.up()
+        wait_for("a call to succeed", started.serves)
+        yield started
+        assert started.down() == 0
 
 
 @pytest.fixture(scope="module")
@@ -90,17 +90,17 @@ def site(cluster: Cluster, project: Path) -> Iterator[FolderSite]:
     assert PORTS in app
     (project / "src" / "App.jsx").write_text(app.replace(PORTS, json.dumps(cluster.ports)))
     run(project, "npx", "vite", "build")
-    made = FolderSite(project / "dist")
-    yield made
-    made.close()
+    server = FolderSite(project / "dist")
+    yield server
+    server.close()
 
 
 def run(folder: Path, *command: str) -> None:
     done = subprocess.run(command, cwd=folder, capture_output=True, text=True, check=False)
-    said = done.stdout + done.stderr
-    if re.search("npm (ERR!|error) code (ENOTFOUND|EAI_AGAIN|ECONNREFUSED|ETIMEDOUT)", said):
+    output = done.stdout + done.stderr
+    if re.search("npm (ERR!|error) code (ENOTFOUND|EAI_AGAIN|ECONNREFUSED|ETIMEDOUT)", output):
         pytest.skip("npm cannot reach its registry")
-    assert done.returncode == 0, said
+    assert done.returncode == 0, output
 
 
 def test_the_package_works_in_node(cluster: Cluster, project: Path) -> None:
@@ -114,9 +114,9 @@ def test_type_declarations(project: Path) -> None:
     flags = ["--strict", "--noEmit", "--skipLibCheck", "--jsx", "react-jsx", "--target", "es2022"]
     command = ["npx", "tsc", *flags, "--module", "esnext", "--moduleResolution", "bundler", "score.tsx"]
     done = subprocess.run(command, cwd=project, capture_output=True, text=True, check=False)
-    found = re.findall(r"^(\S+)\((\d+),\d+\): error", done.stdout, re.MULTILINE)
+    errors = re.findall(r"^(\S+)\((\d+),\d+\): error", done.stdout, re.MULTILINE)
     wrong = [number for number, line in enumerate(TYPED.splitlines(), start=1) if "// wrong" in line]
-    assert found == [("score.tsx", str(number)) for number in wrong], done.stdout
+    assert errors == [("score.tsx", str(number)) for number in wrong], done.stdout
 
 
 class TestInAPage:

@@ -34,12 +34,12 @@ NODES = ("n1", "n2", "n3")
 
 @pytest.fixture(scope="module")
 def running() -> Iterator[Cluster]:
-    with new_cluster(groups=GROUPS, more=PATIENT) as made:
-        made.environment["CS_METRICS_LISTEN"] = f"127.0.0.1:{free_port()}"
-        made.up()
-        wait_for("all replicas", lambda: whole(made), 30)
-        yield made
-        assert made.down() == 0
+    with new_cluster(groups=GROUPS, more=PATIENT) as started:
+        started.environment["CS_METRICS_LISTEN"] = f"127.0.0.1:{free_port()}"
+        started.up()
+        wait_for("all replicas", lambda: whole(started), 30)
+        yield started
+        assert started.down() == 0
 
 
 def whole(cluster: Cluster) -> bool:
@@ -78,16 +78,16 @@ def test_the_host_exports_the_metrics_used_by_rules_and_dashboard(running: Clust
 
     with login(running.gateways[0], "measured") as voice:
         voice.good("chat.join", room="lobby", id=1)
-        found = [
+        samples = [
             sample for family in text_string_to_metric_families(get("/metrics")) for sample in family.samples
         ]
-    assert names_used() - {sample.name for sample in found} == {"connserver_alert_info"}, "it has no alerts"
+    assert names_used() - {sample.name for sample in samples} == {"connserver_alert_info"}, "it has no alerts"
 
     def total(name: str, **labels: str) -> float:
-        return sum(one.value for one in found if one.name == name and labels.items() <= one.labels.items())
+        return sum(one.value for one in samples if one.name == name and labels.items() <= one.labels.items())
 
     processes = {row["name"] for row in running.status()["processes"]}
-    assert {one.labels["process"] for one in found} == processes
+    assert {one.labels["process"] for one in samples} == processes
     assert total("process_resident_memory_bytes", process="storage") > 1 << 20
     assert total("connserver_gateway_connections") == 1
     assert total("connserver_gateway_reply_seconds_count") == total("connserver_gateway_requests_total") >= 2

@@ -76,10 +76,10 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     manifest = 'name = "gems"\nversion = "0.1.0"\nlanguage = "python"\nentry = "main.py"\n'
     (folder / "plugin.toml").write_text(manifest)
     (folder / "main.py").write_text(blocks("python")[0] + MORE)
-    with new_cluster(groups=1, plugins=[folder], more=blocks("toml")[0]) as made:
-        made.up()
-        yield made
-        assert made.down() == 0
+    with new_cluster(groups=1, plugins=[folder], more=blocks("toml")[0]) as started:
+        started.up()
+        yield started
+        assert started.down() == 0
 
 
 @pytest.fixture
@@ -93,9 +93,9 @@ def site(cluster: Cluster, tmp_path: Path) -> Iterator[FolderSite]:
     script = script.replace("BANNED", banned)
     gateways = json.dumps([f"127.0.0.1:{port}" for port in cluster.ports])
     (folder / "index.html").write_text(script.replace("GATEWAYS", gateways))
-    made = FolderSite(folder)
-    yield made
-    made.close()
+    server = FolderSite(folder)
+    yield server
+    server.close()
 
 
 @pytest.mark.browser
@@ -130,8 +130,8 @@ def test_a_page_shows_the_reason_and_duration_of_a_ban(
             assert (reported["name"], reported["count"]) == (user, 1)
         done = cluster.ask("user", "ban", user, "--for", "2h", "--because", "<b>spam</b>")
         assert done["penalty"] == "ban" and done["until"] > datetime.now(UTC).isoformat()
-        told = site.told.get(timeout=PAGE_S)["banned"]
-        assert told.startswith("<b>spam</b> (until ")
+        ban = site.told.get(timeout=PAGE_S)["banned"]
+        assert ban.startswith("<b>spam</b> (until ")
     assert cluster.ask("user", "reports")["reports"] == []
     assert cluster.ask("user", "unban", user)["had"]
 

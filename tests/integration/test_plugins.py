@@ -96,10 +96,10 @@ def folders(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Path]:
 
 @pytest.fixture(scope="module")
 def cluster(folders: dict[str, Path]) -> Iterator[Cluster]:
-    with new_cluster(groups=GROUPS, plugins=[folders["tally"]]) as made:
-        made.up()
-        yield made
-        assert made.down() == 0
+    with new_cluster(groups=GROUPS, plugins=[folders["tally"]]) as started:
+        started.up()
+        yield started
+        assert started.down() == 0
 
 
 def change(cluster: Cluster, *arguments: str) -> dict[str, Any]:
@@ -127,8 +127,8 @@ def test_clients_are_served_during_a_change_of_plugins(cluster: Cluster, folders
         assert change(cluster, "attach", str(folders["toys"]))["groups"] == [0, 1]
         assert voice.good("toys.play")["sound"] == "squeak"
 
-        told = change(cluster, "reload", "tally", str(folders["tally-2"]))
-        assert (told["was"], told["now"], told["way_back"]) == (["1.0"], "2.0", "")
+        output = change(cluster, "reload", "tally", str(folders["tally-2"]))
+        assert (output["was"], output["now"], output["way_back"]) == (["1.0"], "2.0", "")
         wait_for("the new version", lambda: crowd.served_by("2.0"))
 
         refused = cluster.cli("plugin", "reload", "tally", str(folders["broken"]))
@@ -146,16 +146,16 @@ def test_clients_are_served_during_a_change_of_plugins(cluster: Cluster, folders
     cluster.up()
 
     def is_as_before() -> bool:
-        found = [(row["version"], row["previous"], row["state"]) for row in rows(cluster, "tally")]
-        return found == 3 * GROUPS * [("1.0", "2.0", "attached")]
+        versions = [(row["version"], row["previous"], row["state"]) for row in rows(cluster, "tally")]
+        return versions == 3 * GROUPS * [("1.0", "2.0", "attached")]
 
     wait_for("all workers with the chosen version", is_as_before)
     for client in crowd.clients[:5]:
         with login(cluster.gateways[0], client.name) as voice:
             answer = voice.good("tally.add")
             assert (answer["value"], answer["by"]) == (client.value + 1, "1.0")
-    told = cluster.cli("plugin", "list").stdout
-    assert re.search("has changed since it was loaded; `cs-cluster .*plugin reload tally`", told)
+    output = cluster.cli("plugin", "list").stdout
+    assert re.search("has changed since it was loaded; `cs-cluster .*plugin reload tally`", output)
 
 
 def test_two_versions_run_side_by_side(cluster: Cluster, folders: dict[str, Path]) -> None:
@@ -163,16 +163,16 @@ def test_two_versions_run_side_by_side(cluster: Cluster, folders: dict[str, Path
     side_by_side = {(0, "1.0"), (1, "2.0")}
     with Crowd(cluster.gateways, CLIENTS, "side") as crowd:
         homes = [(even_groups(GROUPS).of(named_id("user", one.name)), one) for one in crowd.clients]
-        told = change(cluster, "reload", "tally", str(folders["tally-2"]), "--groups", "1")
-        assert told["groups"] == [1]
+        output = change(cluster, "reload", "tally", str(folders["tally-2"]), "--groups", "1")
+        assert output["groups"] == [1]
         wait_for("both versions", lambda: {(home, *one.versions[-1:]) for home, one in homes} == side_by_side)
         wait_for(
             "both in the list",
             lambda: {(row["group"], row["version"]) for row in rows(cluster, "tally")} == side_by_side,
         )
         assert {(home, *one.versions[-1:]) for home, one in homes} == side_by_side
-        told = change(cluster, "reload", "tally", str(folders["tally-2"]))
-        assert (told["groups"], told["same"]) == ([0], [1])
+        output = change(cluster, "reload", "tally", str(folders["tally-2"]))
+        assert (output["groups"], output["same"]) == ([0], [1])
         wait_for("the new version", lambda: crowd.served_by("2.0"))
     assert {tuple(client.versions) for client in crowd.clients} == {("1.0", "2.0")}
 
@@ -197,7 +197,7 @@ def test_log_lines_of_a_plugin_have_its_version(cluster: Cluster, folders: dict[
             if row.get("plugin") == "tally" and "version" in row
         }
 
-    wanted = {
+    expected = {
         (event, version, text)
         for version in ("1.0", "2.0")
         for event, text in (
@@ -209,7 +209,7 @@ def test_log_lines_of_a_plugin_have_its_version(cluster: Cluster, folders: dict[
             ("plugin.incident", ""),
         )
     }
-    wait_for("all of it in the logs", lambda: wanted <= said())
+    wait_for("all of it in the logs", lambda: expected <= said())
 
 
 def test_an_incompatible_plugin_is_refused_and_nothing_changes(
@@ -235,13 +235,13 @@ def test_a_plugin_fixed_on_disk_is_used_even_if_no_primary_runs(tmp_path: Path) 
     needed = tmp_path / "needed"
     needed.touch()
     folder = plugin_folder(tmp_path / "toys", "toys", TOYS)
-    with new_cluster(nodes=1, groups=1, plugins=[folder]) as made:
-        made.up()
+    with new_cluster(nodes=1, groups=1, plugins=[folder]) as created:
+        created.up()
         plugin_folder(folder, "toys", f"open({str(needed)!r})\n{TOYS}", version="2.0")
-        change(made, "reload", "toys", str(folder))
-        made.down()
+        change(created, "reload", "toys", str(folder))
+        created.down()
         needed.unlink()
         plugin_folder(folder, "toys", TOYS, version="3.0")
-        made.up()
-        assert {row.version for row in now(made, 1)} == {"3.0"}
-        assert made.down() == 0
+        created.up()
+        assert {row.version for row in now(created, 1)} == {"3.0"}
+        assert created.down() == 0

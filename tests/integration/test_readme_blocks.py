@@ -71,11 +71,11 @@ false
 cat /dev/null
 '''
 """
-    status, said = run(tmp_path, document)
-    assert status == 0, said
-    assert said.count("ok   DOC.md:") == 4
-    assert "skip DOC.md:29  not here" in said
-    assert "skip DOC.md:33  no no-such-program in PATH" in said
+    status, output = run(tmp_path, document)
+    assert status == 0, output
+    assert output.count("ok   DOC.md:") == 4
+    assert "skip DOC.md:29  not here" in output
+    assert "skip DOC.md:33  no no-such-program in PATH" in output
     assert (tmp_path / "sub/file").read_text() == "one\n"
 
 
@@ -93,9 +93,9 @@ cat /dev/null
     ],
 )
 def test_an_incorrect_document_fails(tmp_path: Path, document: str, words: str) -> None:
-    status, said = run(tmp_path, document)
-    assert status == 1, said
-    assert words in said
+    status, output = run(tmp_path, document)
+    assert status == 1, output
+    assert words in output
     assert not _runs("sleep 29.75")
 
 
@@ -105,15 +105,15 @@ def test_a_command_that_keeps_running_is_stopped_at_the_end(tmp_path: Path) -> N
     )
     (tmp_path / "serve").chmod(0o755)
     document = "'''sh until=\"is ready\"\n./serve\n'''\n\n'''sh\ntest ! -e stopped\n'''\n"
-    status, said = run(tmp_path, document)
-    assert status == 0, said
+    status, output = run(tmp_path, document)
+    assert status == 0, output
     assert (tmp_path / "stopped").read_text() == "stopped\n"
 
 
 def test_nothing_is_left_after_an_interruption(tmp_path: Path) -> None:
     marker = f"sleep 600.{os.getpid()}"
-    status, said = run(tmp_path, f"'''sh\n{marker} &\nkill -INT $PPID\nwait\n'''\n")
-    assert status != 0, said
+    status, output = run(tmp_path, f"'''sh\n{marker} &\nkill -INT $PPID\nwait\n'''\n")
+    assert status != 0, output
     assert not _runs(marker)
 
 
@@ -121,10 +121,10 @@ def test_home_and_state_folder_are_temporary(tmp_path: Path) -> None:
     document = "'''sh\necho \"$HOME $CS_STATE_DIR ${CS_NODE-none}\" >seen\n'''\n"
     os.environ["CS_NODE"] = "n9"
     try:
-        status, said = run(tmp_path, document)
+        status, output = run(tmp_path, document)
     finally:
         del os.environ["CS_NODE"]
-    assert status == 0, said
+    assert status == 0, output
     home, state, node = (tmp_path / "seen").read_text().split()
     assert home != os.environ.get("HOME")
     assert state.startswith(home.rpartition("/")[0])
@@ -132,8 +132,8 @@ def test_home_and_state_folder_are_temporary(tmp_path: Path) -> None:
 
 
 def _runs(command: str) -> bool:
-    wanted = command.encode().replace(b" ", b"\0") + b"\0"
-    return any(_command_line(entry) == wanted for entry in Path("/proc").glob("[0-9]*"))
+    cmdline = command.encode().replace(b" ", b"\0") + b"\0"
+    return any(_command_line(entry) == cmdline for entry in Path("/proc").glob("[0-9]*"))
 
 
 def _command_line(entry: Path) -> bytes:

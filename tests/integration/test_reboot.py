@@ -35,29 +35,29 @@ def send(pids: list[int], *numbers: signal.Signals) -> None:
 
 
 def test_a_reboot_needs_no_operator_in_any_signal_order() -> None:
-    with new_cluster(nodes=1, groups=1, plugins=[ROOT / "tests" / "integration" / "counter"]) as made:
-        boot = made.folder / "boot"
+    with new_cluster(nodes=1, groups=1, plugins=[ROOT / "tests" / "integration" / "counter"]) as created:
+        boot = created.folder / "boot"
         boot.write_text("first")
-        made.program = ("booted_cluster",)
-        made.environment = {"PYTHONPATH": str(FAKES), "BOOT_ID": str(boot)}
-        put = made.up().cli("object", "put", "new", "--kind", "counter", '{"value":7}')
+        created.program = ("booted_cluster",)
+        created.environment = {"PYTHONPATH": str(FAKES), "BOOT_ID": str(boot)}
+        put = created.up().cli("object", "put", "new", "--kind", "counter", '{"value":7}')
         assert put.returncode == 0, put.stderr
-        marker = made.folder / "state" / "test" / "n1" / "log" / MARKER
+        marker = created.folder / "state" / "test" / "n1" / "log" / MARKER
         for name, numbers, order in (
             ("the supervisor is the last", (HUP, TERM, TERM, HUP, TERM), -1),
             ("systemd ends a login", (TERM, HUP), 1),
         ):
-            if made.process is None:
+            if created.process is None:
                 boot.write_text(f"before {name}")
-                made.up()
-                assert "7" in made.cli("object", "list", "--kind", "counter").stdout
-            below = made.below()
-            send(everything(made)[::order], *numbers)
-            assert made.process is not None
-            status = made.process.wait(STOP_S)
+                created.up()
+                assert "7" in created.cli("object", "list", "--kind", "counter").stdout
+            below = created.below()
+            send(everything(created)[::order], *numbers)
+            assert created.process is not None
+            status = created.process.wait(STOP_S)
             wait_for("the end of all processes", lambda: not any(mark.alive() for mark in below))  # noqa: B023
             assert (status, marker.exists()) == (0, True), name
-            made.kill()
+            created.kill()
 
 
 def test_sighup_stops_the_cluster_only_if_its_terminal_closed(fake_cluster: Cluster) -> None:

@@ -108,10 +108,10 @@ def folders(tmp_path: Path) -> tuple[Path, Path]:
 
 @pytest.fixture
 def cluster(folders: tuple[Path, Path]) -> Iterator[Cluster]:
-    with new_cluster(groups=GROUPS, plugins=[folders[0]]) as made:
-        made.up()
-        yield made
-        assert made.down() == 0
+    with new_cluster(groups=GROUPS, plugins=[folders[0]]) as started:
+        started.up()
+        yield started
+        assert started.down() == 0
 
 
 def all_served(crowd: Crowd, version: str) -> None:
@@ -134,15 +134,15 @@ def change_while_one_dies(cluster: Cluster, group: int, version: str, *command: 
     arguments = [*cluster.command, "plugin", *command]
     change = subprocess.Popen(arguments, stderr=subprocess.PIPE, text=True, env=cluster.environ())
     cluster.kill_primary(group)
-    _, told = change.communicate(timeout=180)
+    _, stderr = change.communicate(timeout=180)
     if change.returncode:
         hints = ("nothing was changed", "look before you repeat it", f" plugin {command[0]} tally")
-        assert any(hint in told for hint in hints), told
+        assert any(hint in stderr for hint in hints), stderr
         wait_for("a cluster in full", cluster.in_full, 40)
         with cluster.admin() as admin:
             rows = running_plugins(admin, range(GROUPS))
         left = [str(row.group) for row in rows if row.version != version]
-        assert "nothing was changed" not in told or len(left) == GROUPS, told
+        assert "nothing was changed" not in stderr or len(left) == GROUPS, stderr
         if left:
             again = cluster.cli("plugin", *command, "--groups", ",".join(left), timeout_s=180)
             assert again.returncode == 0, again.stderr

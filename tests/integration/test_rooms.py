@@ -101,12 +101,12 @@ def plugin_folder(folder: Path) -> Path:
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     folder = plugin_folder(tmp_path_factory.mktemp("plugins") / "hall")
-    with new_cluster(groups=GROUPS, plugins=[folder], more=MORE) as made:
-        assert made.cli("check", str(made.file)).returncode == 0
-        made.up()
-        wait_for("a login in each group", lambda: all(map(serves(made), range(GROUPS))), 30)
-        yield made
-        assert made.down() == 0
+    with new_cluster(groups=GROUPS, plugins=[folder], more=MORE) as started:
+        assert started.cli("check", str(started.file)).returncode == 0
+        started.up()
+        wait_for("a login in each group", lambda: all(map(serves(started), range(GROUPS))), 30)
+        yield started
+        assert started.down() == 0
 
 
 def serves(cluster: Cluster) -> Any:
@@ -152,8 +152,8 @@ def test_a_missing_login_callback_is_detected_before_startup(tmp_path: Path) -> 
     folder = plugin_folder(tmp_path / "hall")
     file = folder / "main.py"
     file.write_text(file.read_text().replace("@plugin.login\n", ""))
-    with new_cluster(nodes=1, groups=GROUPS, plugins=[folder], more=MORE) as made:
-        done = made.cli("check", str(made.file))
+    with new_cluster(nodes=1, groups=GROUPS, plugins=[folder], more=MORE) as created:
+        done = created.cli("check", str(created.file))
         assert done.returncode == 1 and "@plugin.login" in done.stdout
 
 
@@ -301,16 +301,16 @@ def snapshots(cluster: Cluster) -> list[float]:
 
 def heard(voice: Voice, count: int, timeout_s: float = WAIT_TIMEOUT_S) -> list[tuple[str, str]]:
     """Return the given number of ordered events. Other messages are kept for later."""
-    found, others = [], []
+    events, others = [], []
     until = time.monotonic() + timeout_s
-    while len(found) < count:
+    while len(events) < count:
         message = voice.events.popleft() if voice.events else voice.receive(until - time.monotonic())
         if message["msg"] == "room.message":
-            found.append((message["from"], message["text"]))
+            events.append((message["from"], message["text"]))
         else:
             others.append(message)
     voice.events.extendleft(reversed(others))
-    return found
+    return events
 
 
 def test_all_encodings_receive_snapshots(cluster: Cluster) -> None:

@@ -137,9 +137,9 @@ class Machines:
         programs.mkdir()
         (programs / "scp").write_text(SCP)
         (programs / "scp").chmod(0o755)
-        kept = {name: value for name, value in os.environ.items() if not name.startswith("CS_")}
-        path = f"{programs}:{Path(sys.executable).parent}:{kept['PATH']}"
-        self._environment = {**kept, "PATH": path, "MACHINES": str(folder), "NO_COLOR": "1"}
+        inherited = {name: value for name, value in os.environ.items() if not name.startswith("CS_")}
+        path = f"{programs}:{Path(sys.executable).parent}:{inherited['PATH']}"
+        self._environment = {**inherited, "PATH": path, "MACHINES": str(folder), "NO_COLOR": "1"}
         for name in (*EACH, *LATER):
             (folder / ADDRESSES[name] / "world").mkdir(parents=True)
 
@@ -189,9 +189,11 @@ def three(postgres: str) -> Iterator[Machines]:
     ):
         connection.execute("CREATE DATABASE world")
         Path(folder).chmod(0o711)  # for the account of an embedded PostgreSQL
-        made = Machines(Path(folder), inside)
-        made.start("other", sys.executable, "-c", RELAY, ADDRESSES["other"], f"{info['host']}/.s.PGSQL.5432")
-        yield made
+        created = Machines(Path(folder), inside)
+        created.start(
+            "other", sys.executable, "-c", RELAY, ADDRESSES["other"], f"{info['host']}/.s.PGSQL.5432"
+        )
+        yield created
 
 
 def run_blocks(page: Machines, tools: dict[str, Any], before: dict[str, Callable[[], None]]) -> None:

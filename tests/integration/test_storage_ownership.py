@@ -74,12 +74,12 @@ def test_another_cluster_neither_loads_nor_writes(running: Running, staging: Arc
     assert f"belongs to another cluster, {PRODUCTION}, which is connected from a local socket" in str(
         refused.value
     )
-    said: queue.SimpleQueue[Outcome] = queue.SimpleQueue()
-    other = Archiver(staging, 0, era=1, view=0, archived_op=0, on_outcome=said.put)
+    outcomes: queue.SimpleQueue[Outcome] = queue.SimpleQueue()
+    other = Archiver(staging, 0, era=1, view=0, archived_op=0, on_outcome=outcomes.put)
     other.start()
     other.promote(9)
     other.add(1, [Image(1, "thing", 1, b"wrong")])
-    assert isinstance(said.get(timeout=WAIT_S), Down)
+    assert isinstance(outcomes.get(timeout=WAIT_S), Down)
     assert other.status().state == "foreign" and "[storage] dsn" in other.status().error
     other.stop(0)
 

@@ -50,10 +50,10 @@ class Machine:
 def machine(monkeypatch: pytest.MonkeyPatch) -> Iterator[Machine]:
     folder = Path(tempfile.mkdtemp(prefix="connserver-programs-"))
     folder.chmod(0o755)
-    made = Machine(folder)
+    created = Machine(folder)
     monkeypatch.setattr(programs, "_installed_folders", list)
-    monkeypatch.setattr(sysconfig, "get_path", lambda name: str(made.environment))
-    yield made
+    monkeypatch.setattr(sysconfig, "get_path", lambda name: str(created.environment))
+    yield created
     shutil.rmtree(folder)
 
 
@@ -156,7 +156,7 @@ def test_a_package_with_the_wrong_hash_is_refused(tmp_path: Path, monkeypatch: p
 
 def test_an_architecture_missing_from_the_lock_gets_the_newest_packages(tmp_path: Path) -> None:
     asyncio.run(fetch(tmp_path / "a", tmp_path / "a", lock=""))
-    said = subprocess.run(
+    version = subprocess.run(
         [tmp_path / "a/bin/postgres", "-V"], capture_output=True, text=True, check=True
     ).stdout
-    assert said.startswith("postgres (PostgreSQL) 18.")
+    assert version.startswith("postgres (PostgreSQL) 18.")

@@ -43,8 +43,8 @@ def test_the_first_start_creates_the_tables_and_the_next_finds_them(postgres: st
 
 def test_several_hosts_can_start_concurrently(postgres: str) -> None:
     with ThreadPoolExecutor(6) as hosts:
-        found = list(hosts.map(lambda _: ensure_schema(postgres, "demo", 4), range(6)))
-    assert sum(info.created for info in found) == 1
+        results = list(hosts.map(lambda _: ensure_schema(postgres, "demo", 4), range(6)))
+    assert sum(info.created for info in results) == 1
     with psycopg.connect(postgres) as connection:
         assert connection.execute("SELECT count(*) FROM cluster").fetchone() == (1,)
         assert connection.execute("SELECT count(*) FROM partition_groups").fetchone() == (4,)
@@ -181,11 +181,11 @@ def test_the_id_ranges_of_a_group_hold_exactly_its_objects(postgres: str, groups
             ([to_bigint(oid) for oid in ids],),
         )
         for group in range(groups):
-            found = set()
+            stored_ids = set()
             for low, high in bigint_ranges(*even_groups(groups).partitions(group)):
                 rows = connection.execute("SELECT oid FROM objects WHERE oid BETWEEN %s AND %s", (low, high))
-                found |= {from_bigint(number) for (number,) in rows}
-            assert found == {oid for oid in ids if even_groups(groups).of(oid) == group}
+                stored_ids |= {from_bigint(number) for (number,) in rows}
+            assert stored_ids == {oid for oid in ids if even_groups(groups).of(oid) == group}
 
 
 def test_check_compares_against_the_connection_limit_of_the_server(postgres: str, tmp_path: Path) -> None:

@@ -154,8 +154,8 @@ def test_a_detached_start_that_fails_reports_the_reason(fake_cluster: Cluster) -
 @pytest.mark.parametrize("forking", [True, False])
 def test_all_processes_restart_with_changed_settings(forking: bool) -> None:
     """Includes very long settings."""
-    with new_fake_cluster(forking=forking) as made:
-        folder = made.up().log_dir.parent
+    with new_fake_cluster(forking=forking) as created:
+        folder = created.up().log_dir.parent
         old = read_settings(folder)["n1"]
         gateway = replace(
             old.gateway, policy_domains=tuple(f"{number}.example.com" for number in range(20_000))
@@ -167,7 +167,7 @@ def test_all_processes_restart_with_changed_settings(forking: bool) -> None:
         write_settings(folder, {"n1": replace(old, log=replace(old.log, level="debug"), local=local)})
 
         def all_have_them() -> bool:
-            logs = [made.log_dir / f"{name}.log" for name in EVERYTHING - {"forkserver"}]
+            logs = [created.log_dir / f"{name}.log" for name in EVERYTHING - {"forkserver"}]
             return all("starts, log level debug" in log.read_text() for log in logs)
 
         wait_for("all processes with the new level", all_have_them)
@@ -176,8 +176,8 @@ def test_all_processes_restart_with_changed_settings(forking: bool) -> None:
 class TestWithoutForking:
     @pytest.fixture
     def spawning(self) -> Iterator[Cluster]:
-        with new_fake_cluster(forking=False) as made:
-            yield made.up()
+        with new_fake_cluster(forking=False) as created:
+            yield created.up()
 
     def test_the_same_processes_run_restart_and_stop(self, spawning: Cluster) -> None:
         assert {row["name"] for row in spawning.table} == EVERYTHING - {"forkserver"} | {"supervisor"}

@@ -16,17 +16,17 @@ pytestmark = pytest.mark.integration
 def test_calls_from_threads_and_after_a_fork(cluster: Cluster) -> None:
     wait_for("a call to succeed", cluster.serves)
     gateways = [f"{host}:{port}" for host, port in cluster.gateways]
-    found: list[object] = []
+    results: list[object] = []
     with SyncClient(*gateways, user="view") as game:
         threads = [
-            threading.Thread(target=lambda: found.append(game.call("ping", text="hi")["text"]))
+            threading.Thread(target=lambda: results.append(game.call("ping", text="hi")["text"]))
             for _ in range(5)
         ]
         for thread in threads:
             thread.start()
         for thread in threads:
             thread.join()
-        assert found == ["hi"] * 5
+        assert results == ["hi"] * 5
         with pytest.raises(ClientError, match="unknown_method"):
             game.call("nothing.such")
         child = os.fork()

@@ -42,22 +42,22 @@ def test_production_survives_a_staging_cluster_with_its_database(postgres: str) 
         new_cluster(nodes=1, groups=1, plugins=WORLD, more=settings) as staging,
     ):
         production.up()
-        made = production.ask("object", "put", "new", '{"gold": 5}', "--kind", "player")["oid"]
+        created = production.ask("object", "put", "new", '{"gold": 5}', "--kind", "player")["oid"]
 
         staging.start()  # its state folder is empty
         assert "connected from a local socket" in alert(staging)
         refused = staging.cli("recover", "--all", "--yes")
         assert refused.returncode and "which is running" in refused.stderr
-        assert objects(production) == [made]
+        assert objects(production) == [created]
 
         assert production.down() == 0
         taken = staging.cli("recover", "--all", "--yes")
         assert taken.returncode == 0, taken.stderr
-        assert objects(staging) == [made], "which is how a dump is continued as a new cluster"
+        assert objects(staging) == [created], "which is how a dump is continued as a new cluster"
 
         production.up()
         assert "recover --all" in alert(production)
-        assert objects(production) == [made], "from its own logs"
+        assert objects(production) == [created], "from its own logs"
 
         assert staging.down() == 0
         again = production.cli("recover", "--all", "--from", "n1", "--yes")

@@ -185,8 +185,8 @@ def test_tsc_flags_the_incorrect_lines(folder: Path) -> None:
     (folder / "package.json").write_text('{"type":"module"}')
     flags = ["--strict", "--noEmit", "--target", "es2022", "--module", "nodenext"]
     done = subprocess.run([TSC, *flags, "play.ts"], cwd=folder, capture_output=True, text=True, check=False)
-    found = re.findall(r"^(\S+)\((\d+),\d+\): error", done.stdout, re.MULTILINE)
-    assert found == [("play.ts", str(number)) for number in wrong_lines(TYPESCRIPT)], done.stdout
+    errors = re.findall(r"^(\S+)\((\d+),\d+\): error", done.stdout, re.MULTILINE)
+    assert errors == [("play.ts", str(number)) for number in wrong_lines(TYPESCRIPT)], done.stdout
 
 
 def mcs(folder: Path, *files: str) -> list[tuple[str, int]]:
@@ -195,8 +195,8 @@ def mcs(folder: Path, *files: str) -> list[tuple[str, int]]:
     library = (ROOT / "clients" / "unity" / "Runtime").glob("*.cs")
     command = [MCS, "-langversion:7.2", "-target:library", "-out:game.dll", *files, *map(str, library)]
     done = subprocess.run(command, cwd=folder, capture_output=True, text=True, check=False)
-    found = re.findall(r"^(\S+)\((\d+),\d+\): error", done.stderr, re.MULTILINE)
-    return [(name, int(line)) for name, line in dict.fromkeys(found)]
+    errors = re.findall(r"^(\S+)\((\d+),\d+\): error", done.stderr, re.MULTILINE)
+    return [(name, int(line)) for name, line in dict.fromkeys(errors)]
 
 
 @pytest.mark.skipif(MCS is None, reason="no mcs in PATH; Debian's package mono-mcs has it")

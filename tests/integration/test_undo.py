@@ -65,9 +65,9 @@ def paid(ctx: Context, me: Smith, result: Result) -> None:
 def total(world: TestWorld) -> tuple[int, list[str]]:
     """All gold, and all things wherever they are."""
     players = world.all("player").values()
-    things = [thing for one in players for thing in (*one["bag"], *one["offers"])]
+    things = [thing for player in players for thing in (*player["bag"], *player["offers"])]
     things += [thing for zone in world.all("zone").values() for thing in zone["ground"]]
-    return sum(one["gold"] for one in players), sorted(things)
+    return sum(player["gold"] for player in players), sorted(things)
 
 
 def has(world: TestWorld, client: Client) -> tuple[int, list[str]]:
@@ -223,7 +223,7 @@ def test_a_trade_in_flight_is_not_partially_undone(postgres: str) -> None:
             ann.call("trade.buy", seller=bob.oid, thing="sword", price=30)
         assert has(world, ann) == (GOLD - 30, [])
         plan = undos.plan("ann", since)
-        assert [one.reason for one in plan.stays] == [UNFINISHED] and not plan.objects
+        assert [entry.reason for entry in plan.stays] == [UNFINISHED] and not plan.objects
 
 
 def test_a_trade_with_a_parked_last_step_is_not_partially_undone(postgres: str) -> None:
@@ -232,7 +232,7 @@ def test_a_trade_with_a_parked_last_step_is_not_partially_undone(postgres: str) 
         since = moment(world)
         assert ann.call("smithy.order")["error"] == "plugin_error"
         plan = undos.plan("ann", since)
-        assert [one.reason for one in plan.stays] == [UNFINISHED] and not plan.objects
+        assert [entry.reason for entry in plan.stays] == [UNFINISHED] and not plan.objects
 
 
 def test_objects_stored_by_an_earlier_plugin_version_are_kept(postgres: str) -> None:
@@ -243,7 +243,7 @@ def test_objects_stored_by_an_earlier_plugin_version_are_kept(postgres: str) -> 
         world.put(ann, bag=["ore"])
         with patch.object(world._cluster.plugins.kinds.by_name["player"], "schema", 2):
             plan = undos.plan("ann", since)
-        assert [one.reason for one in plan.stays] == [
+        assert [entry.reason for entry in plan.stays] == [
             "player ann was stored by another version of its plugin"
         ]
 
@@ -259,7 +259,7 @@ def test_objects_created_on_demand_are_reset_to_their_defaults(postgres: str) ->
         world.advance(1)
         ben.call("world.take", thing="ring")
         plan = undos.plan("ann", since)
-        assert [one.reason for one in plan.stays] == ["zone z0 has no 'ring' in ground any more"]
+        assert [entry.reason for entry in plan.stays] == ["zone z0 has no 'ring' in ground any more"]
         undos.execute(plan)
         assert total(world) == (0, ["ring"])
         for user in ("ben", "ann"):

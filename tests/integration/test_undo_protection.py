@@ -227,8 +227,8 @@ def test_protected_and_skipped_kinds_are_listed(shop: Shop, capsys: pytest.Captu
     print_plan(plan)
     assert "--include-protected" in capsys.readouterr().out
     assert [row.kind for row in summarize(plan).skipped] == ["tally"]
-    said = describe_result(plan, shop.undos.execute(plan))
-    assert said.startswith("partly reversed: 1 action undone, 1 action and 1 change kept")
+    description = describe_result(plan, shop.undos.execute(plan))
+    assert description.startswith("partly reversed: 1 action undone, 1 action and 1 change kept")
     assert (shop["gold"], len(shop.world.all("lock"))) == (99, 1)
     shop.undo(include_protected=True)
     assert (shop["gold"], len(shop.world.all("lock")), len(shop.world.all("tally"))) == (100, 0, 1)

@@ -39,8 +39,8 @@ STATUS_KEYS = {
 
 @pytest.fixture
 def single() -> Iterator[Cluster]:
-    with new_cluster(nodes=1, groups=1) as made:
-        yield made
+    with new_cluster(nodes=1, groups=1) as created:
+        yield created
 
 
 def count(cluster: Cluster) -> dict[str, int]:
@@ -123,8 +123,8 @@ def test_everything_restarts_after_the_fork_server_dies(cluster: Cluster) -> Non
 
 def database_files(cluster: Cluster) -> dict[Path, int]:
     """A file that only initdb writes, with its time."""
-    found = (cluster.folder / "state").glob("**/PG_VERSION")
-    return {path: path.stat().st_mtime_ns for path in found}
+    paths = (cluster.folder / "state").glob("**/PG_VERSION")
+    return {path: path.stat().st_mtime_ns for path in paths}
 
 
 def test_a_restarted_cluster_keeps_its_state_and_database(single: Cluster) -> None:
@@ -135,10 +135,10 @@ def test_a_restarted_cluster_keeps_its_state_and_database(single: Cluster) -> No
         voice.good("world.go", zone="cave")
         voice.good("room.join", room="hall")
         sent = voice.good("room.send", room="hall", text="kept", id=7)
-    made = database_files(single)
+    files_before = database_files(single)
     assert single.down() == 0
     single.up()
-    assert made and database_files(single) == made, "initdb takes most of a first start"
+    assert files_before and database_files(single) == files_before, "initdb takes most of a first start"
     assert single.status()["nodes"][0]["incarnation"] == 2
     wait_for("a call to succeed", single.serves)
     with Voice(single.gateways[0]) as voice:

@@ -131,14 +131,14 @@ def listed(row: Callable[[int], Json], name: str, total: int, key: str) -> Calla
     def answer(given: Json) -> Json:
         first = int(given["after"], 16) + 1 if given["after"] else 0
         last, search = min(total, first + LOOKED), given.get("search", "")
-        found: list[Json] = []
+        matches: list[Json] = []
         for number in range(first, last):
             if search in f"{name}{number}":
-                found.append(row(number))
-                if len(found) == given["limit"]:
+                matches.append(row(number))
+                if len(matches) == given["limit"]:
                     last = number + 1
                     break
-        return {key: found, "next": f"{last - 1:016x}" if last < total else ""}
+        return {key: matches, "next": f"{last - 1:016x}" if last < total else ""}
 
     return answer
 

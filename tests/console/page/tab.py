@@ -53,7 +53,7 @@ class Tab:
             time.sleep(0.02)
         port = file.read_text().split("\n")[0]
         with urllib.request.urlopen(f"http://127.0.0.1:{port}/json/list") as answer:
-            (page,) = [one for one in json.load(answer) if one["type"] == "page"]
+            (page,) = [target for target in json.load(answer) if target["type"] == "page"]
         self._connection = connect(
             page["webSocketDebuggerUrl"], max_size=None, proxy=None, ping_interval=None
         )
@@ -79,22 +79,22 @@ class Tab:
             self._note(message)
 
     def _note(self, message: Any) -> None:
-        given = message.get("params", {})
+        params = message.get("params", {})
         match message.get("method"):
             case "Runtime.exceptionThrown":
-                details = given["exceptionDetails"]
+                details = params["exceptionDetails"]
                 self.problems.append(details.get("exception", {}).get("description") or details["text"])
             case "Log.entryAdded" if (
-                given["entry"]["level"] == "error" and given["entry"]["source"] != "network"
+                params["entry"]["level"] == "error" and params["entry"]["source"] != "network"
             ):
-                self.problems.append(f"{given['entry']['text']} {given['entry'].get('url', '')}")
+                self.problems.append(f"{params['entry']['text']} {params['entry'].get('url', '')}")
             case "Network.requestWillBeSent":
-                self.requests.append(given["request"]["url"])
-                self._unanswered[given["requestId"]] = given["request"]["url"]
+                self.requests.append(params["request"]["url"])
+                self._unanswered[params["requestId"]] = params["request"]["url"]
             case "Network.loadingFinished":
-                self._unanswered.pop(given["requestId"], None)
-            case "Network.loadingFailed" if url := self._unanswered.pop(given["requestId"], ""):
-                self._failed.append(f"{url} {given['errorText']}")
+                self._unanswered.pop(params["requestId"], None)
+            case "Network.loadingFailed" if url := self._unanswered.pop(params["requestId"], ""):
+                self._failed.append(f"{url} {params['errorText']}")
 
     def run(self, code: str) -> Any:
         """The value of an expression in the page."""
@@ -152,9 +152,9 @@ class Tab:
     def key(self, key: str, text: str = "") -> None:
         """Press a key, such as "Tab"."""
         codes = {"Tab": 9, "Enter": 13, "Escape": 27, "/": 191}
-        given = {"key": key, "windowsVirtualKeyCode": codes[key], **({"text": text} if text else {})}
-        self.send("Input.dispatchKeyEvent", type="keyDown", **given)
-        self.send("Input.dispatchKeyEvent", type="keyUp", **given)
+        event = {"key": key, "windowsVirtualKeyCode": codes[key], **({"text": text} if text else {})}
+        self.send("Input.dispatchKeyEvent", type="keyDown", **event)
+        self.send("Input.dispatchKeyEvent", type="keyUp", **event)
 
     def look(self, *, width: int, height: int, dark: bool = False) -> None:
         """Set the window size and the preferred colour scheme."""

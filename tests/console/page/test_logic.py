@@ -32,6 +32,6 @@ def test_page_logic_passes_its_javascript_tests(tmp_path: Path) -> None:
 
 def test_vendored_libraries_match_their_packages() -> None:
     folder = PAGE / "libraries"
-    found = {file.name: hashlib.sha256(file.read_bytes()).hexdigest() for file in folder.glob("*.mjs")}
-    assert found == LIBRARIES, "see libraries/README.md"
+    digests = {file.name: hashlib.sha256(file.read_bytes()).hexdigest() for file in folder.glob("*.mjs")}
+    assert digests == LIBRARIES, "see libraries/README.md"
     assert all((folder / f"{Path(name).stem}.LICENSE.txt").exists() for name in LIBRARIES)

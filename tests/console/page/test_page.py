@@ -34,9 +34,9 @@ def browser(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Tab]:
 
 @pytest.fixture(scope="module")
 def server() -> Iterator[CannedConsole]:
-    made = CannedConsole()
-    yield made
-    made.close()
+    console = CannedConsole()
+    yield console
+    console.close()
 
 
 @pytest.fixture
@@ -287,7 +287,9 @@ def test_searching_a_million_objects(tab: Tab, console: CannedConsole) -> None:
     tab.sees("11 objects")
     assert tab.run("document.querySelectorAll('tbody tr').length") == 11
     assert tab.run("location.hash") == "#/objects?search=thing+99999"
-    searches = [given["after"] for name, given in console.calls if given.get("search") == "thing 99999"]
+    searches = [
+        arguments["after"] for name, arguments in console.calls if arguments.get("search") == "thing 99999"
+    ]
     assert len(searches) == 10
 
 

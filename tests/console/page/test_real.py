@@ -21,28 +21,28 @@ pytestmark = [
 
 @pytest.fixture(scope="module")
 def running() -> Iterator[Cluster]:
-    with new_cluster(groups=2, more=f"{PATIENT}[storage]\nhistory_days = 1\n") as made:
-        made.up()
-        yield made
-        assert made.down() == 0
+    with new_cluster(groups=2, more=f"{PATIENT}[storage]\nhistory_days = 1\n") as started:
+        started.up()
+        yield started
+        assert started.down() == 0
 
 
 @pytest.fixture
 def tab(running: Cluster, tmp_path: Path) -> Iterator[Tab]:
-    made = Tab(tmp_path)
-    made.look(width=1280, height=900)
-    made.open(running.ask("console", "--as", "anna")["address"])
-    yield made
-    made.run("1")  # receives what the browser has reported
-    assert not made.problems
-    made.close()
+    opened = Tab(tmp_path)
+    opened.look(width=1280, height=900)
+    opened.open(running.ask("console", "--as", "anna")["address"])
+    yield opened
+    opened.run("1")  # receives what the browser has reported
+    assert not opened.problems
+    opened.close()
 
 
 def test_a_typical_operator_workflow(tab: Tab, running: Cluster) -> None:
     tab.sees("Cluster is healthy")
     with login(running.gateways[0], "Hanna") as voice:
         voice.good("chat.join", room="lobby", id=1)
-        for page, said in (
+        for page, expected_text in (
             ("Rooms", "chat:lobby"),
             ("Objects", "user"),
             ("Plugins", "Reload…"),
@@ -52,7 +52,7 @@ def test_a_typical_operator_workflow(tab: Tab, running: Cluster) -> None:
             ("Players", "Hanna"),
         ):
             tab.press(page)
-            tab.sees(said)
+            tab.sees(expected_text)
         tab.press("Hanna")
         tab.press("Kick…")
         tab.press("Kick Hanna")

@@ -46,7 +46,7 @@ def replace(owner: object, name: str, patched: Callable[..., object]) -> None:
     """Replace a shipped function. If the signatures differ, the process fails at startup instead of crashing
     only when a rare fault reaches the call.
     """
-    counts = {len(inspect.signature(one).parameters) for one in (getattr(owner, name), patched)}
+    counts = {len(inspect.signature(function).parameters) for function in (getattr(owner, name), patched)}
     assert len(counts) == 1, f"{patched.__name__} needs the parameters of {name} in {owner}"
     setattr(owner, name, patched)
 
@@ -103,14 +103,14 @@ def stall(folder: Path, node: str) -> None:
     SLOW_WRITE_S is raised, so that other slow writes on a busy machine have no effect.
     """
     writer.SLOW_WRITE_S = 1.0
-    wanted, who = folder / f"{node}.stall", folder / f"{node}.stalled"
+    trigger, who = folder / f"{node}.stall", folder / f"{node}.stalled"
     write = WalFiles._write
 
     def stalled(files: WalFiles, data: bytes) -> None:
-        if wanted.exists():
+        if trigger.exists():
             with who.open("ab") as file:
                 file.write(b"l" if threading.current_thread() is threading.main_thread() else b"t")
-            while wanted.exists():
+            while trigger.exists():
                 time.sleep(STALL_STEP_S)
         write(files, data)
 
@@ -119,11 +119,11 @@ def stall(folder: Path, node: str) -> None:
 
 def drop_published(folder: Path, node: str) -> None:
     """Drop every second burst of published messages while the file NODE.drop exists."""
-    wanted, count = folder / f"{node}.drop", folder / f"{node}.dropped"
+    trigger, count = folder / f"{node}.drop", folder / f"{node}.dropped"
     shipped = Daemon.publish_log
 
     def publish_log(daemon: Daemon, payload: bytes) -> None:
-        if wanted.exists() and int(time.monotonic() / BURST_S) % 2:
+        if trigger.exists() and int(time.monotonic() / BURST_S) % 2:
             with count.open("ab") as file:
                 file.write(b".")
             return
@@ -138,12 +138,12 @@ def die_in_install(folder: Path, node: str) -> None:
 
     Copies the log before and after into the folders NODE.before and NODE.after.
     """
-    wanted = folder / f"{node}.install"
+    trigger = folder / f"{node}.install"
     append, append_only = WalFiles.append, WalFiles.append_only
 
     def look(files: WalFiles, records: tuple[Record, ...]) -> None:
         at = next((i for i, record in enumerate(records) if isinstance(record, Install)), None)
-        if at is None or not wanted.exists() or not staged_for(records, at):
+        if at is None or not trigger.exists() or not staged_for(records, at):
             return
         first = next(i for i, record in enumerate(records) if isinstance(record, Staged))
         if first:
@@ -155,7 +155,7 @@ def die_in_install(folder: Path, node: str) -> None:
         )
         os.pwrite(files._descriptor, whole[: -half or None], files._size)
         keep(files, folder / f"{node}.after")
-        wanted.unlink()
+        trigger.unlink()
         os.kill(os.getpid(), signal.SIGKILL)
 
     def looked_at(files: WalFiles, records: tuple[Record, ...], sync: bool) -> None:
@@ -173,7 +173,7 @@ def die_in_install(folder: Path, node: str) -> None:
 def staged_for(records: tuple[Record, ...], at: int) -> bool:
     """Whether the install at this index has entries."""
     install: Any = records[at]
-    return any(isinstance(one, Staged) and one.group == install.group for one in records[:at])
+    return any(isinstance(record, Staged) and record.group == install.group for record in records[:at])
 
 
 def keep(files: WalFiles, folder: Path) -> None:

@@ -69,12 +69,12 @@ def append(ctx: Context, me: Tally, item: int) -> dict[str, object]:
 
 @plugin.method("list.page")
 def show(ctx: Context, me: Tally, index: int) -> dict[str, object]:
-    found = page(ctx, me, index).items if index * PAGE_ITEMS < me.length else []
-    return {"value": me.length, "items": " ".join(map(str, found))}
+    items = page(ctx, me, index).items if index * PAGE_ITEMS < me.length else []
+    return {"value": me.length, "items": " ".join(map(str, items))}
 
 
 def page(ctx: Context, me: Tally, number: int) -> Page:
-    return next(found for found in ctx.objects.where(Page, owner=me) if found.number == number)
+    return next(candidate for candidate in ctx.objects.where(Page, owner=me) if candidate.number == number)
 
 
 # --- from one user to another, mostly in another partition group ---
@@ -207,8 +207,8 @@ def add_ballast(ctx: Context, me: Tally, item: int) -> None:
 @plugin.method("ballast.drop")
 def drop_ballast(ctx: Context, me: Tally) -> dict[str, object]:
     """Delete what one request has added: all of it at once would need the memory again."""
-    for one in ctx.objects.where(Ballast, lot=me.lots, owner=me):
-        ctx.objects.delete(one)
+    for chunk in ctx.objects.where(Ballast, lot=me.lots, owner=me):
+        ctx.objects.delete(chunk)
     me.lots = max(0, me.lots - 1)
     return {"value": me.lots}
 

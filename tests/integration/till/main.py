@@ -23,8 +23,8 @@ class Book(Object):
 
 def signed(request: HttpRequest) -> dict[str, Any]:
     request.verify_hmac(secret("TILL_SECRET"), "X-Signature")
-    found: dict[str, Any] = request.json()
-    return found
+    body: dict[str, Any] = request.json()
+    return body
 
 
 def player(request: HttpRequest) -> str:
