@@ -6,6 +6,8 @@ import time
 from collections.abc import Callable
 from typing import Final
 
+from msgspec.structs import replace
+
 from connserver.admin.client import Admin
 from connserver.admin.failover import hand_off
 from connserver.admin.host.readiness import (
@@ -54,6 +56,8 @@ class RollingRestart:
                 "`cs-cluster status`"
             )
         started_at = time.monotonic()
+        # A group's alerts disappear at a handoff until its new primary reports them. They are not new then.
+        alerts = self._admin.call(GetStatus()).alerts
         routes = self._admin.call(ListRoutes()).routes
         moved = [route.group for route in routes if route.node == node and len(route.replicas) > 1]
         for group in moved:
@@ -64,7 +68,7 @@ class RollingRestart:
         handed_off = f"other nodes serve its groups {', '.join(map(str, moved))}; " if moved else ""
         self._say(f"{node}: {handed_off}restarting")
         restart()
-        self.wait_until_recovered(before, node)
+        self.wait_until_recovered(replace(before, alerts=[*alerts, *before.alerts]), node)
         for group in moved:
             try:
                 hand_off(self._admin, group, node)

@@ -28,6 +28,7 @@ class Host(FakeAdmin):
         super().__init__()
         self.workers = {name: {"state": "ready", "reason": "", "restarts": 0, "pid": 1} for name in NODES}
         self.alerts: list[Alert] = []
+        self.group_alerts: dict[str, list[Alert]] = {}  # what each node reports while it leads
         self.leader = "n1"
         self.steps: list[str] = []
         self.on_restart: Callable[[str], None] = lambda node: None
@@ -50,7 +51,7 @@ class Host(FakeAdmin):
         return cluster_status(
             processes=[process_status(f"w-{name}-0", node=name, **row) for name, row in self.workers.items()],
             groups=[group_status(0, members=members)],
-            alerts=[*self.alerts],
+            alerts=[*self.alerts, *self.group_alerts.get(self.leader, [])],
         )
 
 
@@ -94,6 +95,14 @@ def test_a_new_alert_is_an_error_but_an_old_one_is_not(host: Host) -> None:
     )
     with pytest.raises(ClusterError, match="n2 is not complete again: too slow"):
         restart(host, "n2")
+
+
+def test_an_alert_that_the_new_primary_reports_late_is_not_new(host: Host) -> None:
+    parked = [Alert("", "warning", "calls are parked", "group:0", "calls-parked")]
+    host.group_alerts = {"n1": parked}
+    host.on_restart = lambda node: host.group_alerts.update(n2=parked)
+    restart(host, "n1")
+    assert host.steps == ["n2 leads", "n1 restarts", "n1 leads"]
 
 
 def test_an_alert_about_different_settings_does_not_count(host: Host) -> None:
