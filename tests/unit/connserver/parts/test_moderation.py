@@ -13,8 +13,9 @@ from connserver.auth.player_keys import player_of
 from connserver.errors import ClientError, ClusterError
 from connserver.parts import Accounts, Chat, Moderation, Presence, Profiles
 from connserver.parts.moderation import reports as part
+from connserver.protocol.names import FIND_REMNANT
 from partition.testing import TestWorld
-from tests.support.operator import operator
+from tests.support.operator import WorldAdmin, operator
 
 plugin = Plugin("game", "1.0")
 Profiles(plugin, "profile", pictures=["fox"])
@@ -192,6 +193,21 @@ def test_a_ban_applies_with_every_auth_provider() -> None:
     assert judge(world, name, "ban", for_s=0).had
     world.login(name, token=token)
     world.check()
+
+
+def test_a_misspelt_name_is_reported_as_such_during_an_upgrade(world: TestWorld) -> None:
+    class WithoutRemnants(WorldAdmin):
+        """The workers of release 4ef248e."""
+
+        def answer(self, command: str, arguments: dict[str, Any]) -> Any:
+            if arguments.get("ending", "").endswith(FIND_REMNANT):
+                return {"methods": []}
+            if arguments.get("method", "").endswith(FIND_REMNANT):
+                raise ClusterError("unknown_method: no attached plugin has the internal method")
+            return super().answer(command, arguments)
+
+    with pytest.raises(ClusterError, match="no user has logged in as nobody"):
+        moderation.ban_user(WithoutRemnants(world), "nobody")
 
 
 def test_moderators_cannot_penalize_each_other(world: TestWorld, clients: Any) -> None:
