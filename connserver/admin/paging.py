@@ -6,12 +6,14 @@ listing fails instead of skipping that group.
 
 from __future__ import annotations
 
+import re
 import time
 from collections.abc import Callable
 from typing import Final, TypeVar
 
 from connserver.admin.client import Admin
 from connserver.cluster.admin_api.base import Page, Request
+from connserver.errors import ClusterError
 
 PAGE_TIMEOUT_S: Final = 0.25
 """After this time, a search returns the rows that it has found so far. The next page continues it."""
@@ -29,6 +31,8 @@ def read_page(
     `request(group, after, limit)` creates the request for a page of one group.
     """
     number, _, position = after.partition(".")
+    if not re.fullmatch(r"[0-9]{0,9}", number):
+        raise ClusterError(f"{after[:60]!r} is not the start of a page: use the `next` of the previous page")
     group, group_count = int(number or 0), len(admin.groups)
     rows: list[tuple[int, RowT]] = []
     deadline = time.monotonic() + PAGE_TIMEOUT_S

@@ -51,6 +51,14 @@ def test_an_account_name_cannot_capture_a_login_name(world: TestWorld) -> None:
     assert change_roles(operator(world), shop, ["cashier"]).user == shop
 
 
+@pytest.mark.parametrize(
+    "after", ["mira", "-1.", "².", "9" * 5000], ids=["name", "negative", "digit", "long"]
+)
+def test_a_listing_rejects_a_malformed_cursor(world: TestWorld, after: str) -> None:
+    with pytest.raises(ClusterError, match="is not the start of a page: use the `next`"):
+        list_users(operator(world), after=after)
+
+
 @pytest.mark.parametrize("limit", [1, 2, 100])
 def test_a_search_finds_each_user_once_by_either_name(world: TestWorld, limit: int) -> None:
     players = {name: register(world, name).user for name in ("Player1", "Player2", "Mira", "Almira")}
