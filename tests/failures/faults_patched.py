@@ -44,7 +44,8 @@ class ClockJumps(Fault):
         super().__init__()
         self._node = ""
         self._without_reading: set[str] = set()
-        self._gateway_is_off = True
+        self.max_client_error_s = 0.0
+        """How far the time that the node's gateway gave to clients was from the right one."""
 
     def prepare(self, world: World) -> None:
         self._node = self.primary(world)
@@ -52,7 +53,8 @@ class ClockJumps(Fault):
     def strike(self, world: World) -> None:
         for by_s in self.jumps_s:
             _tampering(world).set_clock(self._node, by_s)
-            self._gateway_is_off &= abs(_asked_time(world, self._node) - time.time() - by_s) < 0.5
+            error_s = abs(_asked_time(world, self._node) - time.time())
+            self.max_client_error_s = max(self.max_client_error_s, error_s)
             _disturb_gossip(world, self._node)  # it reads the clock only to write to its log
             time.sleep(0.8)  # the fault itself
         until("reads of the clock", lambda: not self._not_read_yet(world), CLOCK_READ_TIMEOUT_S)
@@ -74,7 +76,7 @@ class ClockJumps(Fault):
             return "there is no C compiler to build the wrong clock"
         if self._without_reading:
             return f"these processes never read the clock: {sorted(self._without_reading)}"
-        return "" if self._gateway_is_off else f"the gateway of {self._node} still had the right time"
+        return ""
 
 
 def _asked_time(world: World, node: str) -> float:

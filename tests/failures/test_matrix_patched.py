@@ -32,10 +32,11 @@ def world(running: World) -> World:
 
 @pytest.mark.skipif(COMPILER is None, reason="needs a C compiler for the clock")
 def test_clock_jumps_have_no_effect(world: World) -> None:
-    """Timers fire once and in time, sessions do not expire, and there is no failover."""
+    """Timers fire once and in time, sessions do not expire, clients see no jump, and nothing fails over."""
     fault = faults_patched.ClockJumps()
     result = holds(world, fault, NO_STALL_MS - 1000 * fault.hold_s)
     assert result.failovers == 0, result.row()
+    assert fault.max_client_error_s < min(map(abs, fault.jumps_s)) / 2
 
 
 @pytest.mark.skipif(COMPILER is None, reason="needs a C compiler for the clock")
