@@ -1,11 +1,10 @@
 """Client libraries: `Client` for asyncio applications and `SyncClient` for synchronous code.
 
-`connserver.js`, in this directory, is the client for browsers and Node.js. `blocking` is a raw client for the
-command line, which shows messages unprocessed.
+`connserver.js`, in this directory, is the client for browsers and Node.js; it is built from
+clients/javascript/src. `blocking` is a raw client for the command line, which shows messages unprocessed.
 
 `Client` is the I/O shell around a state machine: `machine` manages connections, `session` holds the state
-that outlives a connection, and each `room` holds the client's copy of one room. `connserver.js` has the same
-structure in a single file.
+that outlives a connection, and each `room` holds the client's copy of one room.
 """
 
 from __future__ import annotations
@@ -76,8 +75,7 @@ __all__ = [
 
 
 def __getattr__(name: str) -> type[Client] | type[SyncClient]:
-    # imported at first use: asyncio and websockets take longer to import than `cs-cluster send` takes
-    # altogether
+    # Imported lazily: importing asyncio and websockets takes longer than all of `cs-cluster send`.
     if name == "Client":
         from connserver.client.shell import Client
 

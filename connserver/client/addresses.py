@@ -1,4 +1,4 @@
-"""Addresses of gateways: `host:port`, or a URL that also names the protocol."""
+"""Gateway addresses: `host:port`, or a URL whose scheme selects the transport."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ class Address:
 
     @staticmethod
     def parse(text: str) -> Address:
-        """Parse `host:port` (JSON lines), `tls://…`, `ws://…` or `wss://…`; ValueError says what is wrong."""
+        """Parse `host:port` (JSON lines), `tls://…`, `ws://…` or `wss://…`. Raises ValueError."""
         parts = urlsplit(text if "://" in text else f"tcp://{text}")
         if parts.scheme not in SCHEMES:
             raise ValueError(f"{text}: use host:port, or a URL that begins with one of {', '.join(SCHEMES)}")

@@ -1,7 +1,7 @@
-"""A synchronous client: one TCP connection to a gateway, in a text encoding of protocol 1.
+"""A minimal blocking client: one TCP connection to a gateway, in a text encoding of protocol 1.
 
-`cs-cluster send` and `cs-cluster client` use it. Messages from the gateway are checked like any other
-input.
+`cs-cluster send` and `cs-cluster client` use it. Messages from the gateway are validated like any other
+untrusted input.
 """
 
 from __future__ import annotations
@@ -19,12 +19,12 @@ from connserver.protocol.model import Message
 from connserver.util.resolver import RESOLVER
 
 TERMINATORS: Final = {Encoding.CLASSIC: b"\0", Encoding.XML: b"\0", Encoding.JSON: b"\n"}
-"""What ends a message in both directions: a gateway uses the terminator of its client."""
+"""The message terminator of each encoding. A gateway replies with the terminator that its client uses."""
 
 
 @dataclass(frozen=True, slots=True)
 class Received:
-    """A message from the gateway: its bytes, and its content."""
+    """A message from the gateway, both raw and decoded."""
 
     raw: bytes
     message: Message
@@ -36,8 +36,7 @@ class Received:
 
     @property
     def failed(self) -> bool:
-        """Whether this is an error reply. Classic and XML have no integers, so the status is compared as
-        text."""
+        """Whether this is an error reply. Classic and XML have no integers, so compare as strings."""
         return self.is_reply and str(self.message["status"]) != "0"
 
 
@@ -48,7 +47,7 @@ def encoding_of(text: str) -> Encoding:
 
 
 class Client:
-    """A connection. `timeout_s` limits connecting and each send. ClusterError says what went wrong."""
+    """One connection. `timeout_s` limits connecting and each send. Failures raise ClusterError."""
 
     def __init__(self, host: str, port: int, encoding: Encoding, *, timeout_s: float = 5.0) -> None:
         if encoding not in TERMINATORS:
@@ -73,12 +72,12 @@ class Client:
         self.close()
 
     def fileno(self) -> int:
-        """For `select`. Check `buffered` before waiting."""
+        """The socket's descriptor, for `select`. Check `buffered` before waiting on it."""
         return self._socket.fileno()
 
     @property
     def buffered(self) -> bool:
-        """Whether a complete message has been received already."""
+        """Whether a complete message is already in the receive buffer."""
         return self._terminator in self._received
 
     def send(self, message: Message) -> None:
@@ -126,6 +125,7 @@ class Client:
         self._socket.close()
 
     def _fill(self, seconds: float) -> bool:
+        """Read once from the socket into the buffer. Returns False on timeout or end of stream."""
         if seconds <= 0 or self.closed:
             return False
         self._socket.settimeout(seconds)

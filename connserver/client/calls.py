@@ -1,9 +1,8 @@
-"""The calls of a client that are not answered yet, in the order in which they were made.
+"""A client's pending calls, in the order in which the application made them.
 
-This is the client's half of exactly-once: a call keeps its id each time it is sent, on every connection.
-
-Joins and leaves of a room do not overlap: each waits for the answer to the one before, and so do other calls
-in that room.
+This is the client's half of exactly-once execution: a call keeps its id across retries and connections, so
+the server can deduplicate it. Joins and leaves of a room are serialized: each waits for the reply to the
+previous one, and other calls to that room wait behind them.
 """
 
 from __future__ import annotations
@@ -23,15 +22,20 @@ if TYPE_CHECKING:
 
 
 CANCELLED: Final = -1
+"""The ticket of a join that was cancelled after it had been sent."""
 
 
 class Call:
-    """One call. `ticket`: its number for the program, 0 for calls of the client itself, or CANCELLED.
+    """One pending call. Times are in monotonic seconds.
 
-    `retry_until`: after this time it is not retried. `sends`: how often it was sent. `connections`: how many
-    connections broke while it was in flight. `due`: when to send it, 0 as soon as possible, inf while a reply
-    is awaited. `found`: the room to which a join has led, or which is left. `reply`: of a join whose room has
-    no state yet. Times are in monotonic seconds.
+    * `ticket`: identifies the call to the shell; 0 for the client's own rejoins, or CANCELLED.
+    * `id`: the request id on the wire; 0 until the call is first sent.
+    * `retry_until`: the deadline for retries.
+    * `sends`: how many times it was sent. Reset to 0 when it is known not to have run.
+    * `connections`: how many connections were lost while it was in flight.
+    * `due`: when to send it; 0 for as soon as possible, inf while awaiting a reply.
+    * `found`: the room that a join resolved to, or that a leave applies to.
+    * `reply`: a join's reply, held until the room's initial state arrives.
     """
 
     def __init__(self, ticket: int, message: Message, retry_until: float) -> None:
@@ -47,22 +51,22 @@ class Call:
         self.reply: Message | None = None
 
     def covers(self, room: str) -> bool:
-        """Whether it names this room or its kind."""
+        """Whether the call addresses `room`, by its name or by its kind."""
         return room == self.room or room.startswith(f"{self.room}:")
 
     def goes_to(self, room: str) -> bool:
-        """Whether a join has led to this room, or a leave concerns it."""
+        """Whether this join or leave has been resolved to `room`."""
         return self.found is not None and self.found.name == room
 
     def waits_for(self, earlier: Call) -> bool:
-        """Whether it must wait until this earlier join or leave is answered."""
+        """Whether the call must wait for the reply to `earlier`, a join or leave."""
         if self.joins or self.leaves:
             return self.covers(earlier.room) or earlier.covers(self.room)
         return self.room == earlier.room
 
 
 class Calls:
-    """All calls that are not answered. `in_flight`: by id. `waiting`: those that get an id later."""
+    """All pending calls: `in_flight` by id, and the `waiting` queue of calls that have no id yet."""
 
     def __init__(self, window: int = CLIENT_IN_FLIGHT) -> None:
         if not 1 <= window <= KEPT_REPLIES // 2:
@@ -70,7 +74,7 @@ class Calls:
         self.in_flight: dict[int, Call] = {}
         self.waiting: deque[Call] = deque()
         self.next_due = inf
-        """When `begin` has the next call, if no reply comes before."""
+        """When the next retry is due."""
         self._window = window
         self._next_id = 1
 
@@ -78,17 +82,17 @@ class Calls:
         return chain(self.in_flight.values(), self.waiting)
 
     def remove(self, call: Call) -> None:
-        """The call is complete."""
+        """Remove a call, whether it is in flight or queued."""
         if self.in_flight.pop(call.id, None) is None:
             self.waiting.remove(call)
 
     def retry(self, call: Call, at: float) -> None:
-        """Send a call again at this time."""
+        """Schedule a call to be resent, with the same id."""
         call.due = at
         self.next_due = min(self.next_due, at)
 
     def postpone(self, call: Call, until: float) -> None:
-        """The call did not run: give it a new id at this time."""
+        """Requeue a call, so that it runs again under a new id at `until`."""
         del self.in_flight[call.id]
         call.sends = 0
         self.retry(call, until)
@@ -100,7 +104,7 @@ class Calls:
         return self._window - len(self.in_flight)
 
     def begin(self, now: float) -> list[Call]:
-        """The calls to send now, in order. Those that begin get an id, greater than all before."""
+        """Return the calls to send now, in order. Queued calls among them are assigned increasing ids."""
         due: list[Call] = []
         if now >= self.next_due:
             due = [call for call in self.in_flight.values() if call.due <= now]
@@ -123,8 +127,11 @@ class Calls:
         return due
 
     def forget(self, ticket: int) -> None:
-        """The program does not wait for this call any more, so it is not repeated. Only a leave goes on, and
-        a join that was sent, for which the next one must wait."""
+        """Stop resending a call that the application has cancelled.
+
+        A leave is still carried out. A join that was already sent stays in flight, because the next join or
+        leave of that room must wait for its reply.
+        """
         for call in [one for one in self if one.ticket == ticket and not one.leaves]:
             if call.joins and call.sends:
                 call.ticket = CANCELLED
@@ -132,7 +139,7 @@ class Calls:
                 self.remove(call)
 
     def take_all(self) -> list[Call]:
-        """Remove and return all calls, in the program's order, so that they can begin again."""
+        """Remove and return all calls in their original order, reset so that they can be queued again."""
         calls = sorted(self, key=lambda call: call.ticket)
         for call in calls:
             call.due, call.reply = 0.0, None
@@ -141,7 +148,7 @@ class Calls:
         return calls
 
     def check_invariants(self) -> None:
-        """Called after each test: ids are in order, and calls that wait are in the program's order."""
+        """Assert that ids are increasing and that queued calls are in their original order. For tests."""
         assert list(self.in_flight) == sorted(self.in_flight)
         assert all(number == call.id < self._next_id for number, call in self.in_flight.items())
         tickets = [call.ticket for call in self.waiting]

@@ -1,4 +1,4 @@
-"""The effects of a client's machine, which its shell performs, and the states of a client."""
+"""Connection states, and the effects that the state machine returns for the I/O shell to perform."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ class State(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Connect:
-    """Connect to the gateway with this index. Report the result with the number of the attempt."""
+    """Connect to the gateway at index `address`, and report the outcome tagged with `attempt`."""
 
     attempt: int
     address: int
@@ -69,8 +69,7 @@ class SendInput:
 
 @dataclass(frozen=True, slots=True)
 class Answered:
-    """A call is complete. `result`: the fields of its result, or why it has failed. `room`: where a join has
-    led."""
+    """A call has completed. `result` is its fields or its error; `room` is the room that a join entered."""
 
     ticket: int
     result: Message | Exception
@@ -79,10 +78,10 @@ class Answered:
 
 @dataclass(frozen=True, slots=True)
 class StateChanged:
-    """The client is READY, WAITING or OVER now.
+    """The client has become READY, WAITING or OVER.
 
-    `error`: why it is over: SessionClosed if the program closed it, another SessionOver, a ClientError, or
-    what the program's `token` function raised.
+    For OVER, `error` is the cause: SessionClosed if the application closed the client, another SessionOver, a
+    ClientError, or an exception from the application's `token` function.
     """
 
     state: State

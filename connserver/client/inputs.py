@@ -29,7 +29,7 @@ class Inputs:
         self._room = room
         self._number = 0
         self._streamed: list[Value] | None = None
-        """The methods that accept inputs; None until the whole state has arrived on this connection."""
+        """The methods that accept inputs; None until the full state has arrived on this connection."""
         self._calls: dict[str, int] = {}
         """The numbers of the inputs that are in flight as calls, by id."""
         self._warned: set[tuple[str, str]] = set()
@@ -81,6 +81,6 @@ class Inputs:
             _log.warning("room %s: input %s was rejected: %s: %s", self._room, method, error, reason)
 
     def disconnected(self) -> None:
-        """Drop inputs until the whole state arrives again."""
+        """Drop inputs until the full state arrives again."""
         self._streamed = None
         self._calls.clear()

@@ -1,4 +1,4 @@
-"""The login that a program keeps in a file, so that it is the same player each time."""
+"""Persistent guest accounts: a device key stored in a file identifies the same player on every run."""
 
 from __future__ import annotations
 
@@ -11,18 +11,18 @@ from connserver.protocol.model import Message
 
 
 def new_key() -> str:
-    """A key with which a client is the same player each time; see `connserver.auth.player_keys`."""
+    """Generate a device key; see `connserver.auth.player_keys`."""
     return f"key-{secrets.token_urlsafe(32)}"
 
 
 class Kept:
-    """A key that the program has made, and the name of its player once that is known."""
+    """The login file of `Client(keep=…)`: a device key, and the user name once it is known."""
 
     def __init__(self, path: str | os.PathLike[str]) -> None:
         self._path = Path(path).expanduser()
 
     def login(self) -> Message:
-        """The fields of a login. ValueError if the file has something else."""
+        """Return the login fields, creating the file if needed. ValueError if it is not a login file."""
         if not self._path.exists():
             self._write({"token": new_key()}, is_new=True)
         found = json.loads(self._path.read_text("utf-8"))
@@ -31,13 +31,17 @@ class Kept:
         return found
 
     def belongs_to(self, user: str | None) -> None:
-        """Log in as this user from now on."""
+        """Store the user name for future logins."""
         login = self.login()
         if user and login.get("user") != user:
             self._write({**login, "user": user})
 
     def _write(self, login: Message, *, is_new: bool = False) -> None:
-        """Replace the file as a whole, or create it, unless another process has just done so."""
+        """Write the file atomically.
+
+        A new file is created with a hard link, which fails if it exists. If two processes start at once, both
+        therefore use the first one's key.
+        """
         self._path.parent.mkdir(parents=True, exist_ok=True)
         draft = self._path.with_name(f"{self._path.name}.{secrets.token_hex(4)}")
         draft.touch(0o600, exist_ok=False)

@@ -1,14 +1,14 @@
-"""The state machine of a client for protocol 1: events go in, effects come out.
+"""The client's connection state machine for protocol 1. It does no I/O: events go in, effects come out.
 
-* A session outlives its connections: the client resumes it through any gateway. It logs in again only if the
-  session has expired and the program wants that. What outlives connections is in `session`.
-* A gateway that is silent for a few seconds while the client waits for it is given up, and the next one is
-  tried. Any message counts, and any part of one, so a slow reply does no harm. While nothing is awaited, the
-  silence after which it sends a ping grows with the time since the last news, until the gateway's `keepalive`
-  is enough.
+* A session outlives its connections, and can be resumed through any gateway. If it has expired, the client
+  logs in again only with `login_again`. State that outlives a connection is in `session`.
+* If a gateway is silent for a few seconds while a reply is pending, the client fails over to the next one.
+  Any received bytes count as activity, so a large or slow reply does not trigger this.
+* An idle client pings less often the longer it has been idle, until the gateway's `keepalive` messages
+  arrive first and make pings unnecessary.
 
-Times are monotonic seconds. `attempt` numbers the connections, so that events of an earlier one are
-ignored.
+Times are in monotonic seconds. `attempt` numbers the connections, so that late events from an earlier
+connection can be ignored.
 """
 
 from __future__ import annotations
@@ -40,30 +40,35 @@ from connserver.protocol.close_codes import CloseCode
 from connserver.protocol.model import Message
 
 CLIENT: Final = f"connserver-python/{__version__} any-keys"
-"""The gateway knows by it that this client reads all keys; earlier ones read only names as keys."""
+"""Sent in `hello`. `any-keys` tells the gateway that this client accepts any string as a map key; earlier
+releases accept only names.
+"""
 KEEPALIVE_S: Final = 30.0
 """Used until the reply to `hello` arrives."""
 RENEW_AGAIN_S: Final = 30.0
-"""Shortest time between two logins within a session."""
+"""The minimum interval between login renewals within a session."""
 CHECKS: Final = 3
-"""A gateway is given up if it was silent at so many checks in a row; the first ones send a ping. The time
-since the last message alone is not enough: if the program was busy, replies may be unread."""
+"""The number of consecutive silent checks after which a gateway is abandoned; the earlier ones send a ping.
+Elapsed time alone is not enough: if the application blocked the loop, replies may be waiting unread.
+"""
 MAX_WAKE_BYTES: Final = 65_536
 PADDING_S: Final = 2.0
-"""For so long after an input, the gateway may read the connection only once per tick."""
+"""For this long after an input, the gateway may read the connection only once per tick."""
 _SIGNS_OF_LIFE: Final = frozenset({"keepalive", "ping"})
 _CHECKED: Final = (State.CONNECTING, State.ENTERING, State.READY)
-"""States in which a silent gateway is given up."""
+"""The states in which a silent gateway is abandoned."""
 
 
 class Machine:
-    """One client.
+    """Connects, logs in, resumes the session and detects dead connections for one client.
 
-    `login` returns the fields of a login (user, token); if it raises an exception, the client ends. `renews`:
-    it can be called again for a newer token. `random`
-    returns numbers from 0 to 1. `addresses`: how many gateways there are. `login_again`: log in again if the
-    session has expired. `silence_s`: None for CLIENT_SILENCE_S, and more while nothing is awaited.
-    `compact`: the indexes of the addresses at which the client asks for compact state updates.
+    * `login`: returns the login fields (user, token). If it raises, the client ends, except during a renewal.
+    * `random`: returns numbers from 0 to 1, for jitter.
+    * `addresses`: the number of gateways.
+    * `login_again`: start a new session if the old one has expired.
+    * `renews`: whether calling `login` again can yield a fresh token.
+    * `silence_s`: a fixed silence timeout, or None to adapt it to the client's activity.
+    * `compact`: the indexes of the addresses at which to request compact state updates.
     """
 
     def __init__(
@@ -95,7 +100,7 @@ class Machine:
         """The size of a message that wakes this gateway at once; 0 if every message does."""
         self._input_at = -inf
         self._clock_requests: dict[str, float] = {}
-        """When the unanswered `time` requests were sent, by id, and the connection's first "hello"."""
+        """Send times of pending clock samples, by request id; "hello" for a connection's first `hello`."""
         self._attempt = 0
         self._address = 0
         self._failures = 0
@@ -107,28 +112,28 @@ class Machine:
         """The last error without an id that the gateway sent on this connection."""
         self._renews = renews
         self._renew_at = inf
-        """When to log in again on this connection, to keep the session and the roles of the token."""
+        """When to renew the login, so that the session and the token's roles do not expire."""
         self._ready_since = 0.0
         self._news_at = 0.0
-        """When the last message came that was not a sign of life."""
+        """When the last message other than a keepalive or ping reply arrived."""
         self._heard_at = 0.0
         self._check_at = inf
         """CONNECTING, ENTERING and READY: when to check whether the gateway has sent something."""
         self._checks = 0
-        """Checks since the last message."""
+        """Silent checks since the last message."""
         self._silent = 0
-        """Gateways that were given up for their silence since the last reply to a call."""
+        """Gateways abandoned for silence since the last reply to a call."""
         self._out = session.out
 
-    # --- calls from the program -----------------------------------------------------------------------------
+    # --- calls from the application -------------------------------------------------------------------------
 
     def start(self, now: float) -> list[ClientEffect]:
-        """Connect."""
+        """Start connecting to the first gateway."""
         self._connect(now)
         return self._effects()
 
     def call(self, message: Message, now: float) -> tuple[int, list[ClientEffect]]:
-        """Start a call; returns its ticket, which its result will have."""
+        """Start a call. Returns the ticket that its `Answered` effect will carry, and the effects."""
         ticket = self._session.call(message, now)
         self._send_due(now)
         self._check_at = min(self._check_at, now + self._silence_s / CHECKS)
@@ -148,7 +153,7 @@ class Machine:
         return input_number, self._effects()
 
     def poll_clock(self, now: float) -> list[ClientEffect]:
-        """The program reads the clock. Only then is it sampled, so that an idle client sends nothing."""
+        """Request a clock sample if one is due. Called only on clock reads, so idle clients send nothing."""
         if self.state is State.READY and self.clock.poll(now):
             request_id = f"{now % 1000:.3f}"
             self._clock_requests[request_id] = now
@@ -160,13 +165,13 @@ class Machine:
         return self._wake_bytes if now - self._input_at < PADDING_S else 0
 
     def cancel(self, ticket: int, now: float) -> list[ClientEffect]:
-        """The program does not wait for this call any more. It may run, but is not repeated."""
+        """Cancel a call. It may still run if it was sent, but it is not resent."""
         self._session.calls.forget(ticket)
         self._send_due(now)
         return self._effects()
 
     def joins_ended(self, room: str, now: float) -> list[ClientEffect]:
-        """All joins of this room or kind have returned or were cancelled."""
+        """Call this when every join of this room or kind has returned or been cancelled."""
         self._session.joins_ended(room, now)
         self._send_due(now)
         return self._effects()
@@ -185,7 +190,7 @@ class Machine:
     # --- events ---------------------------------------------------------------------------------------------
 
     def opened(self, attempt: int, now: float) -> list[ClientEffect]:
-        """The connection is established."""
+        """Handle an established connection: send `hello`, then log in or resume."""
         if attempt == self._attempt and self.state is State.CONNECTING:
             self.state = State.ENTERING
             self._wake_at = now + CLIENT_ENTER_S
@@ -199,7 +204,7 @@ class Machine:
         return self._effects()
 
     def lost(self, attempt: int, reason: str, now: float, code: int = 0) -> list[ClientEffect]:
-        """The connection failed or has ended. `code`: the gateway's close code, 0 if there is none."""
+        """Handle a failed or closed connection. `code` is the gateway's close code, or 0."""
         if attempt == self._attempt:
             self._closed(code, reason, now)
         return self._effects()
@@ -219,15 +224,18 @@ class Machine:
         return self._effects()
 
     def receiving(self, at: float) -> None:
-        """The connection has received something at this time. If no message came of it, a long one is on its
-        way: the gateway is alive, and a login may take longer."""
+        """Record that bytes were last received at `at`.
+
+        If that is after the last complete message, a large one is still arriving: the gateway is alive, and a
+        pending login gets more time.
+        """
         if at > self._heard_at and self.state in _CHECKED:
             self._heard(at)
             if self.state is State.ENTERING:
                 self._wake_at = max(self._wake_at, at + CLIENT_SILENCE_S)
 
     def tick(self, now: float) -> list[ClientEffect]:
-        """Do what is due; `deadline` says when to call this."""
+        """Handle expired timers. Call this at `deadline`."""
         if now >= self._wake_at:
             match self.state:
                 case State.WAITING:
@@ -256,13 +264,15 @@ class Machine:
 
     @property
     def _silence_s(self) -> float:
-        """How long a gateway may be silent while it is waited for. If all were, the network may be slow."""
+        """The silence timeout. It is raised once every gateway has timed out, as the network may be slow."""
         silence = self._silence or (CLIENT_LIVE_SILENCE_S if self._session.live else CLIENT_SILENCE_S)
         return silence if self._silent < self._addresses else max(silence, CLIENT_ENTER_S)
 
     def _heard(self, now: float) -> None:
-        """The gateway is alive: set the next check. If nothing is awaited, it is the later the longer there
-        were no news, until the gateway's `keepalive` comes before."""
+        """Record activity from the gateway, and schedule the next silence check.
+
+        An idle client delays the check by the time it has been idle, up to the keepalive interval.
+        """
         is_idle = (
             self.state is State.READY
             and not (self._session.live or any(self._session.calls))
@@ -274,7 +284,7 @@ class Machine:
         self._check_at = now + self._silence_s / CHECKS + idle_s
 
     def _check_silence(self, now: float) -> None:
-        """The gateway has sent nothing since the last check."""
+        """Count a silent check: ping the gateway, or abandon it after the last check."""
         self._checks += 1
         self._check_at = now + self._silence_s / CHECKS
         if self._checks == CHECKS:
@@ -300,7 +310,7 @@ class Machine:
         self._closed(0, reason, now, wait_s)
 
     def _closed(self, code: int, reason: str, now: float, wait_s: float = 0.0) -> None:
-        """The connection has ended: end the client, or try the next gateway after a pause."""
+        """Handle the end of a connection: end the client, or back off and try the next gateway."""
         self.last_failure = self._last_error or reason or f"closed with code {code}"
         self._session.disconnected()
         match self.state:
@@ -310,12 +320,15 @@ class Machine:
                 pass
             case State.READY if code == CloseCode.KICKED:
                 self._end(SessionKicked("an operator or a plugin has ended the session"))
+            # After repeated attempts, the replacement may be one of this client's own abandoned connections,
+            # whose resume arrived late. In that case, reconnect.
             case State.READY if code == CloseCode.REPLACED and self._failures < 2:
                 self._end(SessionReplaced("another connection has resumed the session"))
             case before:
                 self.state = State.WAITING
                 if before is State.READY:
-                    # a gateway that drops clients soon after login counts as failed
+                    # Reset the backoff only after a stable connection, so that a gateway that drops clients
+                    # right after login does not cause a tight reconnect loop.
                     if now - self._ready_since >= CLIENT_BACKOFF_S.longest:
                         self._failures = 0
                     self._out.append(StateChanged(State.WAITING))
@@ -340,13 +353,13 @@ class Machine:
             return
         try:
             login = self._login()
-        except Exception as error:  # raised by the program: its pending calls and `open` raise it again
+        except Exception as error:  # from the application; `open` and pending calls re-raise it
             self._end(error)
         else:
             self._send({"msg": "login", **login})
 
     def _login_reply(self, reply: Message, now: float) -> None:
-        """The reply to login or session.resume."""
+        """Handle the reply to `login` or `session.resume`."""
         if reply["status"] == 0 and text(reply, "resume"):
             self._ready_since = now
             self._session_ready(reply, now)
@@ -377,17 +390,17 @@ class Machine:
         self._send_due(now)
 
     def _plan_renewal(self, reply: Message, now: float, least: float = 0.0) -> None:
-        """`login_again_s` in a reply to a login says how long it lasts. Clients of a failover spread out."""
+        """Schedule a renewal before the login expires, with jitter to spread clients out after a failover."""
         left = integer(reply, "login_again_s", -1)
         wait = max(least, left * (0.7 + 0.1 * self._random())) if left >= 0 else inf
         self._renew_at = now + wait if self._renews else inf
 
     def _renew(self, now: float) -> None:
-        """Log in again within the session."""
+        """Renew the login without leaving the session."""
         self._renew_at = now + RENEW_AGAIN_S
         try:
             login = self._login()
-        except Exception:  # the program's; `login` has reported it
+        except Exception:  # from the application; `login` has logged it
             return
         self._session.call({"msg": "login", **login, "user": self.user}, now)
 
@@ -454,7 +467,7 @@ class Machine:
         return effects
 
     def check_invariants(self) -> None:
-        """Called after each test."""
+        """Assert that the state is consistent. For tests."""
         self._session.check_invariants()
         assert not self._out, "effects were left behind"
         assert self.state is not State.OVER or not any(self._session.calls)

@@ -1,4 +1,4 @@
-"""Reads fields of messages from a gateway. A field of the wrong type counts as missing."""
+"""Typed access to the fields of received messages. A field of the wrong type is treated as missing."""
 
 from __future__ import annotations
 
@@ -8,11 +8,11 @@ from connserver.protocol.model import Message, Value
 
 HEAD = ("msg", "id", "status")
 REPLY_LIMITS = Limits(nesting_levels=64, fields=100_000)
-"""Replies may contain more than requests. Their size is limited by CLIENT_MESSAGE_BYTES."""
+"""Replies can be deeper and have more fields than requests. CLIENT_MESSAGE_BYTES limits their size."""
 
 
 def integer(message: Message, name: str, default: int = 0) -> int:
-    """An integer from 0 up."""
+    """A non-negative integer field."""
     value = message.get(name)
     return value if type(value) is int and value >= 0 else default
 
@@ -28,12 +28,12 @@ def number(message: Message, name: str) -> float:
 
 
 def seconds(message: Message) -> float:
-    """The time `t` of the values in a message, 0 if it has none."""
+    """The timestamp `t` of a state update, or 0 if it has none."""
     return number(message, "t")
 
 
 def result_of(reply: Message) -> Message:
-    """The fields of a result, without those that every reply has."""
+    """A reply's result: its fields without the envelope."""
     return {name: value for name, value in reply.items() if name not in HEAD}
 
 
@@ -55,5 +55,5 @@ def error_of(reply: Message) -> ClientError:
 
 
 def maps_in(value: Value) -> list[Message]:
-    """The maps in a list."""
+    """The items of a list that are maps; empty if `value` is not a list."""
     return [item for item in value if isinstance(item, dict)] if isinstance(value, list) else []

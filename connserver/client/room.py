@@ -1,6 +1,6 @@
-"""A room of a client: what the client has of it, what its program sees of it, and its methods.
+"""The client's copy of one room, and the application's interface to it.
 
-The client's machine drives it through the methods that begin with an underscore. It has no sockets, tasks or
+The session drives a room through the methods that begin with an underscore. A room has no sockets, tasks or
 timers.
 """
 
@@ -64,23 +64,23 @@ class Room(Shares[S]):
         self._submit = submit
         self._inputs = Inputs(name)
         self._is_in = False
-        """The client is a member, and has the whole state if there is one."""
+        """Whether the client is a member and, in a room with shared state, has received the full state."""
         self._is_given = False
-        """A join has returned it to the program."""
+        """Whether a join has returned this room to the application."""
         self._gone = ""
         """Why the membership has ended: `closed`, `removed` or `left`."""
         self._join: Message | None = None
-        """How the program has joined it, to repeat that after a new login."""
+        """The join request, for rejoining after a new login."""
         self._began = LARGEST_INTEGER
-        """The room's `seq` when the membership began. It is no gap if events before that do not come."""
+        """The room's `seq` when the membership began. Missing events before it are not reported as a gap."""
         self._held: deque[Message] = deque(maxlen=CLIENT_HELD)
-        """Events that arrived before the answer to the join, on this connection."""
+        """Events that arrived on this connection before the join reply."""
         self._values: dict[str, dict[str, Value]] = {}
         self._is_live = False
         self._has_values = False
-        """`shared` has the volatile values, too: from its first use on, because they cost time."""
+        """Whether `shared` mirrors the volatile values. That costs CPU time, so it starts on first use."""
 
-    # --- for the program ------------------------------------------------------------------------------------
+    # --- for the application --------------------------------------------------------------------------------
 
     @property
     def shared(self) -> S:
@@ -180,16 +180,16 @@ class Room(Shares[S]):
 
     async def leave(self) -> None:
         """Leave the room."""
-        if self._gone:  # the client may be in the room again, which is another membership
+        if self._gone:  # don't end a newer membership of the same room
             raise ClientError("not_found", self._ended)
         await self._request("room.leave", {})
 
-    # --- for the machine ------------------------------------------------------------------------------------
+    # --- for the session ------------------------------------------------------------------------------------
 
     def _joined(self, join: Message, reply: Message, *, fresh: bool) -> None:
-        """A join has led here. `fresh`: it ran just now, so events before its answer are from before it."""
+        """Apply a join reply. `fresh`: the join was sent only once, so buffered events predate it."""
         self._begin(integer(reply, "seq"), integer(join, "history"))
-        if "key" in reply:  # the whole state comes, or is there
+        if "key" in reply:  # shared state: the membership starts with the full state
             self.key = text(reply, "key")
             return
         self._is_in = True
@@ -198,17 +198,18 @@ class Room(Shares[S]):
             self._received(message)
 
     def _begin(self, seq: int, history: int) -> None:
-        """The room was at `seq` when a membership began. Up to `history` past events come."""
-        if self.stream.last < 0 or (seq < self.stream.last and not self._is_in):  # a lower seq: a new room
+        """Position the stream for a membership that began at `seq`, with up to `history` replayed events."""
+        # lower seq: a recreated room
+        if self.stream.last < 0 or (seq < self.stream.last and not self._is_in):
             self.stream.last, self._began = max(0, seq - history), seq
 
     def _received(self, message: Message, history: int = 0) -> None:
-        """Handle an event of the room. `history`: that of the joins which can have led here."""
+        """Handle a room event. `history`: the largest that a pending join of this room has requested."""
         msg, seq = message.get("msg"), integer(message, "seq")
         if msg == "room.shared":
             if message.get("all") is True:
                 if "seq" in message and seq < self.stream.last:
-                    self.stream.last = -1  # the room was created anew
+                    self.stream.last = -1  # the room was recreated
                 self._begin(seq, history)
                 self._held.clear()
                 self.key = text(message, "key", self.key)
@@ -242,7 +243,7 @@ class Room(Shares[S]):
         self._is_in = True
 
     def _set_values(self, changes: list[Change], time: float = 0.0, *, whole: bool = False) -> None:
-        """Volatile values have changed. `whole`: those that are not among the changes were removed."""
+        """Apply changes to volatile values. With `whole`, values that are not listed are removed."""
         if whole:
             kept = {(change.key, change.sender) for change in changes}
             places = [(key, sender) for key, by in self._values.items() for sender in by]
@@ -269,31 +270,31 @@ class Room(Shares[S]):
             self._timeline.receive(time, local_time(), is_volatile=True)
 
     def _forget_session(self) -> None:
-        """The session has expired. What the program has joined is joined again."""
+        """Reset the room after the session has expired. It is rejoined if the application had joined it."""
         self._is_in = False
         self._held.clear()
         self._set_values([], whole=True)
-        if self._join is None:  # a plugin can bring the user back later
+        if self._join is None:  # a plugin may add the user again later
             self._began = LARGEST_INTEGER
-            if not self.key:  # else a whole state tells whether the room is new
+            if not self.key:  # otherwise the full state shows whether the room was recreated
                 self.stream.last = -1
 
     def _lost(self, error: ClientError) -> None:
-        """It could not be joined again after a new login."""
+        """Report that rejoining after a new login has failed."""
         self._join, self._began = None, LARGEST_INTEGER
         self.stream.put(RoomLost(self.name, error))
 
     def _end(self, reason: str) -> None:
-        """The client is not in the room any more."""
+        """End the membership and its event stream."""
         self._is_in, self._gone = False, reason or "removed"
         self._inputs.disconnected()
         self.stream.end(None)
 
     def _give(self) -> bool:
-        """Whether a join of the program can return this room.
+        """Mark the room as returned by a join, or return False if that join must be repeated.
 
-        If the program has left it since an earlier join returned it, the leave belongs to that join, and the
-        later one must be carried out again.
+        If an earlier join returned the room and the application has left it since, the leave ended that
+        earlier membership. The later join needs a new one.
         """
         if self._gone == "left" and self._is_given:
             return False

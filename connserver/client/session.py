@@ -1,11 +1,11 @@
-"""What a client has that outlives its connections: its calls, its rooms, and the events for its user.
+"""Client state that outlives a connection: pending calls, rooms and the user's direct events.
 
-* A call runs once: it is sent again with the same id until it is answered. The session keeps the last
-  replies, and those of older calls because the client says from time to time which ones are open.
-* Ordered events are passed on once and in order, or reported as missing.
-* A leave belongs to the joins that have returned, and a later join leads to a new membership.
+* A call runs exactly once: it is resent with the same id until it is answered. The server caches recent
+  replies, and also older ones whose ids the client periodically reports as still pending.
+* Ordered events are delivered once and in order, or reported as missing.
+* A leave ends the membership that earlier joins returned. A later join starts a new membership.
 
-It is a part of the client's machine, and has no sockets, clocks or tasks either.
+Like the rest of the state machine, this module uses no sockets, clocks or tasks.
 """
 
 from __future__ import annotations
@@ -38,17 +38,21 @@ from connserver.protocol.model import Message, Value
 RETRYABLE: Final = frozenset({"unavailable", "overloaded", "rate_limited", "timeout"})
 """Errors after which a call can succeed later."""
 UNKNOWN_OUTCOME: Final = RETRYABLE | {"id_expired"}
-"""Errors that do not say whether a call has run. Of `NOT_NOW` that holds only if the call was sent again."""
+"""Errors after which the call may or may not have run. For `NOT_NOW` errors, only if the call was resent."""
 RETRY_S: Final = 0.1
-"""Pause before such a call is sent again, if the error has no `retry_after_ms`."""
+"""The minimum delay before a retry. An error's `retry_after_ms` can extend it."""
 
 
 class Session:
-    """The session of a client, and the next one if it expires.
+    """A client's current session. The object is reused for the next session if this one expires.
 
-    `ask` and `submit`: how rooms make calls and send inputs. `own`: gets what is shared of the user's own
-    object. `out`: effects for the shell. `patience_s`: how long calls are retried. `events`: how many are
-    kept for each reader.
+    * `ask`, `submit`: the functions through which rooms make calls and send inputs.
+    * `own`: receives the shared fields of the user's own object.
+    * `patience_s`: how long to retry a call after a retryable error.
+    * `in_flight`: the maximum number of calls in flight.
+    * `events`: the capacity of each event queue.
+
+    Effects for the shell are appended to `out`.
     """
 
     def __init__(
@@ -62,13 +66,13 @@ class Session:
         events: int = CLIENT_EVENTS,
     ) -> None:
         self.token = ""
-        """Resumes the session; "" if there is none."""
+        """The resume token, or "" if there is no session."""
         self.rooms: dict[str, Room[Any]] = {}
-        """The rooms that the client is in, and those that the program has asked for."""
+        """The rooms that the client is in, and those that the application expects to be added to."""
         self.live: set[str] = set()
-        """Those in which seconds count."""
+        """The names of the real-time rooms, which shorten the silence timeout."""
         self.events: Stream[ClientEvent] = Stream(events, EventsLost)
-        """For this user only."""
+        """Events addressed to this user."""
         self.calls = Calls(in_flight)
         self.out: list[ClientEffect] = []
         self._over: Exception | None = None
@@ -82,15 +86,15 @@ class Session:
     # --- connections ----------------------------------------------------------------------------------------
 
     def disconnected(self) -> None:
-        """The connection has ended."""
+        """Stop sending inputs until each room's full state has arrived on a new connection."""
         for room in self.rooms.values():
             room._inputs.disconnected()
 
     def resume(self) -> Message:
-        """The request that continues the session on a new connection.
+        """Build the `session.resume` request for a new connection.
 
-        It has the last seq of each room. Of rooms that are left out all events since the join come again,
-        also those that are held.
+        It lists the last `seq` of as many rooms as fit. For an unlisted room the server replays all events
+        since the join, including buffered ones, so the buffers are cleared.
         """
         listed: list[Value] = []
         size = 0
@@ -103,7 +107,7 @@ class Session:
         return {"msg": "session.resume", "resume": self.token, "n": self.events.last, "rooms": listed}
 
     def resumed(self) -> None:
-        """Send the calls in flight again, except those that were sent on too many connections."""
+        """Resend the calls in flight, and fail those that have gone unanswered on too many connections."""
         for call in [one for one in self.calls.in_flight.values() if one.sends]:
             self.calls.retry(call, 0.0)
             call.connections += 1
@@ -117,8 +121,11 @@ class Session:
                 self._fail(call, error)
 
     def expired(self, reason: str) -> None:
-        """Calls that were sent fail, since they may have run. The others go to the next session, and joins,
-        too. There the program's rooms are joined again first."""
+        """Prepare for a new session after this one has expired.
+
+        Calls that were sent fail: they may have run, and the new session cannot deduplicate them. Joins and
+        unsent calls carry over, queued behind the rejoins of the application's rooms.
+        """
         self.token, self.events.last = "", 0
         calls = self.calls.take_all()
         self.live.clear()
@@ -135,7 +142,7 @@ class Session:
                 self.calls.waiting.append(call)
 
     def end(self, error: Exception) -> None:
-        """The client has ended."""
+        """Fail all pending calls and end all event streams, because the client has ended."""
         self._over = error
         for call in self.calls.take_all():
             if call.ticket:
@@ -148,7 +155,7 @@ class Session:
     # --- calls ----------------------------------------------------------------------------------------------
 
     def call(self, message: Message, now: float) -> int:
-        """Start a call; returns its ticket, which its result will have."""
+        """Start a call, and return the ticket that its `Answered` effect will carry."""
         self._tickets += 1
         call = Call(self._tickets, message, now + self._patience_s)
         if self._over is not None:
@@ -174,7 +181,7 @@ class Session:
         if error is not None and error.error in RETRYABLE:
             at = now + max(RETRY_S, (error.retry_after_ms or 0) / 1000)
             if error.error in NOT_NOW and call.sends == 1:
-                call.sends = 0  # it has not run
+                call.sends = 0  # the only attempt was rejected, so it has not run
             if at <= call.retry_until:
                 self.calls.retry(call, at)
                 return
@@ -204,35 +211,37 @@ class Session:
     # --- rooms ----------------------------------------------------------------------------------------------
 
     def room(self, name: str) -> Room[Any]:
-        """The room of this name. The client may not be in it yet."""
+        """Get or create the room with this name. The client may not be a member yet."""
         if name not in self.rooms:
             self.rooms[name] = Room(name, self._ask, self._most, self._submit)
         return self.rooms[name]
 
     def _joined(self, call: Call, reply: Message, now: float) -> None:
-        """A join has led to a room. The program gets it when its state is there."""
+        """Handle a successful join reply. The join completes once the room's initial state has arrived."""
         name = text(reply, "room", call.room)
         leaves = [one for one in self.calls if one.leaves and (one.room == call.room or one.goes_to(name))]
         room = leaves[-1].found if leaves else call.found
         if room is None or room.name != name:
             room = self.room(name)
-        if leaves and not room._gone:  # the program has left the kind before this room was found
+        if leaves and not room._gone:  # the kind was left before matchmaking chose this room
             room._end("left")
             leaves[-1].found = room
         if call.found is not None and call.found is not room and call.reply is not None:
-            call.found._join = None  # an earlier answer has led there, and the user was removed
+            call.found._join = None  # the user was removed from the room of an earlier reply
         call.found, call.reply, room._join = room, reply, call.message
         if "key" in reply and call.sends > 1 and not (room._is_in or room._gone):
-            # This was kept for an earlier connection, and a plugin can have removed the user since. If the
-            # state does not come, join again.
+            # This may be a cached reply from an earlier connection, and a plugin may have removed the user
+            # since. Join again if the state does not arrive.
             self.calls.postpone(call, now + CLIENT_ENTER_S)
         elif not room._gone:
             room._joined(call.message, reply, fresh=call.sends == 1)
         self._settle(room)
 
     def joins_ended(self, name: str, now: float) -> None:
-        """The program waits for no join of this room or kind any more. Leave, if a cancelled one has led
-        there or will, and no other has returned the room."""
+        """Undo cancelled joins, once the application has no pending join of this room or kind.
+
+        Leave the room that a cancelled join has entered or will enter, unless another join has returned it.
+        """
         joins = [call for call in self.calls if call.joins and call.room == name]
         rooms = [
             room
@@ -247,8 +256,10 @@ class Session:
             self.call({"msg": "room.leave", "room": name}, now)
 
     def _leave(self, leave: Call) -> None:
-        """The program leaves a room, or the one that it has found by this kind. Joins that are under way lead
-        there, and are not retried."""
+        """End the membership of a room, addressed by its name or by the kind that was joined.
+
+        Pending joins resolve to the ended room, and are not retried.
+        """
         joined = [room for room in self.rooms.values() if room._join and room._join["room"] == leave.room]
         leave.found = joined[-1] if joined else self.room(leave.room)
         leave.found._end("left")
@@ -262,7 +273,7 @@ class Session:
         joins: list[Call] = []
         if room is None or not room._is_in:
             if any(call.leaves and call.goes_to(name) for call in self.calls):
-                return  # it belongs to the membership that ends
+                return  # a late event of the membership that is being left
             if room is None and len(self.rooms) >= CLIENT_ROOMS:
                 return
             room = self.room(name)
@@ -271,7 +282,7 @@ class Session:
                 room._held.append(message)
                 return
         room._received(message, max((integer(call.message, "history") for call in joins), default=0))
-        for call in joins:  # they can have led here
+        for call in joins:  # any of these joins may have resolved to this room
             call.found = room if call.reply is None else call.found
         if message.get("all") is True:
             (self.live.add if room._is_live else self.live.discard)(name)
@@ -279,7 +290,9 @@ class Session:
             self._settle(room)
 
     def _settle(self, room: Room[Any]) -> None:
-        """The state of a room is there, or it has ended: answer the joins that have led to it."""
+        """Complete the joins that resolved to `room`, if its state has arrived or the membership has
+        ended.
+        """
         if room._gone and self.rooms.get(room.name) is room:
             del self.rooms[room.name]
             self.live.discard(room.name)
@@ -313,7 +326,7 @@ class Session:
                 self.events.put(event)
 
     def check_invariants(self) -> None:
-        """Called after each test."""
+        """Assert that the state is consistent. For tests."""
         self.calls.check_invariants()
         assert self.live <= self.rooms.keys()
         for name, room in self.rooms.items():

@@ -1,4 +1,4 @@
-"""What a cluster shares with a client: the state of a room, or of the user's own object."""
+"""State sync: the client's copy of the shared state of a room, or of the user's own object."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ Entry = tuple[str, str | None]
 
 
 def local_time() -> float:
-    """The steady clock of timelines, in seconds."""
+    """The monotonic clock that timelines use, in seconds."""
     return time.monotonic()
 
 
@@ -103,7 +103,7 @@ class Shares(Generic[S]):
         return smoother.draw(render_time, now)
 
     def _change(self, change: Message, *, is_volatile: bool = False) -> None:
-        """Apply a `room.shared` or `session.shared`, and tell the program what is different."""
+        """Apply a `room.shared` or `session.shared` message, and notify listeners of what changed."""
         is_whole, timestamp = change.get("all") is True, seconds(change)
         paths = change.get("gone")
         replaces_fields = isinstance(paths, list) and any(
@@ -116,7 +116,7 @@ class Shares(Generic[S]):
             is_volatile=is_volatile,
             replaces_fields=replaces_fields,
         )
-        if is_whole:  # maps directly in the state stay the same objects
+        if is_whole:  # remove entry by entry, so that top-level maps keep their identity
             gone: list[Value] = [
                 [one for one in entry if one is not None] for entry in _entries(self._shared)
             ]
@@ -136,7 +136,7 @@ class Shares(Generic[S]):
                 self._tell(SharedChange(field, key, _copy(self._at(field, key)), old, timestamp))
 
     def _tell(self, change: SharedChange) -> None:
-        """Tell the program. An exception in its functions is reported by the event loop."""
+        """Call a field's listeners. Their exceptions go to the event loop's exception handler."""
         for tell in list(self._listeners[change.field]):
             try:
                 tell(change)
@@ -145,7 +145,7 @@ class Shares(Generic[S]):
                 asyncio.get_running_loop().call_exception_handler({"message": reason, "exception": error})
 
     def _touched(self, change: Message) -> list[Entry]:
-        """The entries that a change can concern."""
+        """The entries that a change may affect."""
         fresh, gone, splices = change.get("set"), change.get("gone"), change.get("splice")
         entries = _entries(fresh) if isinstance(fresh, dict) else []
         paths = list(gone) if isinstance(gone, list) else []
@@ -168,7 +168,7 @@ class Shares(Generic[S]):
 
 
 def _entries(state: Message) -> list[Entry]:
-    """The entries of all maps in a state, and the fields that are no maps."""
+    """The entries of every map in a state, plus the fields that are not maps."""
     return [
         (field, key)
         for field, value in state.items()

@@ -1,6 +1,6 @@
-"""The asyncio client: connections, timers and futures around the client's machine.
+"""The asyncio client: the I/O shell that gives the state machine its connections, timers and futures.
 
-The machine is called in the loop's thread only, and all its effects are performed before it is called
+The machine is called only on the loop's thread, and all of its effects are performed before it is called
 again.
 """
 
@@ -265,7 +265,7 @@ class Client(Shares[S]):
         if self._ready is None:
             raise RuntimeError("the client is not open: use `async with` or `await client.open()`")
         if method.startswith("room.") and isinstance(room := fields.get("room"), str):
-            fields = {**fields, "room": composed(room)}  # events have this form of the name
+            fields = {**fields, "room": composed(room)}  # events use the normalized name
         message: Message = {**fields, "msg": method}
         self._check(message)
         ticket, effects = self._machine.call(message, self._now())
@@ -280,7 +280,7 @@ class Client(Shares[S]):
                 self._perform(self._machine.cancel(ticket, self._now()))
 
     def _input(self, room: Room[Any], method: str, fields: Message) -> int:
-        size = self._check({**fields, "msg": method, "room": room.name})  # as a call, which is longer
+        size = self._check({**fields, "msg": method, "room": room.name})  # the call form is the longer one
         if size > MAX_INPUT_BYTES:
             reason = f"input {method} has {size} bytes; the limit is {MAX_INPUT_BYTES}: send it with `call`"
             raise ClientError("too_large", reason)
@@ -289,7 +289,7 @@ class Client(Shares[S]):
         return number
 
     def _check(self, message: Message) -> int:
-        """Refuse invalid messages here, without asking the gateway. Returns the size in bytes."""
+        """Validate a message locally, and return its encoded size in bytes."""
         if "id" in message:
             raise ClientError("bad_argument", "`id` is set by the client; leave it out")
         limits = self._machine.limits
@@ -316,7 +316,7 @@ class Client(Shares[S]):
 
     async def _join(self, number: int, fields: Message) -> Room[Any]:
         if number > self._joins_begun + 1:
-            await asyncio.sleep(0)  # let the tasks begin whose joins were called before
+            await asyncio.sleep(0)  # preserve call order: let the tasks of earlier joins start first
         self._joins_begun = max(self._joins_begun, number)
         name = composed(str(fields["room"]))
         self._joining[name] += 1
@@ -347,7 +347,7 @@ class Client(Shares[S]):
         return room
 
     async def _expect(self, room: Room[Any]) -> None:
-        """If the user is not in the room, warn after some seconds, and end its events after minutes."""
+        """If the user is never added to the room, log a warning, and eventually end its event stream."""
         reason = f"room {room.name}: this client has not joined it, and no plugin has put its user there"
         for wait_s in (CLIENT_ROOM_HINT_S, CLIENT_ROOM_WAIT_S - CLIENT_ROOM_HINT_S):
             await asyncio.sleep(wait_s)
@@ -355,7 +355,7 @@ class Client(Shares[S]):
                 return
             try:
                 await self._ask("room.who", {"room": room.name, "limit": 1})
-                return  # it is a member, but nothing has happened there
+                return  # the user is a member, but the room has sent no events yet
             except (ClientError, SessionOver) as error:
                 if isinstance(error, ClientError) and error.error == "forbidden":
                     _log.warning("%s", reason)
@@ -428,7 +428,7 @@ class Client(Shares[S]):
         deadline = self._machine.deadline
         if self._timer is not None:
             if self._timer_at <= deadline < float("inf"):
-                return  # every message puts the deadline off; a timer that fires too early is set again
+                return  # every message postpones the deadline; an early timer just re-arms itself
             self._timer.cancel()
             self._timer = None
         if deadline != float("inf"):
@@ -462,7 +462,7 @@ class Client(Shares[S]):
         self._perform(self._machine.opened(attempt, self._now()))
 
     def _received(self, attempt: int, message: Message) -> None:
-        """Every message of a gateway as it arrived; a subclass may look at it here."""
+        """Pass a received message to the machine. Subclasses can override this to observe the traffic."""
         self._perform(self._machine.received(attempt, message, self._now()))
 
     def _add_task(self, task: asyncio.Task[None]) -> None:
@@ -486,7 +486,7 @@ class Client(Shares[S]):
         if self._ready is not None and not self._ready.done():
             if error is not None:
                 self._ready.set_exception(error)
-                self._ready.exception()  # read it, or asyncio warns if `open` is not waiting
+                self._ready.exception()  # mark it retrieved, or asyncio warns if `open` is not waiting
             elif state is State.READY:
                 self._ready.set_result(None)
         if self._on_state is not None:

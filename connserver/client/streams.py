@@ -1,8 +1,8 @@
-"""Queues of events for the program that reads them.
+"""Bounded event queues between the client and the application.
 
-Numbered events are passed on once and in order, or reported as missing. The length of a queue is limited: if
-the program does not read, the oldest events are dropped and reported, too. Volatile values are not queued;
-only the latest of each is kept.
+Numbered events are delivered once and in order, or reported as missing. If the application falls behind, the
+oldest events are dropped and reported as missing too. Volatile values are not queued but coalesced: only the
+latest of each is kept.
 """
 
 from __future__ import annotations
@@ -18,10 +18,10 @@ E = TypeVar("E")
 
 
 class Stream(Generic[E]):
-    """Events for `async for`, for one reader at a time.
+    """An async iterator of events, for one reader at a time.
 
-    At most `most` events are kept. `gap(first, last, cause)` makes the event that reports missing ones.
-    `last`: the number of the newest event that was passed on or reported.
+    `most` is the queue's capacity. `gap(first, last, cause)` builds the event that reports a missing range.
+    `last` is the highest number that has been queued or reported as missing.
     """
 
     def __init__(self, most: int, gap: Callable[[int, int, Loss], E], last: int = 0) -> None:
@@ -36,21 +36,21 @@ class Stream(Generic[E]):
         self._reader: asyncio.Future[None] | None = None
 
     def number(self, number: int, event: E) -> None:
-        """Pass on a numbered event, unless it has come before, and report those that it has overtaken."""
+        """Queue a numbered event unless it is a duplicate, first reporting any gap before it."""
         if number > self.last:
             self.skip(0, number - 1, Loss.SKIPPED)
             self.last = number
             self.put(event, number, number)
 
     def skip(self, first: int, last: int, cause: Loss) -> None:
-        """Report the events `first` to `last` as missing, except those that were passed on."""
+        """Report the events `first` to `last` as missing, except those already queued."""
         first = max(first, self.last + 1)
         if first <= last:
             self.last = last
             self.put(self._gap(first, last, cause), first, last)
 
     def put(self, event: E, first: int = 0, last: int = 0) -> None:
-        """Add an event, which has or reports these numbers."""
+        """Queue an event. `first` to `last` are the numbers that it covers, to report if it is dropped."""
         if isinstance(event, RoomChange):
             self._changes |= {(change.sender, change.key): change for change in event.changes}
             self._changed = event
@@ -63,7 +63,7 @@ class Stream(Generic[E]):
         self._wake()
 
     def end(self, error: BaseException | None) -> None:
-        """No more events will come. After the remaining ones the reader's loop ends, or raises `error`."""
+        """End the stream. Once the queue is drained, iteration stops, or raises `error`."""
         self._end = self._end or error or StopAsyncIteration()
         self._wake()
 
@@ -90,7 +90,7 @@ class Stream(Generic[E]):
                 self._reader = None
 
     def take(self) -> E | None:
-        """The next event; None if there is none now. Volatile changes are merged, and come last."""
+        """Return the next event, or None if there is none yet. Coalesced volatile changes come last."""
         if self._dropped is not None:
             (first, last), self._dropped = self._dropped, None
             return self._gap(first, last, Loss.OVERFLOW)

@@ -1,4 +1,4 @@
-"""A client for programs without asyncio, such as the views of a web server: an asyncio client in a thread."""
+"""A blocking client for code without asyncio. It runs an asyncio `Client` in a background thread."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ class SyncClient:
     def __init__(self, *gateways: str, timeout_s: float = 10.0, **options: Any) -> None:
         self._gateways, self._options = gateways, {"login_again": True, **options}
         self._timeout_s = timeout_s
-        Client(*gateways, **self._options)  # refuses wrong arguments now, and not with the first call
+        Client(*gateways, **self._options)  # validate the arguments now, not on the first call
         self._lock = threading.Lock()
         self._process = 0
         self._loop: asyncio.AbstractEventLoop | None = None

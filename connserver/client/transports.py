@@ -1,7 +1,7 @@
 """Connections to a gateway: JSON lines over TCP or TLS, and WebSockets.
 
-Messages from the gateway are checked and limited in size; an invalid one ends the connection. The end of a
-connection is reported once.
+Incoming messages are validated and limited in size; an invalid one closes the connection. A lost connection
+is reported exactly once, and not after `close`.
 """
 
 from __future__ import annotations
@@ -26,15 +26,17 @@ from connserver.protocol.encodings import Encoding, decode, encode
 from connserver.protocol.model import Message, Value
 
 Frame = Message | list[Value]
-"""What a client sends: a message, or a list, which is an input or padding."""
+"""An outgoing frame: a message, or a list for an input or padding."""
 Received = Callable[[Message], None]
 Lost = Callable[[str, int], None]
 """Called once, with the reason and the gateway's close code (0: none)."""
 
 
 class Transport(Protocol):
-    """An established connection. `received_at`: when it has received bytes, also of an unfinished message, in
-    the loop's time."""
+    """An established connection.
+
+    `received_at` is the loop time at which bytes last arrived, even if they did not complete a message.
+    """
 
     @property
     def received_at(self) -> float: ...
@@ -54,9 +56,9 @@ async def open_transport(
     received: Received,
     lost: Lost,
 ) -> Transport:
-    """Connect; raises OSError, ssl.SSLError or WebSocketException.
+    """Connect to a gateway. Raises OSError, ssl.SSLError or WebSocketException.
 
-    `turn`: how often the address was tried before.
+    `turn` is the number of earlier attempts at this address.
     """
     if address.is_encrypted and context is None:
         context = ssl.create_default_context()
@@ -76,9 +78,10 @@ async def open_transport(
 
 
 async def _host(address: Address, turn: int) -> str:
-    """The name of the host; or, in later turns, one IP address of it after the other.
+    """Return the host to connect to: its name at first, then each of its other IP addresses in rotation.
 
-    For a name the system tries them in its order and keeps the first that accepts, which may be silent.
+    Given a name, the system always picks the first address that accepts, even if that gateway is
+    unresponsive.
     """
     if not turn:
         return address.host
@@ -154,12 +157,12 @@ class LineTransport(asyncio.Protocol):
         if self._transport is not None:
             self._transport.close()
             if self._transport.get_write_buffer_size():
-                # the gateway may have stopped reading, or its machine may be lost
+                # Don't wait forever to flush: the gateway may have stopped reading, or be down.
                 asyncio.get_running_loop().call_later(CLIENT_LOGOUT_S, self._transport.abort)
 
 
 class _Connection(ClientConnection):
-    """Notes when bytes arrive: the library passes only whole messages on."""
+    """Records when bytes arrive, since the websockets library only reports complete messages."""
 
     received_at = 0.0
 
@@ -177,7 +180,7 @@ async def _open_websocket(
     lost: Lost,
 ) -> Transport:
     wanted = Subprotocol(f"connserver.v1.{encoding.name.lower()}")
-    # if it is given, redirects are refused
+    # Pass `host` only when needed, because websockets then refuses redirects.
     another_host: dict[str, Any] = {} if host == address.host else {"host": host}
     connection = await connect(
         str(address),
@@ -211,7 +214,7 @@ class WebSocketTransport:
 
     @property
     def received_at(self) -> float:
-        """When the connection has received bytes."""
+        """When bytes last arrived."""
         return self._connection.received_at
 
     def send(self, message: Frame) -> None:
@@ -222,7 +225,7 @@ class WebSocketTransport:
         """Close the connection."""
         self._lost = None
         self._unsent.put_nowait(None)
-        # if the gateway has stopped reading, unsent messages must not delay the end for ever
+        # Don't wait forever to flush: the gateway may have stopped reading.
         asyncio.get_running_loop().call_later(CLIENT_LOGOUT_S, self._connection.transport.abort)
 
     async def _read(self) -> None:
@@ -259,5 +262,5 @@ class WebSocketTransport:
         await self._connection.close()
 
     async def ended(self) -> None:
-        """Wait until its tasks have ended."""
+        """Wait for the reader and writer tasks to finish."""
         await asyncio.gather(*self._tasks, return_exceptions=True)
