@@ -54,14 +54,14 @@ class Client:
             raise ValueError(f"{encoding.name} needs a WebSocket")
         self.encoding = encoding
         self.closed = False
-        self._where = f"{host}:{port}"
+        self._address = f"{host}:{port}"
         self._terminator = TERMINATORS[encoding]
-        self._received = b""
+        self._buffer = b""
         try:
             self._socket = RESOLVER.connect(host, port, timeout_s)
         except OSError as error:
             raise ClusterError(
-                f"cannot connect to a gateway at {self._where}: {error.strerror or error}"
+                f"cannot connect to a gateway at {self._address}: {error.strerror or error}"
             ) from None
         self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
 
@@ -78,7 +78,7 @@ class Client:
     @property
     def buffered(self) -> bool:
         """Whether a complete message is already in the receive buffer."""
-        return self._terminator in self._received
+        return self._terminator in self._buffer
 
     def send(self, message: Message) -> None:
         """Send a message."""
@@ -89,7 +89,9 @@ class Client:
         try:
             self._socket.sendall(data + self._terminator)
         except OSError as error:
-            raise ClusterError(f"the connection to {self._where} broke: {error.strerror or error}") from None
+            raise ClusterError(
+                f"the connection to {self._address} broke: {error.strerror or error}"
+            ) from None
 
     def finish(self) -> None:
         """Close the sending side. The gateway answers what it has received, then closes the connection."""
@@ -98,28 +100,28 @@ class Client:
     def receive(self, timeout_s: float) -> Received | None:
         """The next message; None after the timeout, or if the gateway has closed the connection
         (`closed`)."""
-        until = time.monotonic() + timeout_s
+        deadline = time.monotonic() + timeout_s
         while True:
-            raw, found, rest = self._received.partition(self._terminator)
-            if found:
-                self._received = rest
+            raw, terminator, rest = self._buffer.partition(self._terminator)
+            if terminator:
+                self._buffer = rest
                 if raw.strip():
-                    return self._read(raw)
+                    return self._decode(raw)
                 continue  # empty messages are ignored
-            if not self._fill(until - time.monotonic()):
+            if not self._fill(deadline - time.monotonic()):
                 return None
 
     def reply(self, timeout_s: float) -> tuple[Received, list[Received]]:
         """The next reply, and the events received before it."""
-        until = time.monotonic() + timeout_s
+        deadline = time.monotonic() + timeout_s
         events: list[Received] = []
-        while (received := self.receive(until - time.monotonic())) is not None:
+        while (received := self.receive(deadline - time.monotonic())) is not None:
             if received.is_reply:
                 return received, events
             events.append(received)
         if self.closed:
-            raise ClusterError(f"the gateway at {self._where} closed the connection without a reply")
-        raise ClusterError(f"no reply from {self._where} within {timeout_s:g} s; check `cs-cluster status`")
+            raise ClusterError(f"the gateway at {self._address} closed the connection without a reply")
+        raise ClusterError(f"no reply from {self._address} within {timeout_s:g} s; check `cs-cluster status`")
 
     def close(self) -> None:
         self._socket.close()
@@ -136,16 +138,16 @@ class Client:
         except OSError:
             data = b""
         self.closed = not data
-        self._received += data
-        if len(self._received) > CLIENT_MESSAGE_BYTES:
-            raise ClusterError(f"{self._where} sent a message of more than {CLIENT_MESSAGE_BYTES} bytes")
+        self._buffer += data
+        if len(self._buffer) > CLIENT_MESSAGE_BYTES:
+            raise ClusterError(f"{self._address} sent a message of more than {CLIENT_MESSAGE_BYTES} bytes")
         return bool(data)
 
-    def _read(self, raw: bytes) -> Received:
+    def _decode(self, raw: bytes) -> Received:
         raw = raw.removesuffix(b"\r")
         try:
             return Received(raw, decode(self.encoding, raw, REPLY_LIMITS, require_msg=False))
         except ClientError as error:
             raise ClusterError(
-                f"{self._where} sent an invalid message of protocol 1: {error.reason}"
+                f"{self._address} sent an invalid message of protocol 1: {error.reason}"
             ) from None

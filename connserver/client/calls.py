@@ -96,10 +96,12 @@ class Calls:
         del self.in_flight[call.id]
         call.sends = 0
         self.retry(call, until)
-        self.waiting.insert(sum(one.ticket < call.ticket for one in islice(self.waiting, self._window)), call)
+        self.waiting.insert(
+            sum(queued.ticket < call.ticket for queued in islice(self.waiting, self._window)), call
+        )
 
     @property
-    def _free(self) -> int:
+    def _free_slots(self) -> int:
         """How many more calls can be in flight."""
         return self._window - len(self.in_flight)
 
@@ -109,21 +111,21 @@ class Calls:
         if now >= self.next_due:
             due = [call for call in self.in_flight.values() if call.due <= now]
             self.next_due = min((call.due for call in self if call.due > now), default=inf)
-        if not self.waiting or not self._free:
+        if not self.waiting or not self._free_slots:
             return due
-        moves = [call for call in self.in_flight.values() if call.joins or call.leaves]
+        membership_calls = [call for call in self.in_flight.values() if call.joins or call.leaves]
         for call in list(islice(self.waiting, self._window)):
-            if call.due <= now and not any(map(call.waits_for, moves)):
+            if call.due <= now and not any(map(call.waits_for, membership_calls)):
                 self.waiting.remove(call)
                 call.id = self._next_id
                 call.sends = call.connections = 0
                 self._next_id += 1
                 self.in_flight[call.id] = call
                 due.append(call)
-                if not self._free:
+                if not self._free_slots:
                     break
             if call.joins or call.leaves:
-                moves.append(call)
+                membership_calls.append(call)
         return due
 
     def forget(self, ticket: int) -> None:
@@ -132,7 +134,7 @@ class Calls:
         A leave is still carried out. A join that was already sent stays in flight, because the next join or
         leave of that room must wait for its reply.
         """
-        for call in [one for one in self if one.ticket == ticket and not one.leaves]:
+        for call in [pending for pending in self if pending.ticket == ticket and not pending.leaves]:
             if call.joins and call.sends:
                 call.ticket = CANCELLED
             else:

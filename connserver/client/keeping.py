@@ -25,10 +25,10 @@ class Kept:
         """Return the login fields, creating the file if needed. ValueError if it is not a login file."""
         if not self._path.exists():
             self._write({"token": new_key()}, is_new=True)
-        found = json.loads(self._path.read_text("utf-8"))
-        if not isinstance(found, dict) or not isinstance(found.get("token"), str):
+        login = json.loads(self._path.read_text("utf-8"))
+        if not isinstance(login, dict) or not isinstance(login.get("token"), str):
             raise ValueError(f"{self._path} was not written by `keep`: choose another file")
-        return found
+        return login
 
     def belongs_to(self, user: str | None) -> None:
         """Store the user name for future logins."""
@@ -43,15 +43,15 @@ class Kept:
         therefore use the first one's key.
         """
         self._path.parent.mkdir(parents=True, exist_ok=True)
-        draft = self._path.with_name(f"{self._path.name}.{secrets.token_hex(4)}")
-        draft.touch(0o600, exist_ok=False)
-        draft.write_text(json.dumps(login), "utf-8")
+        temporary = self._path.with_name(f"{self._path.name}.{secrets.token_hex(4)}")
+        temporary.touch(0o600, exist_ok=False)
+        temporary.write_text(json.dumps(login), "utf-8")
         try:
             if is_new:
-                self._path.hardlink_to(draft)
+                self._path.hardlink_to(temporary)
             else:
-                draft.replace(self._path)
+                temporary.replace(self._path)
         except FileExistsError:
             pass
         finally:
-            draft.unlink(missing_ok=True)
+            temporary.unlink(missing_ok=True)

@@ -54,8 +54,8 @@ Elapsed time alone is not enough: if the application blocked the loop, replies m
 MAX_WAKE_BYTES: Final = 65_536
 PADDING_S: Final = 2.0
 """For this long after an input, the gateway may read the connection only once per tick."""
-_SIGNS_OF_LIFE: Final = frozenset({"keepalive", "ping"})
-_CHECKED: Final = (State.CONNECTING, State.ENTERING, State.READY)
+_HEARTBEATS: Final = frozenset({"keepalive", "ping"})
+_MONITORED_STATES: Final = (State.CONNECTING, State.ENTERING, State.READY)
 """The states in which a silent gateway is abandoned."""
 
 
@@ -92,9 +92,9 @@ class Machine:
         self._session = session
         self._login = login
         self._random = random
-        self._addresses = addresses
+        self._address_count = addresses
         self._login_again = login_again
-        self._silence = silence_s
+        self._fixed_silence_s = silence_s
         self._compact = compact
         self._wake_bytes = 0
         """The size of a message that wakes this gateway at once; 0 if every message does."""
@@ -114,14 +114,14 @@ class Machine:
         self._renew_at = inf
         """When to renew the login, so that the session and the token's roles do not expire."""
         self._ready_since = 0.0
-        self._news_at = 0.0
+        self._last_traffic_at = 0.0
         """When the last message other than a keepalive or ping reply arrived."""
-        self._heard_at = 0.0
+        self._last_activity_at = 0.0
         self._check_at = inf
         """CONNECTING, ENTERING and READY: when to check whether the gateway has sent something."""
-        self._checks = 0
+        self._silent_checks = 0
         """Silent checks since the last message."""
-        self._silent = 0
+        self._silent_gateways = 0
         """Gateways abandoned for silence since the last reply to a call."""
         self._out = session.out
 
@@ -130,14 +130,14 @@ class Machine:
     def start(self, now: float) -> list[ClientEffect]:
         """Start connecting to the first gateway."""
         self._connect(now)
-        return self._effects()
+        return self._take_effects()
 
     def call(self, message: Message, now: float) -> tuple[int, list[ClientEffect]]:
         """Start a call. Returns the ticket that its `Answered` effect will carry, and the effects."""
         ticket = self._session.call(message, now)
         self._send_due(now)
         self._check_at = min(self._check_at, now + self._silence_s / CHECKS)
-        return ticket, self._effects()
+        return ticket, self._take_effects()
 
     def input(
         self, room: Room[Any], method: str, args: Message, now: float
@@ -150,7 +150,7 @@ class Machine:
             self._out.append(SendInput(frame))
         elif frame is not None:
             self._send(frame)
-        return input_number, self._effects()
+        return input_number, self._take_effects()
 
     def poll_clock(self, now: float) -> list[ClientEffect]:
         """Request a clock sample if one is due. Called only on clock reads, so idle clients send nothing."""
@@ -158,7 +158,7 @@ class Machine:
             request_id = f"{now % 1000:.3f}"
             self._clock_requests[request_id] = now
             self._send({"msg": "time", "id": request_id})
-        return self._effects()
+        return self._take_effects()
 
     def padding_bytes(self, now: float) -> int:
         """A message shorter than this needs padding to be read at once; 0 if none does."""
@@ -168,13 +168,13 @@ class Machine:
         """Cancel a call. It may still run if it was sent, but it is not resent."""
         self._session.calls.forget(ticket)
         self._send_due(now)
-        return self._effects()
+        return self._take_effects()
 
     def joins_ended(self, room: str, now: float) -> list[ClientEffect]:
         """Call this when every join of this room or kind has returned or been cancelled."""
         self._session.joins_ended(room, now)
         self._send_due(now)
-        return self._effects()
+        return self._take_effects()
 
     def close(self, now: float) -> list[ClientEffect]:
         """Log out and end."""
@@ -185,7 +185,7 @@ class Machine:
             self._wake_at = now + CLIENT_LOGOUT_S
         elif self.state not in (State.LEAVING, State.OVER):
             self._end(SessionClosed("the client was closed"))
-        return self._effects()
+        return self._take_effects()
 
     # --- events ---------------------------------------------------------------------------------------------
 
@@ -194,34 +194,34 @@ class Machine:
         if attempt == self._attempt and self.state is State.CONNECTING:
             self.state = State.ENTERING
             self._wake_at = now + CLIENT_ENTER_S
-            self._heard(now)
+            self._record_activity(now)
             self._clock_requests = {"hello": now}
             hello: Message = {"msg": "hello", "client": CLIENT, "padding": True}
             if self._address in self._compact:
                 hello["compact"] = True
             self._send({**hello, "protocol": PROTOCOL_VERSION, "waiting_ms": CLIENT_WAITING_MS})
             self._send_login()
-        return self._effects()
+        return self._take_effects()
 
     def lost(self, attempt: int, reason: str, now: float, code: int = 0) -> list[ClientEffect]:
         """Handle a failed or closed connection. `code` is the gateway's close code, or 0."""
         if attempt == self._attempt:
-            self._closed(code, reason, now)
-        return self._effects()
+            self._on_closed(code, reason, now)
+        return self._take_effects()
 
     def received(self, attempt: int, message: Message, now: float) -> list[ClientEffect]:
         """Handle a reply or an event."""
         if attempt == self._attempt and self.state in (State.ENTERING, State.READY, State.LEAVING):
             if "status" in message:
-                self._reply(message, now)
+                self._on_reply(message, now)
             else:
-                self._event(message, now)
-            if message.get("msg") not in _SIGNS_OF_LIFE:
-                self._news_at = now
-            self._heard(now)
+                self._on_event(message, now)
+            if message.get("msg") not in _HEARTBEATS:
+                self._last_traffic_at = now
+            self._record_activity(now)
             if self._session.calls.waiting:
                 self._send_due(now)
-        return self._effects()
+        return self._take_effects()
 
     def receiving(self, at: float) -> None:
         """Record that bytes were last received at `at`.
@@ -229,8 +229,8 @@ class Machine:
         If that is after the last complete message, a large one is still arriving: the gateway is alive, and a
         pending login gets more time.
         """
-        if at > self._heard_at and self.state in _CHECKED:
-            self._heard(at)
+        if at > self._last_activity_at and self.state in _MONITORED_STATES:
+            self._record_activity(at)
             if self.state is State.ENTERING:
                 self._wake_at = max(self._wake_at, at + CLIENT_SILENCE_S)
 
@@ -244,17 +244,17 @@ class Machine:
                     self._drop_connection(f"no session within {CLIENT_ENTER_S:g} s", now)
                 case State.LEAVING:
                     self._end(SessionClosed("the client was closed"))
-        if self.state in _CHECKED and now >= self._check_at:
+        if self.state in _MONITORED_STATES and now >= self._check_at:
             self._check_silence(now)
         if self.state is State.READY and now >= self._renew_at:
             self._renew(now)
         self._send_due(now)
-        return self._effects()
+        return self._take_effects()
 
     @property
     def deadline(self) -> float:
         """When to call `tick`; inf if nothing is due."""
-        if self.state not in _CHECKED:
+        if self.state not in _MONITORED_STATES:
             return self._wake_at
         return min(
             self._wake_at,
@@ -265,10 +265,10 @@ class Machine:
     @property
     def _silence_s(self) -> float:
         """The silence timeout. It is raised once every gateway has timed out, as the network may be slow."""
-        silence = self._silence or (CLIENT_LIVE_SILENCE_S if self._session.live else CLIENT_SILENCE_S)
-        return silence if self._silent < self._addresses else max(silence, CLIENT_ENTER_S)
+        silence = self._fixed_silence_s or (CLIENT_LIVE_SILENCE_S if self._session.live else CLIENT_SILENCE_S)
+        return silence if self._silent_gateways < self._address_count else max(silence, CLIENT_ENTER_S)
 
-    def _heard(self, now: float) -> None:
+    def _record_activity(self, now: float) -> None:
         """Record activity from the gateway, and schedule the next silence check.
 
         An idle client delays the check by the time it has been idle, up to the keepalive interval.
@@ -276,20 +276,20 @@ class Machine:
         is_idle = (
             self.state is State.READY
             and not (self._session.live or any(self._session.calls))
-            and self._silence is None
+            and self._fixed_silence_s is None
         )
-        idle_s = min(CLIENT_SILENCE_S + now - self._news_at, self._keepalive_s) if is_idle else 0
-        self._checks = 0
-        self._heard_at = now
+        idle_s = min(CLIENT_SILENCE_S + now - self._last_traffic_at, self._keepalive_s) if is_idle else 0
+        self._silent_checks = 0
+        self._last_activity_at = now
         self._check_at = now + self._silence_s / CHECKS + idle_s
 
     def _check_silence(self, now: float) -> None:
         """Count a silent check: ping the gateway, or abandon it after the last check."""
-        self._checks += 1
+        self._silent_checks += 1
         self._check_at = now + self._silence_s / CHECKS
-        if self._checks == CHECKS:
+        if self._silent_checks == CHECKS:
             reason = f"no answer for {self._silence_s:g} s"
-            self._silent += 1
+            self._silent_gateways += 1
             self._drop_connection(reason, now)
         elif self.state is State.READY:
             self._send({"msg": "ping"})
@@ -302,14 +302,14 @@ class Machine:
         self._last_error = ""
         self._wake_bytes = 0
         self._wake_at = now + CLIENT_ENTER_S
-        self._heard(now)
+        self._record_activity(now)
         self._out.append(Connect(self._attempt, self._address))
 
     def _drop_connection(self, reason: str, now: float, wait_s: float = 0.0) -> None:
         self._out.append(Disconnect(self._attempt))
-        self._closed(0, reason, now, wait_s)
+        self._on_closed(0, reason, now, wait_s)
 
-    def _closed(self, code: int, reason: str, now: float, wait_s: float = 0.0) -> None:
+    def _on_closed(self, code: int, reason: str, now: float, wait_s: float = 0.0) -> None:
         """Handle the end of a connection: end the client, or back off and try the next gateway."""
         self.last_failure = self._last_error or reason or f"closed with code {code}"
         self._session.disconnected()
@@ -324,16 +324,16 @@ class Machine:
             # whose resume arrived late. In that case, reconnect.
             case State.READY if code == CloseCode.REPLACED and self._failures < 2:
                 self._end(SessionReplaced("another connection has resumed the session"))
-            case before:
+            case previous:
                 self.state = State.WAITING
-                if before is State.READY:
+                if previous is State.READY:
                     # Reset the backoff only after a stable connection, so that a gateway that drops clients
                     # right after login does not cause a tight reconnect loop.
                     if now - self._ready_since >= CLIENT_BACKOFF_S.longest:
                         self._failures = 0
                     self._out.append(StateChanged(State.WAITING))
                 self._failures += 1
-                self._address = (self._address + 1) % self._addresses
+                self._address = (self._address + 1) % self._address_count
                 self._wake_at = now + max(wait_s, CLIENT_BACKOFF_S.delay(self._failures) * self._random())
 
     def _end(self, error: Exception) -> None:
@@ -358,11 +358,11 @@ class Machine:
         else:
             self._send({"msg": "login", **login})
 
-    def _login_reply(self, reply: Message, now: float) -> None:
+    def _on_login_reply(self, reply: Message, now: float) -> None:
         """Handle the reply to `login` or `session.resume`."""
         if reply["status"] == 0 and text(reply, "resume"):
             self._ready_since = now
-            self._session_ready(reply, now)
+            self._on_session_ready(reply, now)
             return
         error = error_of(reply)
         if error.error in RETRYABLE:
@@ -375,25 +375,25 @@ class Machine:
         else:
             self._end(SessionExpired(error.reason))
 
-    def _session_ready(self, reply: Message, now: float) -> None:
+    def _on_session_ready(self, reply: Message, now: float) -> None:
         self.state = State.READY
         self._wake_at = inf
-        again = self._had_session and not self._session.token
+        is_new_session = self._had_session and not self._session.token
         self._session.token = text(reply, "resume")
         self._had_session = True
         self.user, self.oid = text(reply, "user"), text(reply, "oid")
-        self._plan_renewal(reply, now)
+        self._schedule_renewal(reply, now)
         self._out.append(StateChanged(State.READY))
-        if again:
+        if is_new_session:
             self._session.events.put(LoggedInAgain())
         self._session.resumed()
         self._send_due(now)
 
-    def _plan_renewal(self, reply: Message, now: float, least: float = 0.0) -> None:
+    def _schedule_renewal(self, reply: Message, now: float, min_delay_s: float = 0.0) -> None:
         """Schedule a renewal before the login expires, with jitter to spread clients out after a failover."""
-        left = integer(reply, "login_again_s", -1)
-        wait = max(least, left * (0.7 + 0.1 * self._random())) if left >= 0 else inf
-        self._renew_at = now + wait if self._renews else inf
+        remaining_s = integer(reply, "login_again_s", -1)
+        delay_s = max(min_delay_s, remaining_s * (0.7 + 0.1 * self._random())) if remaining_s >= 0 else inf
+        self._renew_at = now + delay_s if self._renews else inf
 
     def _renew(self, now: float) -> None:
         """Renew the login without leaving the session."""
@@ -410,14 +410,14 @@ class Machine:
         if self.state is State.READY:
             self._session.send(now)
 
-    def _reply(self, reply: Message, now: float) -> None:
+    def _on_reply(self, reply: Message, now: float) -> None:
         request_id = reply.get("id")
         if type(request_id) is int:
             call = self._session.calls.in_flight.get(request_id)
             if call is not None and self.state is State.READY:
-                self._silent = 0
+                self._silent_gateways = 0
                 if call.message["msg"] == "login" and reply["status"] == 0:
-                    self._plan_renewal(reply, now, RENEW_AGAIN_S)
+                    self._schedule_renewal(reply, now, RENEW_AGAIN_S)
                 self._session.answered(call, reply, now)
             return
         match reply.get("msg"):
@@ -427,9 +427,9 @@ class Machine:
                 self._session.input_answered(reply)
             case "hello" if reply["status"] == 0:
                 self._sample_clock("hello", number(reply, "time_ms") / 1000, now)
-                self._hello_reply(reply)
+                self._on_hello_reply(reply)
             case "login" | "session.resume" if self.state is State.ENTERING:
-                self._login_reply(reply, now)
+                self._on_login_reply(reply, now)
             case "logout" if self.state is State.LEAVING:
                 self._end(SessionClosed("the client was closed"))
             case "error":
@@ -440,19 +440,19 @@ class Machine:
         if sent_at is not None and server_time:
             self.clock.sample(sent_at, server_time, now)
 
-    def _hello_reply(self, reply: Message) -> None:
+    def _on_hello_reply(self, reply: Message) -> None:
         self._keepalive_s = max(1.0, integer(reply, "keepalive_ms", int(KEEPALIVE_S * 1000)) / 1000)
         self._wake_bytes = min(integer(reply, "wake_bytes", self._wake_bytes), MAX_WAKE_BYTES)
         limits = reply.get("limits")
         if isinstance(limits, dict):
-            given = {name: integer(limits, name, usual) for name, usual in asdict(Limits()).items()}
-            self.limits = Limits(**given)
+            values = {name: integer(limits, name, default) for name, default in asdict(Limits()).items()}
+            self.limits = Limits(**values)
 
-    def _event(self, message: Message, now: float) -> None:
+    def _on_event(self, message: Message, now: float) -> None:
         name = text(message, "msg")
         if name == "goodbye":
             self._out.append(Disconnect(self._attempt))
-            self._closed(integer(message, "code"), text(message, "reason"), now)
+            self._on_closed(integer(message, "code"), text(message, "reason"), now)
         elif name != "keepalive":
             self._session.received(name, message)
 
@@ -461,7 +461,7 @@ class Machine:
     def _send(self, message: Message) -> None:
         self._out.append(Send(message))
 
-    def _effects(self) -> list[ClientEffect]:
+    def _take_effects(self) -> list[ClientEffect]:
         effects = self._out[:]
         self._out.clear()
         return effects

@@ -32,7 +32,7 @@ from connserver.protocol.model import Message, Value
 
 Ask = Callable[[str, Message], Awaitable[Message]]
 Submit = Callable[["Room[Any]", str, Message], int]
-_EVENT_HEAD = ("msg", "room", "seq", "from")
+_EVENT_ENVELOPE = ("msg", "room", "seq", "from")
 
 
 class Room(Shares[S]):
@@ -60,24 +60,24 @@ class Room(Shares[S]):
         self.key = ""
         self.tick_hz = self.send_hz = 0.0
         self.stream: Stream[RoomEvent] = Stream(most, partial(RoomGap, name), last=-1)
-        self._ask = ask
-        self._submit = submit
+        self._send_call = ask
+        self._send_input = submit
         self._inputs = Inputs(name)
-        self._is_in = False
+        self._is_member = False
         """Whether the client is a member and, in a room with shared state, has received the full state."""
-        self._is_given = False
+        self._was_returned = False
         """Whether a join has returned this room to the application."""
-        self._gone = ""
+        self._end_reason = ""
         """Why the membership has ended: `closed`, `removed` or `left`."""
-        self._join: Message | None = None
+        self._join_request: Message | None = None
         """The join request, for rejoining after a new login."""
-        self._began = LARGEST_INTEGER
+        self._start_seq = LARGEST_INTEGER
         """The room's `seq` when the membership began. Missing events before it are not reported as a gap."""
-        self._held: deque[Message] = deque(maxlen=CLIENT_HELD)
+        self._early_events: deque[Message] = deque(maxlen=CLIENT_HELD)
         """Events that arrived on this connection before the join reply."""
         self._values: dict[str, dict[str, Value]] = {}
         self._is_live = False
-        self._has_values = False
+        self._mirrors_values = False
         """Whether `shared` mirrors the volatile values. That costs CPU time, so it starts on first use."""
 
     # --- for the application --------------------------------------------------------------------------------
@@ -85,9 +85,11 @@ class Room(Shares[S]):
     @property
     def shared(self) -> S:
         """The room's shared state, by field name. It is kept up to date automatically; do not modify it."""
-        if not self._has_values:
-            self._has_values = True
-            self._change({"set": {key: dict(by) for key, by in self._values.items()}}, is_volatile=True)
+        if not self._mirrors_values:
+            self._mirrors_values = True
+            self._change(
+                {"set": {key: dict(by_sender) for key, by_sender in self._values.items()}}, is_volatile=True
+            )
         return super().shared
 
     def events(self) -> Stream[RoomEvent]:
@@ -125,7 +127,7 @@ class Room(Shares[S]):
         repeatedly, and use `call` for anything that must not be lost. If the server rejects an input, the
         client logs a warning. Raises `ClientError` if the fields are not a valid message of up to 4 KiB.
         """
-        return self._submit(self, method, fields)
+        return self._send_input(self, method, fields)
 
     @property
     def ack(self) -> int:
@@ -144,15 +146,15 @@ class Room(Shares[S]):
 
     async def _request(self, method: str, fields: Message) -> Message:
         try:
-            return await self._ask(method, {**fields, "room": self.name})
+            return await self._send_call(method, {**fields, "room": self.name})
         except ClientError as error:
-            if error.error != "forbidden" or not self._gone:
+            if error.error != "forbidden" or not self._end_reason:
                 raise
-            raise ClientError("forbidden", self._ended) from None
+            raise ClientError("forbidden", self._ended_message) from None
 
     @property
-    def _ended(self) -> str:
-        return f"no longer a member of {self.name}: {self._gone}"
+    def _ended_message(self) -> str:
+        return f"no longer a member of {self.name}: {self._end_reason}"
 
     async def send(self, **fields: Value) -> int:
         """Broadcast a message to all members, and return its sequence number in the room."""
@@ -173,15 +175,17 @@ class Room(Shares[S]):
             after: Message = {"after": names[-1]} if names else {}
             page = await self._request("room.who", after)
             members = page.get("members")
-            found = [name for name in members if isinstance(name, str)] if isinstance(members, list) else []
-            names += found
-            more = page.get("more") if found else False
+            page_names = (
+                [name for name in members if isinstance(name, str)] if isinstance(members, list) else []
+            )
+            names += page_names
+            more = page.get("more") if page_names else False
         return names
 
     async def leave(self) -> None:
         """Leave the room."""
-        if self._gone:  # don't end a newer membership of the same room
-            raise ClientError("not_found", self._ended)
+        if self._end_reason:  # don't end a newer membership of the same room
+            raise ClientError("not_found", self._ended_message)
         await self._request("room.leave", {})
 
     # --- for the session ------------------------------------------------------------------------------------
@@ -192,16 +196,16 @@ class Room(Shares[S]):
         if "key" in reply:  # shared state: the membership starts with the full state
             self.key = text(reply, "key")
             return
-        self._is_in = True
-        held, self._held = self._held, deque(maxlen=CLIENT_HELD)
+        self._is_member = True
+        held, self._early_events = self._early_events, deque(maxlen=CLIENT_HELD)
         for message in () if fresh else held:
             self._received(message)
 
     def _begin(self, seq: int, history: int) -> None:
         """Position the stream for a membership that began at `seq`, with up to `history` replayed events."""
         # lower seq: a recreated room
-        if self.stream.last < 0 or (seq < self.stream.last and not self._is_in):
-            self.stream.last, self._began = max(0, seq - history), seq
+        if self.stream.last < 0 or (seq < self.stream.last and not self._is_member):
+            self.stream.last, self._start_seq = max(0, seq - history), seq
 
     def _received(self, message: Message, history: int = 0) -> None:
         """Handle a room event. `history`: the largest that a pending join of this room has requested."""
@@ -211,20 +215,20 @@ class Room(Shares[S]):
                 if "seq" in message and seq < self.stream.last:
                     self.stream.last = -1  # the room was recreated
                 self._begin(seq, history)
-                self._held.clear()
+                self._early_events.clear()
                 self.key = text(message, "key", self.key)
                 self._is_live = message.get("live") is True
                 self.tick_hz, self.send_hz = number(message, "tick_hz"), number(message, "send_hz")
                 if self.send_hz > 0:
                     self._timeline.set_rates(self.send_hz, self.tick_hz)
-            elif not self._is_in:
+            elif not self._is_member:
                 return
             self._inputs.state_received(message)
             self._change(message)
         elif msg == "room.message" and seq > max(0, self.stream.last):
-            self.stream.last = max(self.stream.last, min(seq - 1, self._began))
-            self._began = min(seq, self._began)
-            fields = {key: value for key, value in message.items() if key not in _EVENT_HEAD}
+            self.stream.last = max(self.stream.last, min(seq - 1, self._start_seq))
+            self._start_seq = min(seq, self._start_seq)
+            fields = {key: value for key, value in message.items() if key not in _EVENT_ENVELOPE}
             self.stream.number(seq, RoomMessage(self.name, seq, text(message, "from"), fields))
         elif msg == "room.gap" and self.stream.last >= 0:
             self.stream.skip(integer(message, "from"), integer(message, "to"), Loss.GONE)
@@ -240,63 +244,63 @@ class Room(Shares[S]):
             self.stream.put(RoomLeft(self.name, text(message, "reason")))
             self._end(text(message, "reason"))
             return
-        self._is_in = True
+        self._is_member = True
 
     def _set_values(self, changes: list[Change], time: float = 0.0, *, whole: bool = False) -> None:
         """Apply changes to volatile values. With `whole`, values that are not listed are removed."""
         if whole:
-            kept = {(change.key, change.sender) for change in changes}
-            places = [(key, sender) for key, by in self._values.items() for sender in by]
+            listed = {(change.key, change.sender) for change in changes}
+            existing = [(key, sender) for key, by_sender in self._values.items() for sender in by_sender]
             changes = [
-                *(Change(sender, key, None) for key, sender in places if (key, sender) not in kept),
+                *(Change(sender, key, None) for key, sender in existing if (key, sender) not in listed),
                 *changes,
             ]
-        fresh: dict[str, Message] = {}
+        updated: dict[str, Message] = {}
         for change in changes:
-            by = self._values.setdefault(change.key, {})
+            by_sender = self._values.setdefault(change.key, {})
             if change.value is None:
-                by.pop(change.sender, None)
+                by_sender.pop(change.sender, None)
             else:
-                by[change.sender] = change.value
-                fresh.setdefault(change.key, {})[change.sender] = change.value
-            if not by:
+                by_sender[change.sender] = change.value
+                updated.setdefault(change.key, {})[change.sender] = change.value
+            if not by_sender:
                 del self._values[change.key]
         if changes:
             self.stream.put(RoomChange(self.name, time, tuple(changes)))
-        if changes and self._has_values:
+        if changes and self._mirrors_values:
             gone: list[Value] = [[change.key, change.sender] for change in changes]
-            self._change({"gone": gone, "set": {**fresh}, "t": time}, is_volatile=True)
+            self._change({"gone": gone, "set": {**updated}, "t": time}, is_volatile=True)
         else:
             self._timeline.receive(time, local_time(), is_volatile=True)
 
     def _forget_session(self) -> None:
         """Reset the room after the session has expired. It is rejoined if the application had joined it."""
-        self._is_in = False
-        self._held.clear()
+        self._is_member = False
+        self._early_events.clear()
         self._set_values([], whole=True)
-        if self._join is None:  # a plugin may add the user again later
-            self._began = LARGEST_INTEGER
+        if self._join_request is None:  # a plugin may add the user again later
+            self._start_seq = LARGEST_INTEGER
             if not self.key:  # otherwise the full state shows whether the room was recreated
                 self.stream.last = -1
 
-    def _lost(self, error: ClientError) -> None:
+    def _rejoin_failed(self, error: ClientError) -> None:
         """Report that rejoining after a new login has failed."""
-        self._join, self._began = None, LARGEST_INTEGER
+        self._join_request, self._start_seq = None, LARGEST_INTEGER
         self.stream.put(RoomLost(self.name, error))
 
     def _end(self, reason: str) -> None:
         """End the membership and its event stream."""
-        self._is_in, self._gone = False, reason or "removed"
+        self._is_member, self._end_reason = False, reason or "removed"
         self._inputs.disconnected()
         self.stream.end(None)
 
-    def _give(self) -> bool:
+    def _claim(self) -> bool:
         """Mark the room as returned by a join, or return False if that join must be repeated.
 
         If an earlier join returned the room and the application has left it since, the leave ended that
         earlier membership. The later join needs a new one.
         """
-        if self._gone == "left" and self._is_given:
+        if self._end_reason == "left" and self._was_returned:
             return False
-        self._is_given = not self._gone
+        self._was_returned = not self._end_reason
         return True

@@ -75,13 +75,13 @@ class Session:
         """Events addressed to this user."""
         self.calls = Calls(in_flight)
         self.out: list[ClientEffect] = []
-        self._over: Exception | None = None
-        self._ask = ask
-        self._submit = submit
+        self._end_error: Exception | None = None
+        self._send_call = ask
+        self._send_input = submit
         self._own = own
         self._patience_s = patience_s
-        self._most = events
-        self._tickets = 0
+        self._queue_capacity = events
+        self._last_ticket = 0
 
     # --- connections ----------------------------------------------------------------------------------------
 
@@ -99,16 +99,16 @@ class Session:
         listed: list[Value] = []
         size = 0
         for room in self.rooms.values():
-            room._held.clear()
+            room._early_events.clear()
             entry: Message = {"room": room.name, "seq": room.stream.last}
-            if room._is_in and room.stream.last >= 0:
+            if room._is_member and room.stream.last >= 0:
                 size += len(json.dumps(entry)) + 1
                 listed += [entry] if size <= CLIENT_RESUME_BYTES else []
         return {"msg": "session.resume", "resume": self.token, "n": self.events.last, "rooms": listed}
 
     def resumed(self) -> None:
         """Resend the calls in flight, and fail those that have gone unanswered on too many connections."""
-        for call in [one for one in self.calls.in_flight.values() if one.sends]:
+        for call in [pending for pending in self.calls.in_flight.values() if pending.sends]:
             self.calls.retry(call, 0.0)
             call.connections += 1
             if call.connections == CLIENT_CONNECTIONS:
@@ -131,8 +131,8 @@ class Session:
         self.live.clear()
         for room in self.rooms.values():
             room._forget_session()
-            if room._join is not None:
-                join: Message = {**room._join, "room": room.name, "history": ROOM_HISTORY}
+            if room._join_request is not None:
+                join: Message = {**room._join_request, "room": room.name, "history": ROOM_HISTORY}
                 self.calls.waiting.append(Call(0, join, inf))
         for call in calls:
             if call.sends and not call.joins:
@@ -143,23 +143,23 @@ class Session:
 
     def end(self, error: Exception) -> None:
         """Fail all pending calls and end all event streams, because the client has ended."""
-        self._over = error
+        self._end_error = error
         for call in self.calls.take_all():
             if call.ticket:
                 self._fail(call, error)
-        asked_for = None if isinstance(error, SessionClosed) else error
-        self.events.end(asked_for)
+        stream_error = None if isinstance(error, SessionClosed) else error
+        self.events.end(stream_error)
         for room in self.rooms.values():
-            room.stream.end(asked_for)
+            room.stream.end(stream_error)
 
     # --- calls ----------------------------------------------------------------------------------------------
 
     def call(self, message: Message, now: float) -> int:
         """Start a call, and return the ticket that its `Answered` effect will carry."""
-        self._tickets += 1
-        call = Call(self._tickets, message, now + self._patience_s)
-        if self._over is not None:
-            self._fail(call, self._over)
+        self._last_ticket += 1
+        call = Call(self._last_ticket, message, now + self._patience_s)
+        if self._end_error is not None:
+            self._fail(call, self._end_error)
             return call.ticket
         if call.leaves:
             self._leave(call)
@@ -203,39 +203,43 @@ class Session:
 
     def _fail(self, call: Call, error: Exception) -> None:
         if call.ticket:
-            about = error.about_call(sent=call.sends > 0) if isinstance(error, SessionOver) else error
-            self.out.append(Answered(call.ticket, about))
+            call_error = error.about_call(sent=call.sends > 0) if isinstance(error, SessionOver) else error
+            self.out.append(Answered(call.ticket, call_error))
         elif isinstance(error, ClientError) and call.room in self.rooms:
-            self.rooms[call.room]._lost(error)
+            self.rooms[call.room]._rejoin_failed(error)
 
     # --- rooms ----------------------------------------------------------------------------------------------
 
     def room(self, name: str) -> Room[Any]:
         """Get or create the room with this name. The client may not be a member yet."""
         if name not in self.rooms:
-            self.rooms[name] = Room(name, self._ask, self._most, self._submit)
+            self.rooms[name] = Room(name, self._send_call, self._queue_capacity, self._send_input)
         return self.rooms[name]
 
     def _joined(self, call: Call, reply: Message, now: float) -> None:
         """Handle a successful join reply. The join completes once the room's initial state has arrived."""
         name = text(reply, "room", call.room)
-        leaves = [one for one in self.calls if one.leaves and (one.room == call.room or one.goes_to(name))]
+        leaves = [
+            pending
+            for pending in self.calls
+            if pending.leaves and (pending.room == call.room or pending.goes_to(name))
+        ]
         room = leaves[-1].found if leaves else call.found
         if room is None or room.name != name:
             room = self.room(name)
-        if leaves and not room._gone:  # the kind was left before matchmaking chose this room
+        if leaves and not room._end_reason:  # the kind was left before matchmaking chose this room
             room._end("left")
             leaves[-1].found = room
         if call.found is not None and call.found is not room and call.reply is not None:
-            call.found._join = None  # the user was removed from the room of an earlier reply
-        call.found, call.reply, room._join = room, reply, call.message
-        if "key" in reply and call.sends > 1 and not (room._is_in or room._gone):
+            call.found._join_request = None  # the user was removed from the room of an earlier reply
+        call.found, call.reply, room._join_request = room, reply, call.message
+        if "key" in reply and call.sends > 1 and not (room._is_member or room._end_reason):
             # This may be a cached reply from an earlier connection, and a plugin may have removed the user
             # since. Join again if the state does not arrive.
             self.calls.postpone(call, now + CLIENT_ENTER_S)
-        elif not room._gone:
+        elif not room._end_reason:
             room._joined(call.message, reply, fresh=call.sends == 1)
-        self._settle(room)
+        self._complete_joins(room)
 
     def joins_ended(self, name: str, now: float) -> None:
         """Undo cancelled joins, once the application has no pending join of this room or kind.
@@ -246,11 +250,12 @@ class Session:
         rooms = [
             room
             for room in self.rooms.values()
-            if room.name == name or (room._join or {}).get("room") == name
+            if room.name == name or (room._join_request or {}).get("room") == name
         ]
-        found = [call.found for call in joins]
+        targets = [call.found for call in joins]
         is_used = any(
-            room._is_given or (room._is_in and not room._join and room not in found) for room in rooms
+            room._was_returned or (room._is_member and not room._join_request and room not in targets)
+            for room in rooms
         )
         if (joins or rooms) and not is_used:
             self.call({"msg": "room.leave", "room": name}, now)
@@ -260,18 +265,22 @@ class Session:
 
         Pending joins resolve to the ended room, and are not retried.
         """
-        joined = [room for room in self.rooms.values() if room._join and room._join["room"] == leave.room]
+        joined = [
+            room
+            for room in self.rooms.values()
+            if room._join_request and room._join_request["room"] == leave.room
+        ]
         leave.found = joined[-1] if joined else self.room(leave.room)
         leave.found._end("left")
         for call in self.calls:
             if call.joins and call.covers(leave.room):
                 call.retry_until = 0.0
-        self._settle(leave.found)
+        self._complete_joins(leave.found)
 
     def _room_event(self, name: str, message: Message) -> None:
         room = self.rooms.get(name)
         joins: list[Call] = []
-        if room is None or not room._is_in:
+        if room is None or not room._is_member:
             if any(call.leaves and call.goes_to(name) for call in self.calls):
                 return  # a late event of the membership that is being left
             if room is None and len(self.rooms) >= CLIENT_ROOMS:
@@ -279,24 +288,24 @@ class Session:
             room = self.room(name)
             joins = [call for call in self.calls if call.joins and call.id and call.covers(name)]
             if message["msg"] != "room.shared" and any(call.room == name for call in joins):
-                room._held.append(message)
+                room._early_events.append(message)
                 return
         room._received(message, max((integer(call.message, "history") for call in joins), default=0))
         for call in joins:  # any of these joins may have resolved to this room
             call.found = room if call.reply is None else call.found
         if message.get("all") is True:
             (self.live.add if room._is_live else self.live.discard)(name)
-        if joins or room._gone:
-            self._settle(room)
+        if joins or room._end_reason:
+            self._complete_joins(room)
 
-    def _settle(self, room: Room[Any]) -> None:
+    def _complete_joins(self, room: Room[Any]) -> None:
         """Complete the joins that resolved to `room`, if its state has arrived or the membership has
         ended.
         """
-        if room._gone and self.rooms.get(room.name) is room:
+        if room._end_reason and self.rooms.get(room.name) is room:
             del self.rooms[room.name]
             self.live.discard(room.name)
-        for call in list(self.calls) if room._is_in or room._gone else ():
+        for call in list(self.calls) if room._is_member or room._end_reason else ():
             if call.found is room and call.reply is not None:
                 self.calls.remove(call)
                 if call.ticket:
@@ -330,5 +339,5 @@ class Session:
         self.calls.check_invariants()
         assert self.live <= self.rooms.keys()
         for name, room in self.rooms.items():
-            assert room.name == name and not room._gone
+            assert room.name == name and not room._end_reason
             assert all(room._values.values()), "a key without senders"

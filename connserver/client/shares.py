@@ -57,7 +57,7 @@ class Shares(Generic[S]):
         listeners = self._listeners.setdefault(field, [])
         listeners.append(tell)
         for entry in _entries({field: shared[field]}) if field in shared else ():
-            tell(SharedChange(*entry, _copy(self._at(*entry)), None))
+            tell(SharedChange(*entry, _copy(self._value_at(*entry)), None))
 
         def stop() -> None:
             if tell in listeners:
@@ -118,39 +118,41 @@ class Shares(Generic[S]):
         )
         if is_whole:  # remove entry by entry, so that top-level maps keep their identity
             gone: list[Value] = [
-                [one for one in entry if one is not None] for entry in _entries(self._shared)
+                [name for name in entry if name is not None] for entry in _entries(self._shared)
             ]
             change = {**change, "gone": gone}
         observed = {field for field, listeners in self._listeners.items() if listeners}.union(self._smoothers)
-        entries = self._touched(change) if observed else []
-        before = {entry: _copy(self._at(*entry)) for entry in entries if entry[0] in observed}
+        entries = self._affected_entries(change) if observed else []
+        before = {entry: _copy(self._value_at(*entry)) for entry in entries if entry[0] in observed}
         shared_changes.apply(self._shared, change)
-        changed = [(*entry, old) for entry, old in before.items() if self._at(*entry) != old]
+        changed = [(*entry, old) for entry, old in before.items() if self._value_at(*entry) != old]
         for smoother in self._smoothers.values():
             smoother.begin(timing)
         for field, key, _ in changed:
             if key is not None and field in self._smoothers:
-                self._smoothers[field].change(key, _copy(self._at(field, key)))
+                self._smoothers[field].change(key, _copy(self._value_at(field, key)))
         for field, key, old in changed:
             if self._listeners.get(field):
-                self._tell(SharedChange(field, key, _copy(self._at(field, key)), old, timestamp))
+                self._notify(SharedChange(field, key, _copy(self._value_at(field, key)), old, timestamp))
 
-    def _tell(self, change: SharedChange) -> None:
+    def _notify(self, change: SharedChange) -> None:
         """Call a field's listeners. Their exceptions go to the event loop's exception handler."""
-        for tell in list(self._listeners[change.field]):
+        for listener in list(self._listeners[change.field]):
             try:
-                tell(change)
+                listener(change)
             except Exception as error:
                 reason = f"a function for changes of {change.field!r} failed"
                 asyncio.get_running_loop().call_exception_handler({"message": reason, "exception": error})
 
-    def _touched(self, change: Message) -> list[Entry]:
+    def _affected_entries(self, change: Message) -> list[Entry]:
         """The entries that a change may affect."""
-        fresh, gone, splices = change.get("set"), change.get("gone"), change.get("splice")
-        entries = _entries(fresh) if isinstance(fresh, dict) else []
+        updated, gone, splices = change.get("set"), change.get("gone"), change.get("splice")
+        entries = _entries(updated) if isinstance(updated, dict) else []
         paths = list(gone) if isinstance(gone, list) else []
         paths += (
-            [one[0] for one in splices if isinstance(one, list) and one] if isinstance(splices, list) else []
+            [splice[0] for splice in splices if isinstance(splice, list) and splice]
+            if isinstance(splices, list)
+            else []
         )
         for path in paths:
             match path:
@@ -160,7 +162,7 @@ class Shares(Generic[S]):
                     entries += _entries({field: self._shared[field]})
         return entries
 
-    def _at(self, field: str, key: str | None) -> Value:
+    def _value_at(self, field: str, key: str | None) -> Value:
         value = self._shared.get(field)
         if key is None:
             return value

@@ -115,14 +115,14 @@ class Client(Shares[S]):
         if encoding not in ENCODINGS:
             raise ValueError(f"encoding: must be one of {', '.join(ENCODINGS)}, not {encoding!r}")
         self._encoding = ENCODINGS[encoding]
-        if self._encoding is not Encoding.JSON and not all(one.is_websocket for one in self._addresses):
+        if self._encoding is not Encoding.JSON and not all(url.is_websocket for url in self._addresses):
             raise ValueError(f"encoding {encoding} needs WebSockets: use ws:// or wss:// addresses")
         if keep is not None and token is not None:
             raise ValueError("`keep` makes a token itself: leave `token` out")
         self._user, self._token, self._tls = user, token, tls
-        self._kept = Kept(keep) if keep is not None else None
+        self._login_file = Kept(keep) if keep is not None else None
         self._session = Session(
-            self._ask, self, submit=self._input, patience_s=patience_s, in_flight=in_flight, events=events
+            self._call, self, submit=self._input, patience_s=patience_s, in_flight=in_flight, events=events
         )
         websockets = [index for index, address in enumerate(self._addresses) if address.is_websocket]
         self._machine = Machine(
@@ -137,7 +137,7 @@ class Client(Shares[S]):
         )
         self._on_state = on_state
         self._answers: dict[int, asyncio.Future[Answered]] = {}
-        self._joins_called = self._joins_begun = 0
+        self._joins_called = self._joins_started = 0
         self._joining: Counter[str] = Counter()
         """How many tasks wait to join each room or kind."""
         self._transport: Transport | None = None
@@ -149,7 +149,7 @@ class Client(Shares[S]):
         self._ready: asyncio.Future[None] | None = None
         self._over: asyncio.Event = asyncio.Event()
         self._tasks: set[asyncio.Task[None]] = set()
-        self._expecting: set[asyncio.Task[None]] = set()
+        self._membership_waits: set[asyncio.Task[None]] = set()
 
     def _login(self) -> Message:
         try:
@@ -160,11 +160,11 @@ class Client(Shares[S]):
             if self._machine.state is State.READY:
                 _log.warning("the session needs a newer token; trying again in 30 s", exc_info=True)
             raise
-        given: Message = {"user": self._user, "token": token}
-        if self._kept is not None:
-            kept = self._kept.login()
-            given = {"user": self._user or kept.get("user"), "token": kept["token"]}
-        login: Message = {name: value for name, value in given.items() if value is not None}
+        credentials: Message = {"user": self._user, "token": token}
+        if self._login_file is not None:
+            stored = self._login_file.login()
+            credentials = {"user": self._user or stored.get("user"), "token": stored["token"]}
+        login: Message = {name: value for name, value in credentials.items() if value is not None}
         check_message(login, self._machine.limits, require_msg=False)
         return login
 
@@ -256,18 +256,18 @@ class Client(Shares[S]):
         `error`, `reason`, `retry_after_ms` and `incident`), and `SessionOver` if the session ends (see
         `may_have_run`).
         """
-        return await self._ask(method, fields)
+        return await self._call(method, fields)
 
-    async def _ask(self, method: str, fields: Message) -> Message:
-        return cast(Message, (await self._answer(method, fields)).result)
+    async def _call(self, method: str, fields: Message) -> Message:
+        return cast(Message, (await self._request(method, fields)).result)
 
-    async def _answer(self, method: str, fields: Message) -> Answered:
+    async def _request(self, method: str, fields: Message) -> Answered:
         if self._ready is None:
             raise RuntimeError("the client is not open: use `async with` or `await client.open()`")
         if method.startswith("room.") and isinstance(room := fields.get("room"), str):
             fields = {**fields, "room": composed(room)}  # events use the normalized name
         message: Message = {**fields, "msg": method}
-        self._check(message)
+        self._validate(message)
         ticket, effects = self._machine.call(message, self._now())
         answer: asyncio.Future[Answered]
         answer = self._answers[ticket] = asyncio.get_running_loop().create_future()
@@ -280,7 +280,7 @@ class Client(Shares[S]):
                 self._perform(self._machine.cancel(ticket, self._now()))
 
     def _input(self, room: Room[Any], method: str, fields: Message) -> int:
-        size = self._check({**fields, "msg": method, "room": room.name})  # the call form is the longer one
+        size = self._validate({**fields, "msg": method, "room": room.name})  # the call form is the longer one
         if size > MAX_INPUT_BYTES:
             reason = f"input {method} has {size} bytes; the limit is {MAX_INPUT_BYTES}: send it with `call`"
             raise ClientError("too_large", reason)
@@ -288,7 +288,7 @@ class Client(Shares[S]):
         self._perform(effects)
         return number
 
-    def _check(self, message: Message) -> int:
+    def _validate(self, message: Message) -> int:
         """Validate a message locally, and return its encoded size in bytes."""
         if "id" in message:
             raise ClientError("bad_argument", "`id` is set by the client; leave it out")
@@ -315,15 +315,15 @@ class Client(Shares[S]):
         return self._join(self._joins_called, {**fields, "room": room, "history": history})
 
     async def _join(self, number: int, fields: Message) -> Room[Any]:
-        if number > self._joins_begun + 1:
+        if number > self._joins_started + 1:
             await asyncio.sleep(0)  # preserve call order: let the tasks of earlier joins start first
-        self._joins_begun = max(self._joins_begun, number)
+        self._joins_started = max(self._joins_started, number)
         name = composed(str(fields["room"]))
         self._joining[name] += 1
         try:
             while True:
-                room = (await self._answer("room.join", fields)).room
-                if room is not None and room._give():
+                room = (await self._request("room.join", fields)).room
+                if room is not None and room._claim():
                     return room
         finally:
             self._joining[name] -= 1
@@ -341,25 +341,25 @@ class Client(Shares[S]):
         is_new = name not in self._session.rooms
         room = self._session.room(name)
         if is_new:
-            task = asyncio.create_task(self._expect(room))
-            self._expecting.add(task)
-            task.add_done_callback(self._expecting.discard)
+            task = asyncio.create_task(self._wait_for_membership(room))
+            self._membership_waits.add(task)
+            task.add_done_callback(self._membership_waits.discard)
         return room
 
-    async def _expect(self, room: Room[Any]) -> None:
+    async def _wait_for_membership(self, room: Room[Any]) -> None:
         """If the user is never added to the room, log a warning, and eventually end its event stream."""
         reason = f"room {room.name}: this client has not joined it, and no plugin has put its user there"
         for wait_s in (CLIENT_ROOM_HINT_S, CLIENT_ROOM_WAIT_S - CLIENT_ROOM_HINT_S):
             await asyncio.sleep(wait_s)
-            if room._is_in or room._gone:
+            if room._is_member or room._end_reason:
                 return
             try:
-                await self._ask("room.who", {"room": room.name, "limit": 1})
+                await self._call("room.who", {"room": room.name, "limit": 1})
                 return  # the user is a member, but the room has sent no events yet
             except (ClientError, SessionOver) as error:
                 if isinstance(error, ClientError) and error.error == "forbidden":
                     _log.warning("%s", reason)
-        if not room._is_in and self._session.rooms.get(room.name) is room:
+        if not room._is_member and self._session.rooms.get(room.name) is room:
             del self._session.rooms[room.name]
             room.stream.end(ClientError("not_found", f"{reason} within {CLIENT_ROOM_WAIT_S:g} s"))
 
@@ -477,11 +477,11 @@ class Client(Shares[S]):
             transport.close()
 
     def _state_changed(self, state: State, error: Exception | None) -> None:
-        if state is State.READY and self._kept is not None:
-            self._kept.belongs_to(self.user)
+        if state is State.READY and self._login_file is not None:
+            self._login_file.belongs_to(self.user)
         if error is not None:
             self._over.set()
-            for task in self._expecting:
+            for task in self._membership_waits:
                 task.cancel()
         if self._ready is not None and not self._ready.done():
             if error is not None:

@@ -26,8 +26,8 @@ class Stream(Generic[E]):
 
     def __init__(self, most: int, gap: Callable[[int, int, Loss], E], last: int = 0) -> None:
         self.last = last
-        self._most = most
-        self._gap = gap
+        self._capacity = most
+        self._make_gap = gap
         self._queue: deque[tuple[E, int, int]] = deque()
         self._dropped: tuple[int, int] | None = None
         self._changed: RoomChange | None = None
@@ -47,7 +47,7 @@ class Stream(Generic[E]):
         first = max(first, self.last + 1)
         if first <= last:
             self.last = last
-            self.put(self._gap(first, last, cause), first, last)
+            self.put(self._make_gap(first, last, cause), first, last)
 
     def put(self, event: E, first: int = 0, last: int = 0) -> None:
         """Queue an event. `first` to `last` are the numbers that it covers, to report if it is dropped."""
@@ -56,7 +56,7 @@ class Stream(Generic[E]):
             self._changed = event
         else:
             self._queue.append((event, first, last))
-            if len(self._queue) > self._most:
+            if len(self._queue) > self._capacity:
                 _, first, last = self._queue.popleft()
                 if last:
                     self._dropped = self._dropped[0] if self._dropped else first, last
@@ -93,7 +93,7 @@ class Stream(Generic[E]):
         """Return the next event, or None if there is none yet. Coalesced volatile changes come last."""
         if self._dropped is not None:
             (first, last), self._dropped = self._dropped, None
-            return self._gap(first, last, Loss.OVERFLOW)
+            return self._make_gap(first, last, Loss.OVERFLOW)
         if self._queue:
             return self._queue.popleft()[0]
         if self._changed is None:

@@ -34,7 +34,7 @@ class SyncClient:
         self._timeout_s = timeout_s
         Client(*gateways, **self._options)  # validate the arguments now, not on the first call
         self._lock = threading.Lock()
-        self._process = 0
+        self._pid = 0
         self._loop: asyncio.AbstractEventLoop | None = None
         self._thread: threading.Thread | None = None
         self._client: Client | None = None
@@ -53,8 +53,8 @@ class SyncClient:
         """Log out and close the connection. The next call reconnects."""
         with self._lock:
             loop, thread, self._loop = self._loop, self._thread, None
-        if loop is not None and thread is not None and self._process == os.getpid():
-            asyncio.run_coroutine_threadsafe(self._leave(), loop).result()
+        if loop is not None and thread is not None and self._pid == os.getpid():
+            asyncio.run_coroutine_threadsafe(self._close_client(), loop).result()
             loop.call_soon_threadsafe(loop.stop)
             thread.join()
             loop.close()
@@ -79,8 +79,8 @@ class SyncClient:
 
     def _running_loop(self) -> asyncio.AbstractEventLoop:
         with self._lock:
-            if self._loop is None or self._process != os.getpid():  # threads do not survive a fork
-                self._process, self._client, self._opening = os.getpid(), None, asyncio.Lock()
+            if self._loop is None or self._pid != os.getpid():  # threads do not survive a fork
+                self._pid, self._client, self._opening = os.getpid(), None, asyncio.Lock()
                 self._loop = asyncio.new_event_loop()
                 self._thread = threading.Thread(target=self._loop.run_forever, name="connserver", daemon=True)
                 self._thread.start()
@@ -92,7 +92,7 @@ class SyncClient:
                 self._client = await Client(*self._gateways, **self._options).open(self._timeout_s)
         return await self._client.call(method, **fields)
 
-    async def _leave(self) -> None:
+    async def _close_client(self) -> None:
         client, self._client = self._client, None
         if client is not None:
             await client.close()

@@ -64,20 +64,20 @@ async def open_transport(
         context = ssl.create_default_context()
     if not address.is_encrypted:
         context = None
-    host = await _host(address, turn)
+    host = await _choose_host(address, turn)
     if address.is_websocket:
         return await _open_websocket(address, encoding, context, host, received, lost)
-    _, made = await asyncio.get_running_loop().create_connection(
+    _, transport = await asyncio.get_running_loop().create_connection(
         lambda: LineTransport(received, lost),
         host,
         address.port,
         ssl=context,
         server_hostname=address.host if context else None,
     )
-    return made
+    return transport
 
 
-async def _host(address: Address, turn: int) -> str:
+async def _choose_host(address: Address, turn: int) -> str:
     """Return the host to connect to: its name at first, then each of its other IP addresses in rotation.
 
     Given a name, the system always picks the first address that accepts, even if that gateway is
@@ -85,8 +85,10 @@ async def _host(address: Address, turn: int) -> str:
     """
     if not turn:
         return address.host
-    found = await asyncio.get_running_loop().getaddrinfo(address.host, address.port, type=socket.SOCK_STREAM)
-    hosts = [address.host, *dict.fromkeys(str(info[4][0]) for info in found[1:])]
+    resolved = await asyncio.get_running_loop().getaddrinfo(
+        address.host, address.port, type=socket.SOCK_STREAM
+    )
+    hosts = [address.host, *dict.fromkeys(str(info[4][0]) for info in resolved[1:])]
     return hosts[turn % len(hosts)]
 
 
@@ -103,7 +105,7 @@ class LineTransport(asyncio.Protocol):
     def __init__(self, received: Received, lost: Lost) -> None:
         self._received = received
         self._lost: Lost | None = lost
-        self._rest = bytearray()
+        self._buffer = bytearray()
         self._transport: asyncio.Transport | None = None
         self._time = asyncio.get_running_loop().time
         self.received_at = 0.0
@@ -113,28 +115,28 @@ class LineTransport(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         self.received_at = self._time()
-        self._rest += data
+        self._buffer += data
         if b"\n" not in data:
-            if len(self._rest) > CLIENT_MESSAGE_BYTES:
-                self._broken(f"a message of more than {CLIENT_MESSAGE_BYTES} bytes")
+            if len(self._buffer) > CLIENT_MESSAGE_BYTES:
+                self._fail(f"a message of more than {CLIENT_MESSAGE_BYTES} bytes")
             return
-        *lines, rest = bytes(self._rest).split(b"\n")
-        self._rest = bytearray(rest)
+        *lines, rest = bytes(self._buffer).split(b"\n")
+        self._buffer = bytearray(rest)
         for line in lines:
             if self._lost is None:
                 return
             if line.strip():
-                self._line(line)
+                self._handle_line(line)
 
-    def _line(self, line: bytes) -> None:
+    def _handle_line(self, line: bytes) -> None:
         try:
             message = decode(Encoding.JSON, line, REPLY_LIMITS, require_msg=False)
         except ClientError as error:
-            self._broken(f"an invalid message of protocol 1: {error.reason}")
+            self._fail(f"an invalid message of protocol 1: {error.reason}")
             return
         self._received(message)
 
-    def _broken(self, what: str) -> None:
+    def _fail(self, what: str) -> None:
         self._report_end(f"the gateway sent {what}")
         self.close()
 
@@ -179,25 +181,25 @@ async def _open_websocket(
     received: Received,
     lost: Lost,
 ) -> Transport:
-    wanted = Subprotocol(f"connserver.v1.{encoding.name.lower()}")
+    subprotocol = Subprotocol(f"connserver.v1.{encoding.name.lower()}")
     # Pass `host` only when needed, because websockets then refuses redirects.
-    another_host: dict[str, Any] = {} if host == address.host else {"host": host}
+    host_override: dict[str, Any] = {} if host == address.host else {"host": host}
     connection = await connect(
         str(address),
         ssl=context,
-        subprotocols=[wanted],
+        subprotocols=[subprotocol],
         compression=None,
         max_size=CLIENT_MESSAGE_BYTES,
         ping_interval=None,  # the machine detects a silent connection, for all transports
         close_timeout=1,
         proxy=None,
         create_connection=_Connection,
-        **another_host,
+        **host_override,
     )
     assert isinstance(connection, _Connection)
-    if connection.subprotocol != wanted:
+    if connection.subprotocol != subprotocol:
         await connection.close()
-        raise ConnectionError(f"the server is not a gateway of protocol 1: it does not support {wanted}")
+        raise ConnectionError(f"the server is not a gateway of protocol 1: it does not support {subprotocol}")
     return WebSocketTransport(connection, encoding, received, lost)
 
 
@@ -246,9 +248,12 @@ class WebSocketTransport:
             reason = f"the gateway sent an invalid message of protocol 1: {error.reason}"
         except ConnectionClosed:
             pass
-        closed = self._connection.close_code
+        close_code = self._connection.close_code
         if not reason:
-            code, reason = closed or 0, self._connection.close_reason or "the gateway closed the connection"
+            code, reason = (
+                close_code or 0,
+                self._connection.close_reason or "the gateway closed the connection",
+            )
         lost, self._lost = self._lost, None
         if lost is not None:
             lost(reason, code)

@@ -213,7 +213,7 @@ class Program:
     def leave(self, name: str) -> None:
         """By name, or as `Room.leave` does. It belongs to the joins that have returned; without any, it calls
         the others off."""
-        self.held = [room for room in self.held if not room._gone]
+        self.held = [room for room in self.held if not room._end_reason]
         left = [
             room for room in self.held if room.name == name or (name == MATCH and room.name.startswith(MATCH))
         ]
@@ -237,7 +237,7 @@ class Program:
                 self.join({"msg": "room.join", "room": name, "history": self.random.choice([0, 2])}, [])
             case "cancel" if self.joins:
                 self.cancel(self.random.choice(list(self.joins)))
-            case "leave" if here := [room for room in self.held if not room._gone]:
+            case "leave" if here := [room for room in self.held if not room._end_reason]:
                 self.leave(self.random.choice(here).name)
             case "leave":
                 self.leave(name)
@@ -271,14 +271,14 @@ class Program:
             return
         message, called_off = self.joins.pop(answer.ticket)
         room = answer.room
-        if room is not None and not room._give():
+        if room is not None and not room._claim():
             self.join(message, called_off)
             return
-        if room is not None and not room._gone:
+        if room is not None and not room._end_reason:
             assert not any(called_off), f"{room.name}: the join was called off"
             self.held.append(room)
         elif room is not None:
-            assert called_off or room._gone == "removed", f"{room.name}: nobody has left it"
+            assert called_off or room._end_reason == "removed", f"{room.name}: nobody has left it"
         self.returned(str(message["room"]))
 
     def rest(self) -> None:
@@ -303,9 +303,9 @@ class Program:
         for name in inside:
             self.cluster.speak(name)
         self.rest()
-        here = {room for room in self.held if not room._gone and not self.lost(room)}
+        here = {room for room in self.held if not room._end_reason and not self.lost(room)}
         assert {room.name for room in here} == inside
-        assert {name for name, room in self.session.rooms.items() if room._is_in} == inside
+        assert {name for name, room in self.session.rooms.items() if room._is_member} == inside
         for room in here:
             assert room.shared["n"] == {"bob": self.cluster.places[room.name].seq}
             assert room.seq == self.cluster.places[room.name].seq
@@ -316,7 +316,7 @@ class Program:
 
     def lost(self, room: Room[Any]) -> bool:
         """Whether it could not be joined again after a new login."""
-        return not room._is_in and any(isinstance(event, RoomLost) for event in self.seen[room])
+        return not room._is_member and any(isinstance(event, RoomLost) for event in self.seen[room])
 
 
 @pytest.mark.parametrize("part", range(4))
