@@ -9,9 +9,9 @@
 //       print(sender, fields["text"].text());
 //     };
 //   });
-//   while (playing) client.update(), draw();  // all functions that you pass to the library run in update()
+//   while (playing) client.update(), draw();  // all callbacks run in update()
 //
-// README.md says how to begin, docs/protocol.md what is sent.
+// See README.md to get started, and docs/protocol.md for the wire protocol.
 #pragma once
 
 #include <algorithm>
@@ -61,8 +61,8 @@ namespace connserver {
 
 // --- values ------------------------------------------------------------------------------------------------
 
-/// A value as in JSON: null, a bool, a number, a text, a list or a map. If your engine has a type of its own,
-/// `json` and `parse` convert.
+/// A JSON value: null, a bool, a number, a string, a list or a map. Use `json` and `parse` to convert to and
+/// from your engine's own type.
 ///
 ///   client.call("world.take", {{"thing", "lamp"}, {"at", {{"x", 1}, {"y", 2.5}}}});
 ///   const double x = room->shared()["pawns"][room->key]["x"].number();
@@ -87,7 +87,7 @@ class Value {
   bool is_list() const { return std::holds_alternative<List>(data_); }
   bool is_map() const { return std::holds_alternative<Map>(data_); }
 
-  /// What it is, or the given or an empty value if it is something else.
+  /// Typed accessors. For a value of another type, they return the fallback or an empty value.
   bool truth(bool otherwise = false) const { return get(otherwise); }
   double number(double otherwise = 0) const { return get(otherwise); }
   std::int64_t integer(std::int64_t otherwise = 0) const {
@@ -110,7 +110,7 @@ class Value {
     }
   }
 
-  /// The map or list to change. If it is something else, it becomes an empty one.
+  /// Mutable accessors. A value of another type is replaced by an empty map or list.
   Map& as_map() { return is_map() ? std::get<Map>(data_) : data_.emplace<Map>(); }
   List& as_list() { return is_list() ? std::get<List>(data_) : data_.emplace<List>(); }
 
@@ -123,7 +123,7 @@ class Value {
     return made;
   }
 
-  /// Nothing if the text is not JSON.
+  /// Returns nullopt for invalid JSON.
   static std::optional<Value> parse(std::string_view json) {
     Reader reader{json};
     Value made;
@@ -133,8 +133,8 @@ class Value {
   }
 
   static bool is_utf8(std::string_view text) {
-    int more = 0;                       // bytes of this character that must follow
-    int least = 0x80, greatest = 0xBF;  // for the next one
+    int more = 0;                       // continuation bytes still expected
+    int least = 0x80, greatest = 0xBF;  // the valid range of the next one
     for (const char one : text) {
       const int byte = static_cast<unsigned char>(one);
       if (more) {
@@ -144,8 +144,9 @@ class Value {
       } else if (byte >= 0x80) {
         if (byte < 0xC2 || byte > 0xF4) return false;
         more = byte < 0xE0 ? 1 : byte < 0xF0 ? 2 : 3;
-        if (byte == 0xE0 || byte == 0xF0) least = byte == 0xE0 ? 0xA0 : 0x90;     // no longer than needed
-        if (byte == 0xED || byte == 0xF4) greatest = byte == 0xED ? 0x9F : 0x8F;  // no surrogate or more
+        if (byte == 0xE0 || byte == 0xF0) least = byte == 0xE0 ? 0xA0 : 0x90;     // no overlong forms
+        // No surrogates or > U+10FFFF.
+        if (byte == 0xED || byte == 0xF4) greatest = byte == 0xED ? 0x9F : 0x8F;
       }
     }
     return more == 0;
@@ -166,7 +167,7 @@ class Value {
     return found ? *found : otherwise;
   }
 
-  /// printf and strtod take what is between the digits and the fraction from the locale.
+  /// Swaps the decimal separator, which printf and strtod take from the locale.
   static std::string with_point(std::string digits, const char* old, const char* fresh) {
     const std::size_t at = digits.find(old);
     return at == digits.npos ? digits : digits.replace(at, std::strlen(old), fresh);
@@ -210,7 +211,7 @@ class Value {
     std::string_view json;
     std::size_t at = 0;
 
-    /// Whether this comes next, after blanks. If so, it is read.
+    /// Skips whitespace, and consumes `what` if it comes next.
     bool has(std::string_view what) {
       at = std::min(json.find_first_not_of(" \t\r\n", at), json.size());
       const bool is_next = json.substr(at, what.size()) == what;
@@ -248,7 +249,7 @@ class Value {
       return !digits.empty() && !*rest && std::isfinite(into.number());
     }
 
-    /// Reads the rest of a text.
+    /// Reads the rest of a string.
     bool text(std::string& into) {
       static constexpr std::string_view ESCAPED = "\"\\/bfnrt", MEANT = "\"\\/\b\f\n\r\t";
       while (true) {
@@ -265,7 +266,7 @@ class Value {
       }
     }
 
-    /// Reads what follows \u: a character of UTF-16, of which some have two halves.
+    /// Reads a \u escape: a UTF-16 code unit, or a surrogate pair.
     bool character(std::string& into) {
       std::uint32_t code = 0, half = 0;
       if (!hex(code)) return false;
@@ -274,7 +275,7 @@ class Value {
         if (!hex(half) || half < 0xDC00 || half >= 0xE000) return false;
         code = 0x10000 + ((code - 0xD800) << 10) + (half - 0xDC00);
       }
-      if (code >= 0xD800 && code < 0xE000) code = 0xFFFD;  // a half alone is none
+      if (code >= 0xD800 && code < 0xE000) code = 0xFFFD;  // a lone surrogate
       const int more = code < 0x80 ? 0 : code < 0x800 ? 1 : code < 0x10000 ? 2 : 3;
       into += static_cast<char>((more ? 0xFF00u >> (more + 1) & 0xFF : 0) | code >> 6 * more);
       for (int left = more - 1; left >= 0; left--) into += static_cast<char>(0x80u | (code >> 6 * left & 63));
@@ -293,40 +294,40 @@ class Value {
 
 // --- transports --------------------------------------------------------------------------------------------
 
-/// A connection that passes texts in both directions, and never waits. `WebSocket` is one. For TLS, or where
-/// a program has no sockets, derive another from what your engine has, and set `Client::connect`.
+/// A non-blocking, message-oriented connection, such as `WebSocket`. For TLS, or on platforms without
+/// sockets, implement it with your engine's networking and set `Client::connect`.
 class Transport {
  public:
   virtual ~Transport() = default;
 
-  /// Does what is due; called in each update().
+  /// Performs pending I/O. Called in each update().
   virtual void poll() = 0;
-  /// Whether texts can be sent.
+  /// Whether messages can be sent.
   virtual bool is_open() const = 0;
   virtual void send(std::string_view text) = 0;
-  /// Takes the next text that has arrived; false if there is none now. When all are taken and the connection
-  /// has ended, it sets `failure`.
+  /// Takes the next received message; false if there is none yet. Sets `failure` once the connection has
+  /// ended and all messages have been taken.
   virtual bool receive(std::string& text) = 0;
-  /// Whether `receive` also passes on binary frames. Only then does the client ask for compact updates.
+  /// Whether `receive` also delivers binary frames. Only then does the client request compact updates.
   virtual bool receives_binary() const { return false; }
 
-  /// Why the connection has ended; empty as long as it has not.
+  /// Why the connection ended; empty while it is alive.
   std::string failure;
   /// The close code of a WebSocket, 0 if there is none.
   int close_code = 0;
-  /// Set it whenever something has arrived, also a part of a text.
+  /// Set this whenever data arrives, even part of a message.
   bool has_heard = false;
 };
 
 namespace detail {
 
-/// 32 random bits, which nobody can guess.
+/// 32 unpredictable random bits.
 inline std::uint32_t random() {
   static std::random_device device;
   return device();
 }
 
-/// A text of the first so many digits of base64url.
+/// A random string over the first `digits` characters of the base64url alphabet.
 inline std::string random_text(std::size_t size, std::uint32_t digits = 64) {
   static constexpr char DIGITS[] = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
   std::string made;
@@ -334,10 +335,10 @@ inline std::string random_text(std::size_t size, std::uint32_t digits = 64) {
   return made;
 }
 
-/// A TCP connection, with all that depends on the system. A thread establishes it, since that can take long.
+/// A TCP socket, with all platform-specific networking code. It connects on a thread, since that can block.
 class Socket {
  public:
-  std::atomic<bool> is_done{false};  ///< It is connected, or cannot be.
+  std::atomic<bool> is_done{false};  ///< Connecting has succeeded or failed.
 
   static std::shared_ptr<Socket> connect(const std::string& host, const std::string& port) {
     const auto made = std::make_shared<Socket>();
@@ -353,7 +354,7 @@ class Socket {
 
   bool is_connected() const { return handle_ != NONE; }
 
-  /// So many bytes were sent or received: 0 if none can be now, -1 if the connection has ended.
+  /// Both return the number of bytes transferred: 0 if the call would block, -1 if the connection has ended.
   long send(std::string_view data) {
     const long sent = static_cast<long>(::send(handle_, data.data(), static_cast<int>(data.size()), FLAGS));
     return sent >= 0 ? sent : must_wait() ? 0 : -1;
@@ -490,7 +491,7 @@ class WebSocket final : public Transport {
   void flush() {
     while (!output_.empty()) {
       const long sent = socket_->send(std::string_view(output_).substr(0, 1 << 20));
-      if (sent <= 0) return;  // if the connection has ended, receiving says so when everything is read
+      if (sent <= 0) return;  // a closed connection is reported by the receiving side, once drained
       output_.erase(0, static_cast<std::size_t>(sent));
     }
   }
@@ -519,7 +520,7 @@ class WebSocket final : public Transport {
     flush();
   }
 
-  /// Handles the next frame; false if it has not arrived as a whole.
+  /// Handles the next frame; false if it is incomplete.
   bool read_frame() {
     const std::string_view rest = std::string_view(input_).substr(at_);
     const auto byte = [&](std::size_t at) { return static_cast<unsigned char>(rest[at]); };
@@ -558,32 +559,32 @@ class WebSocket final : public Transport {
 
   std::shared_ptr<detail::Socket> socket_;
   bool is_open_ = false;
-  std::string ended_;  // why, while there are still frames to read
+  std::string ended_;  // the failure, withheld until all frames are read
   std::string input_, output_, message_;
   std::size_t at_ = 0;     // how much of the input has been read
   bool has_part_ = false;  // more frames of the message follow
   bool is_whole_ = false;  // the message can be taken
 };
 
-// --- what programs get -------------------------------------------------------------------------------------
+// --- public types ------------------------------------------------------------------------------------------
 
 class Client;
 class Room;
 using RoomPtr = std::shared_ptr<Room>;
 
-/// What came of a call. `error` is empty if it went well.
+/// The outcome of a call. `error` is empty on success.
 struct Reply {
-  /// One of the errors in docs/protocol.md, such as `refused`. If the session is over, what has ended it:
+  /// An error code from docs/protocol.md, such as `refused`, or the reason why the session ended:
   /// `session_expired`, `session_replaced`, `session_kicked`, `session_closed` or `unreachable`.
   std::string error;
-  /// What went wrong, for people.
+  /// A human-readable explanation.
   std::string reason;
-  /// With `refused`: the plugin's own word for it.
+  /// For `refused`, a code chosen by the plugin.
   std::string code;
-  /// The fields of the answer.
+  /// The fields of the result.
   Value result = Value::Map();
-  /// It is not known whether the call has run, for example because the session has ended before the answer
-  /// came. Do not make the call again, but ask the game what has happened.
+  /// True if the call may have been executed, for example because the session ended before the reply. Check
+  /// the game's state instead of repeating the call.
   bool may_have_run = false;
 };
 
@@ -597,10 +598,10 @@ struct SharedChange {
 
 using OnReply = std::function<void(const Reply&)>;
 using OnChange = std::function<void(const SharedChange&)>;
-/// Gets the sender or the event's name, its fields, and its number: 0 if it has none.
+/// Receives the sender or event name, the fields, and the sequence number, or 0 if there is none.
 using OnEvent = std::function<void(const std::string& from, const Value& fields, std::int64_t number)>;
-/// These events are missing: `gone` (the client was away for too long), `overflow` (the program did not take
-/// them) or `skipped` (please report it).
+/// A range of events was lost. The cause is `gone` (the client was disconnected for too long), `overflow`
+/// (the application did not consume them) or `skipped` (a bug; please report it).
 using OnMissed = std::function<void(std::int64_t first, std::int64_t last, const std::string& cause)>;
 
 namespace detail {
@@ -646,19 +647,19 @@ constexpr double FAR_STEPS = 6.0;  // FAR, which is a macro on Windows
 constexpr double GLIDE_S = 0.3;
 constexpr double LATE_FACTOR = 2;
 
-/// A time in seconds, which can be infinite.
+/// Converts seconds, possibly infinite, to milliseconds.
 inline Ms ms(double seconds) { return seconds > 0 ? static_cast<Ms>(1000 * std::min(seconds, 1e9)) : 0; }
 
 inline double seconds() {
   return std::chrono::duration<double>(std::chrono::steady_clock::now().time_since_epoch()).count();
 }
 
-/// This device's own idea of Unix time, in seconds.
+/// The device's wall clock, in Unix seconds.
 inline double device_time() {
   return std::chrono::duration<double>(std::chrono::system_clock::now().time_since_epoch()).count();
 }
 
-/// Calls a function of the program, which may replace it meanwhile.
+/// Invokes a copy of an application callback, which may replace itself while it runs.
 template <class... Types, class... Given>
 void run(const std::function<void(Types...)>& function, const Given&... given) {
   if (const std::function<void(Types...)> kept = function) kept(given...);
@@ -684,40 +685,39 @@ inline Reply failed(std::string error, std::string reason, bool may_have_run = f
   return {std::move(error), std::move(reason), "", Value::Map(), may_have_run};
 }
 
-/// What a client has in common with its rooms, which can outlive it.
+/// State shared by a client and its rooms, which can outlive it.
 struct Link {
-  Client* client;                           // null when there is no client any more
-  std::vector<std::function<void()>> told;  // for the program at the end of a step, when all is consistent
+  Client* client;                           // null once the client is destroyed
+  std::vector<std::function<void()>> told;  // callbacks, deferred until the state is consistent
 
   void answer(OnReply done, Reply reply) {
     told.push_back([done = std::move(done), reply = std::move(reply)] { run(done, reply); });
   }
 };
 
-/// Numbered events on their way to the program: each is passed on once and in order, or reported as missing.
-/// They are kept until the program has set a function for them, so none is lost between a join and that.
+/// An event queue. Numbered events are delivered once and in order, or reported as missing. They are buffered
+/// until the application sets a callback, so none is lost right after a join.
 class Events {
  public:
-  std::int64_t last;  ///< The number of the newest event that was passed on or reported.
+  std::int64_t last;  ///< The highest number queued or reported as missing.
 
   Events(const OnEvent& received, const OnMissed& missed, std::int64_t from)
       : last(from), received_(received), missed_(missed) {}
 
-  /// Passes on an event. One with a number is dropped if it has come before, and those that it has overtaken
-  /// are reported.
+  /// Queues an event. A numbered one is dropped if it is a duplicate, and any gap before it is reported.
   void put(std::int64_t number, const std::string& from, Value fields) {
     if (number && number <= last) return;
     if (number) skip(0, number - 1, "skipped"), last = number;
     keep({number, number, "", from, std::move(fields)});
   }
 
-  /// Reports these events as missing, except those that were passed on.
+  /// Reports a range of events as missing, except those already queued.
   void skip(std::int64_t first, std::int64_t until, const char* cause) {
     first = std::max(first, last + 1);
     if (first <= until) keep({first, last = until, cause, "", {}});
   }
 
-  /// Whether the program wants to know of events that are kept.
+  /// Whether there are buffered events and a callback for them.
   bool is_awaited() const { return received_ && !kept_.empty(); }
 
   void pass_on() {
@@ -734,7 +734,7 @@ class Events {
  private:
   struct Event {
     std::int64_t first, last;
-    std::string missing;  // why it is; empty if it is there
+    std::string missing;  // the cause, if this is a gap; otherwise empty
     std::string from;
     Value fields;
   };
@@ -1185,7 +1185,7 @@ class Smoother {
 
 }  // namespace detail
 
-/// What the cluster shares with this client: the state of a room, or of the user's own object.
+/// State sync: the client's copy of the shared state of a room, or of the user's own object.
 class Shared {
  public:
   /// The local time in seconds, for interpolation and the estimate of the server's clock.
@@ -1194,8 +1194,8 @@ class Shared {
   /// The shared fields by name, always current.
   const Value& shared() const { return shared_; }
 
-  /// Calls `tell` with each entry of a field, as it is now and when it changes. The function that it returns
-  /// ends this.
+  /// Calls `tell` for each entry of a field, immediately and on every change. Returns a function that
+  /// unsubscribes.
   std::function<void()> on(std::string field, OnChange tell) {
     const auto listener = std::make_shared<Listener>(Listener{std::move(field), std::move(tell)});
     listeners_.push_back(listener);
@@ -1265,7 +1265,7 @@ class Shared {
     return made.empty() ? Path{""} : made;
   }
 
-  /// The entries of all maps in a state, and the fields that are no maps.
+  /// The paths of every map entry of a state, and of every field that is not a map.
   static std::vector<Path> entries(const Value& state) {
     std::vector<Path> found;
     for (const auto& [field, value] : state.map()) {
@@ -1275,7 +1275,7 @@ class Shared {
     return found;
   }
 
-  /// What is at the first `names` of a path; null if there is nothing.
+  /// The value at the first `names` elements of a path; null if there is none.
   const Value& at(const Path& path, std::size_t names = 100) const {
     const Value* found = &shared_;
     for (std::size_t next = 0; next < std::min(names, path.size()); next++) found = &(*found)[path[next]];
@@ -1289,7 +1289,7 @@ class Shared {
     });
   }
 
-  /// Sets new values in the maps that contain them.
+  /// Deep-merges changed values into a map, in place.
   static void merge(Value& into, const Value& fresh) {
     if (!fresh.is_map()) {
       into = fresh;
@@ -1308,12 +1308,12 @@ class Shared {
     items.insert(items.erase(from, until), added.begin(), added.end());
   }
 
-  /// Applies a room.shared or session.shared, and tells the program what is different.
+  /// Applies a `room.shared` or `session.shared` message, and notifies listeners of what changed.
   void change(const Value& message, bool is_volatile = false) {
     const auto is_over = [](const auto& one) { return one->is_over; };
     listeners_.erase(std::remove_if(listeners_.begin(), listeners_.end(), is_over), listeners_.end());
     std::vector<Path> gone, touched;
-    if (message["all"].truth()) gone = entries(shared_);  // maps directly in the state stay
+    if (message["all"].truth()) gone = entries(shared_);  // top-level maps keep their identity
     for (const Value& path : message["gone"].list()) gone.push_back(path_of(path));
     if (!listeners_.empty() || !smoothers_.empty()) {
       touched = entries(message["set"]);
@@ -1330,7 +1330,7 @@ class Shared {
     for (const Path& path : touched)
       if (seen.insert(path).second) before.emplace_back(path, at(path));
 
-    // what is there belongs to `shared_`, so it can be changed
+    // the values belong to `shared_`, so they can be modified
     for (const Path& path : gone)
       if (const Value& from = at(path, path.size() - 1); from.is_map())
         const_cast<Value&>(from).as_map().erase(path.back());
@@ -1359,27 +1359,28 @@ class Shared {
   std::map<std::string, detail::Smoother, std::less<>> smoothers_;
 };
 
-/// A room that this client is in, from `Client::join`. In a room without a state, `shared()` has the values
-/// of `update`: the key, then the name of the sender.
+/// A room that this client is in, from `Client::join`. In a room without shared state, `shared()` holds the
+/// volatile values of `update`, by key and then by sender.
 ///
-/// The library drops the functions below when the room has ended, so they can keep the room.
+/// The library clears the callbacks below when the membership ends, so they can safely capture the room.
 class Room final : public Shared, public std::enable_shared_from_this<Room> {
  public:
   const std::string name;
   /// The key of this user's entries in the maps of `shared()`; empty in a room without a state.
   std::string key;
-  /// Why the join has failed; empty if it has not. `reason` is for people, `code` the plugin's own word.
+  /// Why the join failed; empty on success. `reason` is a human-readable explanation, and `code` is chosen by
+  /// the plugin.
   std::string error, reason, code;
 
-  /// Someone has sent a message to the room. They come once and in order, also those that were sent while
-  /// this client was disconnected. They are kept until this is set.
+  /// A member has sent a message to the room. Messages arrive once and in order, including those sent while
+  /// this client was disconnected. They are buffered until there is a handler.
   OnEvent on_message;
   OnMissed on_events_missed;
-  /// The client is not in the room any more: a plugin has `closed` it or `removed` the user, the program has
-  /// `left`, the room was `lost` with an expired session, or an error of the session.
+  /// The membership has ended. The reason is `closed` or `removed` (by a plugin), `left` (by the
+  /// application), `lost` (with an expired session), or the error that ended the session.
   std::function<void(const std::string& why)> on_left;
 
-  /// The number of the newest message.
+  /// The sequence number of the newest message.
   std::int64_t seq() const { return std::max<std::int64_t>(0, events_.last); }
 
   /// Sends player input to a fast method of the room, and returns its number, to compare with `ack()`. It has
@@ -1394,14 +1395,14 @@ class Room final : public Shared, public std::enable_shared_from_this<Room> {
   /// How often the room sends changes of fast fields; 0 if the server does not say.
   double send_hz() const { return send_hz_; }
 
-  /// Calls a method of the room. It runs once, also if connections break meanwhile.
+  /// Calls a room method. It runs exactly once, even if connections drop in the meantime.
   void call(const std::string& method, Value fields = {}, OnReply done = {});
 
-  /// Sends a message to all members of a room without a state. `result["seq"]` is its place in their order.
+  /// Broadcasts a message in a room without shared state. The result's `seq` is its sequence number.
   void send(Value fields, OnReply done = {}) { call("room.send", std::move(fields), std::move(done)); }
 
-  /// Sets a value of this user, such as a position, in a room without a state. Members get only the latest
-  /// one; null removes it.
+  /// Sets a volatile value, such as a position, in a room without shared state. Members receive only the
+  /// latest value; null removes it.
   void update(std::string of_key, Value value, OnReply done = {}) {
     call("room.update", {{"key", std::move(of_key)}, {"value", std::move(value)}}, std::move(done));
   }
@@ -1411,7 +1412,7 @@ class Room final : public Shared, public std::enable_shared_from_this<Room> {
 
   void leave(OnReply done = {}) {
     if (gone_.empty()) return call("room.leave", {}, std::move(done));
-    // the client may be in the room again, which is another membership
+    // don't end a newer membership of the same room
     link_->answer(std::move(done), detail::failed("not_found", ended()));
   }
 
@@ -1434,10 +1435,10 @@ class Room final : public Shared, public std::enable_shared_from_this<Room> {
 
   std::string ended() const { return "no longer a member of " + name + ": " + gone_; }
 
-  /// A join has led here. `is_fresh`: it ran just now, so events before its answer are from before it.
+  /// Applies a join reply. `is_fresh`: the join was sent only once, so buffered events predate it.
   void joined(const Value& join, const Value& reply, bool is_fresh) {
     begin(reply["seq"].integer(), join["history"].integer());
-    if (reply["key"].is_text()) {  // the whole state comes, or is there
+    if (reply["key"].is_text()) {  // shared state: the membership starts with the full state
       key = reply["key"].text();
       return;
     }
@@ -1446,20 +1447,20 @@ class Room final : public Shared, public std::enable_shared_from_this<Room> {
       if (!is_fresh) received(message, 0);
   }
 
-  /// The room was at `at_seq` when a membership began. Up to `history` past events come.
+  /// Positions the stream at the start of a membership, allowing for up to `history` replayed events.
   void begin(std::int64_t at_seq, std::int64_t history) {
     if (events_.last >= 0 && (at_seq >= events_.last || is_in_)) return;
-    events_.last = std::max<std::int64_t>(0, at_seq - history);  // a lower one: it is a new room
+    events_.last = std::max<std::int64_t>(0, at_seq - history);  // a lower seq means a recreated room
     began_ = at_seq;
   }
 
-  /// `history`: that of the joins which can have led here.
+  /// Handles a room event. `history`: the largest that a pending join of this room has requested.
   void received(const Value& message, std::int64_t history) {
     const std::string& msg = message["msg"].text();
     const std::int64_t number = message["seq"].integer();
     if (msg == "room.shared") {
       if (message["all"].truth()) {
-        if (!message["seq"].is_null() && number < events_.last) events_.last = -1;  // it was created anew
+        if (!message["seq"].is_null() && number < events_.last) events_.last = -1;  // the room was recreated
         begin(number, history);
         held_.clear();
         if (message["key"].is_text()) key = message["key"].text();
@@ -1492,7 +1493,7 @@ class Room final : public Shared, public std::enable_shared_from_this<Room> {
     link_->told.push_back([self = shared_from_this()] { self->events_.pass_on(); });
   }
 
-  /// The values of members have changed. `is_whole`: those that are not among the changes were removed.
+  /// Applies changes to volatile values. With `is_whole`, values that are not listed are removed.
   void set_values(const Value::List& changes, const Value& sent, bool is_whole) {
     Value::List gone;
     Value::Map fresh;
@@ -1520,17 +1521,17 @@ class Room final : public Shared, public std::enable_shared_from_this<Room> {
     end(why);
   }
 
-  /// The session has expired. What the program has joined is joined again.
+  /// Resets the room after the session has expired. It is rejoined if the application had joined it.
   void forget_session() {
     is_in_ = false;
     held_.clear();
     if (!has_state_) set_values({}, {}, true);
     if (!join_.is_null()) return;
-    began_ = detail::NEVER;              // a plugin can bring the user back later
-    if (!has_state_) events_.last = -1;  // else a whole state tells whether the room is new
+    began_ = detail::NEVER;              // a plugin may add the user again later
+    if (!has_state_) events_.last = -1;  // otherwise the full state reveals a recreated room
   }
 
-  /// Again for each join that returns it: the program can have set other functions then.
+  /// Repeated for each join that returns the room, since the application may have set new callbacks.
   void tell_end() {
     link_->told.push_back([self = shared_from_this()] {
       self->events_.pass_on();
@@ -1547,14 +1548,14 @@ class Room final : public Shared, public std::enable_shared_from_this<Room> {
   }
 
   detail::Events events_{on_message, on_events_missed, -1};
-  bool is_in_ = false;                  // a member, and has the whole state if there is one
-  bool is_given_ = false;               // a join has returned it to the program
-  bool is_live_ = false;                // seconds count here
-  bool has_state_ = false;              // a plugin keeps it
+  bool is_in_ = false;                  // a member, with the full state if the room has one
+  bool is_given_ = false;               // a join has returned it to the application
+  bool is_live_ = false;                // a real-time room: shorter silence timeout
+  bool has_state_ = false;              // the room has shared state
   std::string gone_;                    // why the membership has ended
-  Value join_;                          // how the program has joined it, to repeat that after a new login
-  std::int64_t began_ = detail::NEVER;  // its seq when the membership began; events before it are not missing
-  Value::List held_;                    // events that came before the answer to the join, on this connection
+  Value join_;                          // the join request, for rejoining after a new login
+  std::int64_t began_ = detail::NEVER;  // the seq when the membership began; earlier events are not a gap
+  Value::List held_;                    // events received on this connection before the join reply
   std::set<std::string> volatile_keys_;  // the fields of shared() that hold volatile values
   double tick_hz_ = 0, send_hz_ = 0;
   std::int64_t last_input_ = 0, ack_ = 0;
@@ -1569,23 +1570,23 @@ namespace detail {
 /// One call. Times are in milliseconds.
 struct Call {
   Value message;
-  std::function<void(const Reply&, const RoomPtr&)> done;  // none if the client itself joins a room again
-  Ms until = NEVER;                                        // after this time it is not retried
-  std::int64_t id = 0;                                     // the same on every connection, so it runs once
+  std::function<void(const Reply&, const RoomPtr&)> done;  // empty for an automatic rejoin
+  Ms until = NEVER;                                        // the deadline for retries
+  std::int64_t id = 0;                                     // stable across connections, for deduplication
   int sends = 0;
-  int connections = 0;  // that broke while it was in flight
-  Ms due = 0;           // when to send it, or to begin it
-  RoomPtr found;        // where a join has led to, or which is left
-  Value reply;          // of a join whose room has no state yet
+  int connections = 0;  // connections lost while it was in flight
+  Ms due = 0;           // when to start or resend it
+  RoomPtr found;        // the room that a join resolved to, or that a leave applies to
+  Value reply;          // a join's reply, held until the room's state arrives
 
   const std::string& room() const { return message["room"].text(); }
   bool is_join() const { return message["msg"].text() == "room.join"; }
   bool is_leave() const { return message["msg"].text() == "room.leave"; }
-  /// Whether it names this room or its kind.
+  /// Whether the call addresses this room, by its name or by its kind.
   bool covers(const std::string& name) const {
     return name == room() || name.compare(0, room().size() + 1, room() + ":") == 0;
   }
-  /// Whether it must wait until this earlier join or leave is answered.
+  /// Whether the call must wait for the reply to this earlier join or leave.
   bool waits_for(const Call& earlier) const {
     if (!is_join() && !is_leave()) return room() == earlier.room();
     return covers(earlier.room()) || earlier.covers(room());
@@ -1760,7 +1761,7 @@ inline std::string read_file(const std::string& name) {
   return text;
 }
 
-/// Replaces a file as a whole. Other users of the computer cannot read it.
+/// Replaces a file by renaming a temporary one, which other users of the computer cannot read.
 inline void write_file(const std::string& name, const std::string& text) {
   const std::string draft = name + ".new";
   std::FILE* const file = std::fopen(draft.c_str(), "wb");
@@ -1778,7 +1779,7 @@ inline void write_file(const std::string& name, const std::string& text) {
 }  // namespace detail
 
 enum class State {
-  closed,  ///< Not opened yet, or over.
+  closed,  ///< Not opened yet, or ended.
   connecting,
   entering,  ///< Connected, and logging in or resuming.
   ready,
@@ -1787,35 +1788,35 @@ enum class State {
 };
 
 /// A player's session with a ConnServer cluster, through any of its gateways. It outlives connections: the
-/// client connects to the next gateway by itself, and each call runs once.
+/// client fails over to the next gateway automatically, and each call runs exactly once.
 ///
-/// Call `update` in each frame. All functions that you pass to the library run there, and can call every
-/// method. Use a client from one thread.
+/// Call `update` on every frame. All callbacks run inside it, and may call any method. Use a client from one
+/// thread only.
 ///
-/// `shared`, `on` and `smooth` are for what a plugin shares of the user's own object.
+/// `shared`, `on` and `smooth` refer to the shared fields of the user's own object.
 class Client final : public Shared {
  public:
   using UseToken = std::function<void(std::string token)>;
 
   /// Addresses such as 127.0.0.1:9000 or ws://play.example.com/game/, tried in this order.
   std::vector<std::string> gateways{"127.0.0.1:9000"};
-  /// A file in which this device keeps who the player is: the same one each time, without a name or a token.
-  /// With `load` and `save` it is in a storage of your own, under this name.
+  /// A file in which to store a persistent guest account. The device then logs in as the same player every
+  /// time, without a name or token. Set `load` and `save` to use your own storage, with this as the key.
   std::string keep;
   std::function<std::string(const std::string& name)> load = detail::read_file;
   std::function<void(const std::string& name, const std::string& text)> save = detail::write_file;
-  /// Starts a new session when the old one has expired, and joins its rooms again.
+  /// When the session expires, log in again and rejoin its rooms.
   bool login_again = false;
-  /// For so many seconds, calls are retried for which the server has no time now.
+  /// How long to retry a call while the server is unavailable, overloaded or rate limiting, in seconds.
   double patience_s = 0;
-  /// For how long `open` tries; 0: for 5 seconds per gateway, and for 10 at least.
+  /// The timeout of the first login, in seconds. 0 means 5 per gateway, and at least 10.
   double open_s = 0;
   /// Receives changes of fast fields in the compact binary form, with 32-bit floats.
   bool compact = true;
-  /// For logins with a token: passes one to `use`, now or in a later frame. It is called at each login, and
-  /// before a login ends, so that the user keeps its roles.
+  /// The token provider. It passes a token to `use`, now or in a later frame. It is called at each login, and
+  /// before a login expires, so that the user keeps their roles.
   std::function<void(const UseToken& use)> fetch_token;
-  /// Makes the connection to an address; for TLS, return one of your own.
+  /// Creates the transport for an address. For TLS, return your own.
   std::function<std::unique_ptr<Transport>(const std::string& url)> connect = [](const std::string& url) {
     return std::make_unique<WebSocket>(url);
   };
@@ -1823,10 +1824,10 @@ class Client final : public Shared {
   std::function<void(State)> on_state;
   /// The session is over; see `Reply` for the errors.
   std::function<void(const std::string& error, const std::string& reason)> on_ended;
-  /// An event for this user alone, such as those of a plugin's `ctx.tell`. They are kept until this is set.
+  /// An event sent to this user only, for example with `ctx.tell`. Events are buffered until this is set.
   OnEvent on_event;
   OnMissed on_events_missed;
-  /// The old session has expired, and this is a new one. Its rooms are being joined again.
+  /// The session expired, so the client logged in again and is rejoining its rooms.
   std::function<void()> on_logged_in_again;
   /// Reports a likely mistake in the program, such as an input that the server has rejected.
   std::function<void(const std::string& text)> on_warning = [](const std::string& text) {
@@ -1837,7 +1838,8 @@ class Client final : public Shared {
   Client(const Client&) = delete;
   Client& operator=(const Client&) = delete;
 
-  /// Ends without a logout: the user stays in its rooms until the session expires. Not for use in `update`.
+  /// Disconnects without logging out: the user stays in their rooms until the session expires. Do not destroy
+  /// a client inside `update`.
   ~Client() {
     link_->client = nullptr;
     for (const auto& [name, room] : rooms_) room->drop_functions();
@@ -1845,7 +1847,7 @@ class Client final : public Shared {
   }
 
   State state() const { return state_; }
-  /// The user's name, also of a guest.
+  /// The name of the logged-in user. The cluster assigns names to guests.
   const std::string& user() const { return user_; }
 
   /// The server's clock, in Unix seconds. Small corrections never make it go back.
@@ -1860,7 +1862,7 @@ class Client final : public Shared {
     return server_clock_.rtt();
   }
 
-  /// Logs in; without a name as a guest.
+  /// Logs in, as a guest if `user` is empty.
   void open(std::string user = "", OnReply done = {}) {
     const auto refuse = [&](const char* mistake) {
       link_->answer(std::move(done), detail::failed("bad_argument", mistake));
@@ -1885,14 +1887,14 @@ class Client final : public Shared {
     begin_connection();
   }
 
-  /// Calls a method. It runs once, also if connections break meanwhile.
+  /// Calls a method. It runs exactly once, even if connections drop in the meantime.
   void call(const std::string& method, Value fields = {}, OnReply done = {}) {
     ask(method, std::move(fields),
         [done = std::move(done)](const Reply& reply, const RoomPtr&) { detail::run(done, reply); });
   }
 
-  /// Joins a room, or finds one of a kind that a plugin has declared. `fields` are for the plugin, except
-  /// `history`: so many past messages come first. If it fails, `error` of the room says why.
+  /// Joins a room by name, or by kind through matchmaking. `fields` go to the plugin, except `history`, the
+  /// number of past messages to replay. If the join fails, the room's `error` says why.
   void join(const std::string& name, Value fields, std::function<void(const RoomPtr&)> done) {
     Value sent = detail::with(fields, "room", name);
     ask("room.join", std::move(sent), [this, name, fields, done](const Reply& reply, RoomPtr room) {
@@ -1900,7 +1902,8 @@ class Client final : public Shared {
         room = RoomPtr(new Room(name, link_));
         room->fail(reply, reply.error);
       }
-      // if the program has left it since an earlier join returned it, the leave belongs to that one
+      // If an earlier join returned the room and it was left since, that leave ended the earlier membership.
+      // This join needs a new one.
       if (room->gone_ == "left" && room->is_given_) return join(name, fields, done);
       room->is_given_ = room->gone_.empty();
       detail::run(done, room);
@@ -1908,7 +1911,7 @@ class Client final : public Shared {
     });
   }
 
-  /// A room that this client is in, or that a plugin will put its user into.
+  /// Returns a room that the client is in, or that a plugin is about to add the user to.
   RoomPtr room(const std::string& name) {
     RoomPtr& found = rooms_[name];
     if (!found) found = RoomPtr(new Room(name, link_));
@@ -1927,7 +1930,7 @@ class Client final : public Shared {
     }
   }
 
-  /// Sends, receives, and calls the program's functions. Never waits.
+  /// Sends, receives, and runs callbacks. Never blocks.
   void update() {
     if (is_updating_) return;
     is_updating_ = true;
@@ -1939,7 +1942,7 @@ class Client final : public Shared {
     tell();
     events_.pass_on();
     for (const auto& [name, room] : rooms_)
-      if (room->events_.is_awaited())  // the program has set its functions now
+      if (room->events_.is_awaited())  // a callback has been set since
         link_->told.push_back([room = room] { room->events_.pass_on(); });
     tell();
     is_updating_ = false;
@@ -1956,9 +1959,10 @@ class Client final : public Shared {
   static constexpr Ms LOGOUT_MS = 2000;
   static constexpr Ms RETRY_MS = 100;
   static constexpr std::int64_t MAX_WAKE_BYTES = 16384;
-  static constexpr int CHECKS = 3;  // a gateway is given up if it was silent at so many; before, it is pinged
-  static constexpr double RENEW_AGAIN_S = 30;  // shortest time between two logins in a session
-  static constexpr std::size_t FIRST = 2 * detail::CALLS_IN_FLIGHT;  // so many calls are looked at
+  static constexpr int CHECKS = 3;  // silent checks before failing over; the earlier ones send a ping
+  static constexpr double RENEW_AGAIN_S = 30;  // the minimum interval between renewals
+  // Only this many calls are scanned and started.
+  static constexpr std::size_t FIRST = 2 * detail::CALLS_IN_FLIGHT;
   static constexpr int HISTORY = 256;
   static constexpr std::size_t RESUME_BYTES = 3072;
   static constexpr int UNREAD_BYTES = 1 << 18;
@@ -1987,7 +1991,7 @@ class Client final : public Shared {
     send_due();
   }
 
-  /// Calls the program's functions for what has happened.
+  /// Runs the deferred callbacks.
   void tell() {
     while (!link_->told.empty())
       for (const auto& one : std::exchange(link_->told, {})) one();
@@ -2044,13 +2048,13 @@ class Client final : public Shared {
       room->held_.clear();
       if (!room->is_in_ || room->events_.last < 0) continue;
       size += name.size() + 40;
-      if (size <= RESUME_BYTES)  // for other rooms all events since the join come again
+      if (size <= RESUME_BYTES)  // unlisted rooms are replayed from the join
         rooms.push_back({{"room", name}, {"seq", room->events_.last}});
     }
     send({{"msg", "session.resume"}, {"resume", token_}, {"n", events_.last}, {"rooms", std::move(rooms)}});
   }
 
-  /// The connection has ended or is given up: the next gateway is tried after a pause.
+  /// Handles a lost or abandoned connection: backs off, then tries the next gateway.
   void lost(const std::string& reason, int close_code = 0, Ms wait_ms = 0) {
     failure_ = address() + ": " + reason;
     transport_.reset();
@@ -2068,12 +2072,13 @@ class Client final : public Shared {
     set_state(State::waiting);
   }
 
-  /// Sets when the gateway must have sent something again: soon if `checks` times it had not. If nothing is
-  /// awaited, that is the later the longer there were no news, until the gateway's keepalive comes before.
+  /// Schedules the next silence check, after `checks` silent ones. An idle client delays the first by the
+  /// time it has been idle, up to the keepalive interval.
   void watch(int checks = 0) {
     const bool is_live =
         std::any_of(rooms_.begin(), rooms_.end(), [](const auto& one) { return one.second->is_live_; });
-    const bool is_slow = silent_ >= static_cast<int>(gateways.size());  // all were silent: it is the network
+    // If every gateway timed out, the network may be slow.
+    const bool is_slow = silent_ >= static_cast<int>(gateways.size());
     silence_ms_ = is_slow ? PATIENT_MS : is_live ? detail::LIVE_SILENCE_MS : detail::SILENCE_MS;
     checks_ = checks;
     check_at_ = now_ + silence_ms_ / CHECKS;
@@ -2083,8 +2088,8 @@ class Client final : public Shared {
 
   void watch_soon() { check_at_ = std::min(check_at_, now_ + silence_ms_ / CHECKS); }
 
-  /// The gateway has sent nothing since the last check. Checks are counted, not time: the program may have
-  /// paused.
+  /// Counts a silent check, and pings or abandons the gateway. Checks are counted instead of elapsed time,
+  /// because the application may have been paused.
   void check_silence() {
     if (checks_ + 1 == CHECKS) {
       silent_++;
@@ -2143,7 +2148,7 @@ class Client final : public Shared {
   }
 
   void session_ready(const Value& reply) {
-    const bool is_new = !opening_ && token_.empty();  // the old one has expired
+    const bool is_new = !opening_ && token_.empty();  // the previous session expired
     user_ = reply["user"].text();
     token_ = reply["resume"].text();
     if (!keep.empty()) save_login(detail::with(login_, "user", user_));
@@ -2162,8 +2167,9 @@ class Client final : public Shared {
     }
   }
 
-  /// Calls that were sent fail, since they may have run. The others go to the next session, and joins, too.
-  /// There the program's rooms are joined again first.
+  /// Prepares for a new session. Calls that were sent fail: they may have run, and the new session cannot
+  /// deduplicate them. Joins and unsent calls carry over, queued behind the rejoins of the application's
+  /// rooms.
   void expired(const std::string& reason) {
     token_.clear();
     events_.last = 0;
@@ -2185,13 +2191,13 @@ class Client final : public Shared {
     }
   }
 
-  /// A login counts for so many seconds; less than 0: for ever.
+  /// Schedules the renewal of a login that expires in this many seconds, or never if that is negative.
   void plan_renewal(double left_s, double least_s) {
     const double part = 0.7 + detail::random() % 100 / 1000.0;
     renew_at_ = left_s < 0 ? detail::NEVER : ticks_ + detail::ms(std::max(least_s, left_s * part));
   }
 
-  /// Logs in again within the session, which goes on with the roles of the newer token.
+  /// Renews the login without leaving the session, which takes on the new token's roles.
   void renew() {
     renew_at_ = detail::NEVER;
     with_token([this](Value login) {
@@ -2208,7 +2214,7 @@ class Client final : public Shared {
     return error == "unavailable" || error == "overloaded" || error == "rate_limited" || error == "timeout";
   }
 
-  /// The calls that have an id. They are among the first, since no others begin.
+  /// The calls that have been assigned an id. Only calls at the front of the queue are ever started.
   Calls in_flight() const {
     Calls found;
     for (std::size_t at = 0; at < std::min(calls_.size(), FIRST); at++)
@@ -2235,8 +2241,8 @@ class Client final : public Shared {
     send_due();
   }
 
-  /// Sends what is due, and begins the calls that can. Joins and leaves of a room do not overlap: each waits
-  /// for the answer to the one before, as do other calls in that room.
+  /// Sends due retries, and starts queued calls. Joins and leaves of a room are serialized: each waits for
+  /// the reply to the previous one, and other calls to that room wait behind them.
   void send_due() {
     if (state_ != State::ready) return;
     std::size_t begun = in_flight().size();
@@ -2248,7 +2254,7 @@ class Client final : public Shared {
           begun < detail::CALLS_IN_FLIGHT && std::none_of(moves.begin(), moves.end(), is_awaited);
       if (call->due <= now_ && !call->id && can_begin) {
         begun++;
-        call->id = next_id_++;  // greater than all before
+        call->id = next_id_++;  // ids only increase
         call->sends = call->connections = 0;
         if (call->id % detail::SAY_OPEN_EVERY_IDS == 0) say_open();
       }
@@ -2262,7 +2268,7 @@ class Client final : public Shared {
     flush();
   }
 
-  /// The session keeps the last replies, and those of calls that it knows to be open.
+  /// The server caches recent replies, and older ones only for ids reported as pending.
   void say_open() {
     Value::List ids;
     for (const CallPtr& call : in_flight()) ids.push_back(call->id);
@@ -2286,7 +2292,7 @@ class Client final : public Shared {
     const std::string& error = message["error"].text();
     if (error.empty() && call->is_join()) return joined(call, message);
     if (call->sends == 1 && (error == "overloaded" || error == "rate_limited"))
-      call->sends = 0;  // it has not run
+      call->sends = 0;  // the only attempt was rejected
     const Ms again = now_ + std::max<Ms>(RETRY_MS, message["retry_after_ms"].integer());
     if (is_retryable(error) && again <= call->until) {
       call->due = again;  // with the same id
@@ -2296,7 +2302,7 @@ class Client final : public Shared {
     Reply reply = detail::reply_of(message);
     reply.may_have_run = call->sends && (is_retryable(error) || error == "id_expired");
     finish(call, std::move(reply));
-    if (call->found) settle(call->found);  // it can have ended, and waited only for this
+    if (call->found) settle(call->found);  // an ended room may have waited for this
   }
 
   /// Sends a request that ends with this connection, and is never retried. Its id is a string, so the server
@@ -2367,7 +2373,7 @@ class Client final : public Shared {
 
   // --- rooms ---
 
-  /// A join has led to a room. The program gets it when its state is there.
+  /// Handles a successful join reply. The join completes once the room's initial state has arrived.
   void joined(const CallPtr& call, const Value& reply) {
     const std::string name = reply["room"].is_text() ? reply["room"].text() : call->room();
     CallPtr leave;
@@ -2375,18 +2381,18 @@ class Client final : public Shared {
       if (one->is_leave() && (one->room() == call->room() || one->found->name == name)) leave = one;
     RoomPtr found = leave ? leave->found : call->found;
     if (!found || found->name != name) found = room(name);
-    if (leave && found->gone_.empty()) {  // the program has left the kind before this room was found
+    if (leave && found->gone_.empty()) {  // the kind was left before matchmaking chose this room
       found->end("left");
       leave->found = found;
     }
     if (call->found && call->found != found && !call->reply.is_null())
-      call->found->join_ = {};  // an earlier answer has led there, and the user was removed
+      call->found->join_ = {};  // removed from the room of an earlier reply
     call->found = found;
     call->reply = reply;
     found->join_ = call->message;
     if (!reply["key"].is_null() && call->sends > 1 && !found->is_in_ && found->gone_.empty()) {
-      // This was kept for an earlier connection, and a plugin can have removed the user since. If the state
-      // does not come, it is joined again.
+      // This may be a cached reply from an earlier connection, and a plugin may have removed the user since.
+      // Join again if the state does not arrive.
       call->id = 0;
       call->due = now_ + PATIENT_MS;
     } else if (found->gone_.empty()) {
@@ -2395,8 +2401,8 @@ class Client final : public Shared {
     settle(found);
   }
 
-  /// The program leaves a room, or the one that it has found by this kind. Joins that are under way lead
-  /// there, and are not retried.
+  /// Ends the membership of a room, addressed by its name or by the kind that was joined. Pending joins
+  /// resolve to the ended room, and are not retried.
   void leave(const CallPtr& leave) {
     for (const auto& [name, one] : rooms_)
       if (one->join_["room"].text() == leave->room()) leave->found = one;
@@ -2410,12 +2416,13 @@ class Client final : public Shared {
   void room_event(const Value& message) {
     const std::string& name = message["room"].text();
     const auto known = rooms_.find(name);
-    Calls joins;  // which can have led here
+    Calls joins;  // any of these may have resolved to this room
     std::int64_t history = 0;
     if (known == rooms_.end() || !known->second->is_in_) {
       bool is_awaited = false;
       for (const CallPtr& call : calls_) {
-        if (call->is_leave() && call->found->name == name) return;  // it belongs to the membership that ends
+        // A late event of the membership that is being left.
+        if (call->is_leave() && call->found->name == name) return;
         if (!call->is_join() || !(call->id || call->found) || !call->covers(name)) continue;
         joins.push_back(call);
         history = std::max(history, call->message["history"].integer());
@@ -2436,7 +2443,7 @@ class Client final : public Shared {
     if (!joins.empty() || !found->gone_.empty()) settle(found);
   }
 
-  /// The state of a room is there, or it has ended: answers the joins that have led to it.
+  /// Completes the joins that resolved to a room, if its state has arrived or the membership has ended.
   void settle(const RoomPtr& found) {
     const bool has_ended = !found->gone_.empty();
     const auto known = rooms_.find(found->name);
@@ -2452,16 +2459,16 @@ class Client final : public Shared {
       remove(call);
       finish(call, detail::reply_of(call->reply));
     }
-    if (has_ended && !is_awaited) found->tell_end();  // the program sets its functions when the join returns
+    if (has_ended && !is_awaited) found->tell_end();  // handlers are attached once the join returns
   }
 
   // --- received messages ---
 
-  /// Puts the parts of long messages together, and notices when a message is missing. Where a transport can
-  /// lose messages, or the program sleeps, the gateway sends no more than there is room for.
+  /// Reassembles fragmented messages, and detects lost ones. The gateway applies flow control, because a
+  /// transport may drop data, or the application may be suspended.
   void arrived(const std::string& text) {
     const char first = text.empty() ? ' ' : text[0];
-    if (first == '?') return send_text(text);  // has everything before this been read?
+    if (first == '?') return send_text(text);  // a flow control probe, to be echoed
     const bool is_part = first == '+' || first == '=';
     if (is_part) parts_.append(text, 1);
     if (parts_.size() > LONGEST_MESSAGE) return lost("a message that is too long");
@@ -2540,7 +2547,7 @@ class Client final : public Shared {
   State state_ = State::closed;
   detail::Events events_{on_event, on_events_missed, 0};
   std::map<std::string, RoomPtr> rooms_;
-  std::deque<CallPtr> calls_;  // not answered yet, in the order of the program
+  std::deque<CallPtr> calls_;  // pending, in the order in which they were made
   std::int64_t next_id_ = 1;
 
   std::shared_ptr<Transport> transport_;
@@ -2556,7 +2563,7 @@ class Client final : public Shared {
   std::size_t burst_bytes_ = 0;  // of the messages since the last flush()
   double pad_until_ = 0;
 
-  std::string user_, token_;  // the token resumes the session; empty if there is none
+  std::string user_, token_;  // the resume token; empty if there is no session
   Value login_ = Value::Map();
   std::optional<OnReply> opening_;  // while `open` has not ended
   Reply over_ = detail::failed("session_closed", "open() has not been called");
@@ -2565,18 +2572,18 @@ class Client final : public Shared {
   std::size_t address_ = 0;
   std::size_t message_bytes_ = 65536;
   int failures_ = 0;
-  int checks_ = 0;  // since the last message
-  int silent_ = 0;  // gateways that were given up for their silence since the last reply to a call
+  int checks_ = 0;  // silent checks since the last message
+  int silent_ = 0;  // gateways abandoned for silence since the last reply to a call
   Ms silence_ms_ = detail::SILENCE_MS;
   Ms keepalive_ms_ = 30000;
   Ms ticks_ = 0;
-  Ms now_ = 0;  // in milliseconds, without the time in which the program has paused
+  Ms now_ = 0;  // in milliseconds, excluding time spent paused
   Ms open_until_ = 0;
   Ms ready_since_ = 0;
   Ms next_at_ = 0;  // when to connect or, while leaving, to end
   Ms check_at_ = 0;
-  Ms renew_at_ = detail::NEVER;  // when to log in again within the session, on the clock of ticks_
-  Ms news_at_ = 0;               // when the last message came that was not a sign of life
+  Ms renew_at_ = detail::NEVER;  // when to renew the login, on the clock of `ticks_`
+  Ms news_at_ = 0;               // when the last message other than a heartbeat arrived
 };
 
 inline std::int64_t Room::input(const std::string& method, Value args) {

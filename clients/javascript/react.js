@@ -2,8 +2,8 @@
 import { useEffect, useMemo, useRef, useState, useSyncExternalStore } from "react";
 
 /**
- * One membership for all components that want the same room. When the last of them is gone, it ends a moment later, so
- * that neither StrictMode nor a change of components leaves the room.
+ * A membership shared by all components that use the same room. It ends shortly after the last one unmounts, so that
+ * neither StrictMode nor swapping components leaves the room.
  */
 class Membership {
   #users = new Set(); #joined; #room; #forget;
@@ -22,7 +22,7 @@ class Membership {
 
   #tell(news) { for (const user of this.#users) user(news); }
 
-  /** `user` is called with { room }, each { event }, and with { error } if there is one. Returns what ends this. */
+  /** Calls `subscriber` with { room }, each { event }, and any { error }. Returns a function that unsubscribes. */
   enter(user) {
     this.#users.add(user);
     if (this.#room) user({ room: this.#room });
@@ -60,15 +60,15 @@ export function useRoom(client, name, options = {}, onEvent) {
     });
     return () => {
       leave();
-      setFound({});  // the same join can follow later, and lead to another room
+      setFound({});  // a later identical join may resolve to another room
     };
   }, [client, key]);
-  if (found.client !== client || found.key !== key) return undefined;  // they belong to the room before
+  if (found.client !== client || found.key !== key) return undefined;  // the result of the previous join
   if (found.error) throw found.error;
   return found.room;
 }
 
-/** A copy of a value. What has not changed since the copy `before` is the same object. */
+/** Copies a value, reusing the parts of the previous copy `before` that have not changed. */
 function copy(before, value) {
   if (!value || typeof value !== "object") return value;
   const isList = Array.isArray(value), made = isList ? [] : Object.create(null), names = Object.keys(value);

@@ -22,17 +22,17 @@ function some(map, test) {
 const isStale = room => room.stale, isLive = room => room.isIn && room.live;
 const joins = call => call.message.msg === "room.join", leaves = call => call.message.msg === "room.leave";
 const isMove = call => joins(call) || leaves(call);
-/** Whether a call names this room or its kind. */
+/** Whether the call addresses this room, by its name or by its kind. */
 const covers = (call, room) => room === call.room || `${room}`.startsWith(`${call.room}:`);
-/** Joins and leaves of a room do not overlap: each waits for the answer to the one before, as do other calls there. */
+/** Joins and leaves of a room are serialized, and other calls to that room wait behind them. */
 const waitsFor = (call, earlier) => isMove(call)
   ? covers(call, earlier.room) || covers(earlier, call.room) : call.room === earlier.room;
 
-const memory = {};  // for node, and for browsers that let the page store nothing
+const memory = {};  // the fallback where localStorage is missing or blocked
 
 /**
- * The login of the player that this browser keeps under a name: a key that it has made, and its user once that is known.
- * `user`: from now on it is this one.
+ * Returns the persistent guest login stored under `name`: a device key, generated on first use, and the user name once
+ * it is known. If `user` is given, it is stored for future logins.
  */
 function kept(name, user) {
   let store = memory;
@@ -96,17 +96,18 @@ export class Client extends Shares {
     return this.#closed;
   }
 
-  /** Call a method; returns the fields of its result. It runs once, even if connections break meanwhile. */
+  /** Calls a method and returns the fields of its result. It runs exactly once, even if connections drop. */
   call(method, fields) { return this.#ask(method, fields); }
 
-  /** Resolves to the result, or with `wantsRoom` to the room that a join has led to. `room`: the one to call in. */
+  /** Resolves to the result, or with `wantsRoom` to the joined room. `room`: the room that the call addresses. */
   #ask(method, fields, room, wantsRoom) {
     return new Promise((resolve, reject) => {
       const message = { ...fields };
       message.msg = `${method}`;
       message.id = undefined;
       if (room) message.room = room;
-      if (message.msg.startsWith("room.")) message.room = message.room?.normalize?.();  // events have this form
+      // Events use the normalized name.
+      if (message.msg.startsWith("room.")) message.room = message.room?.normalize?.();
       const text = this.#encode(message), until = now() + this.#options.patienceMs;
       if (this.#error) throw forCall(this.#error);
       const call = { message, text, room: message.room, wantsRoom, resolve, reject, until, sends: 0, tries: 0, id: 0 };
@@ -116,7 +117,7 @@ export class Client extends Shares {
     });
   }
 
-  /** The gateway answers other invalid messages, but would end the connection after one that is too long. */
+  /** Checks the size locally: the gateway replies to other invalid messages, but disconnects after an oversized one. */
   #encode(message, limit = this.#hello.limits.message_bytes - ID_BYTES) {
     const text = JSON.stringify(message);
     if (text.length * 3 > limit && bytes(text) > limit)
@@ -143,18 +144,19 @@ export class Client extends Shares {
       this.#request({ msg: "time" }, reply => reply?.time && this.#clock.sample(sentAt, reply.time, localTime()));
   }
 
-  /** Join a room, or one of a kind that a plugin has declared; its last `history` events come first. */
+  /** Joins a room by name, or by kind through matchmaking. Its last `history` messages are replayed first. */
   async join(name, { history, ...fields } = {}) {
     for (;;) {
       const room = await this.#ask("room.join", { ...fields, room: name, history }, undefined, true);
-      // if the program has left it since an earlier join returned it, the leave belongs to that one
+      // If an earlier join returned the room and it was left since, that leave ended the earlier membership. This join
+      // needs a new one.
       if (room.gone === "left" && room.given) continue;
       room.given = !room.gone;
       return room;
     }
   }
 
-  /** A room that this client is in, or that a plugin will put its user into. */
+  /** Returns a room that the client is in, or that a plugin is about to add the user to. */
   room(name) {
     name = name.normalize();
     const isNew = !this.rooms.has(name), room = this.#room(name);
@@ -168,7 +170,7 @@ export class Client extends Shares {
     return this.rooms.get(name);
   }
 
-  /** If the user is not in the room, warns after some seconds and ends its events after minutes. */
+  /** If the user is never added to the room, logs a warning, and eventually ends its event stream. */
   async #expect(room) {
     const reason = `room ${room.name}: this client has not joined it, and no plugin has put its user there`;
     for (const wait of [5000, 595000]) {
@@ -230,16 +232,16 @@ export class Client extends Shares {
     this.#requests.clear();
   }
 
-  /** A browser does not tell why it could not connect, but the gateway does. */
+  /** Browsers hide why a WebSocket failed to connect, so ask the gateway over HTTP. */
   async #askWhy(url) {
     try {
       const reply = await fetch(new URL("refusal", url.replace(/^ws/, "http")));
       this.#refusal = (await reply.json()).refused;
       if (this.#refusal) console.error(this.#refusal);
-    } catch {}  // no gateway is there
+    } catch {}  // the gateway is unreachable
   }
 
-  /** The connection has ended or is given up: connect to the next gateway after a pause. */
+  /** Handles a lost or abandoned connection: backs off, then tries the next gateway. */
   #lost(reason, waitMs = 0, code) {
     if (this.#refusal === undefined && !this.oid && this.state === "connecting") {
       this.#refusal = "";
@@ -259,24 +261,29 @@ export class Client extends Shares {
     this.#setTimer(max(waitMs, longest * Math.random()), () => this.#connect());
   }
 
-  /** Whether a large state can be on its way: a WebSocket shows nothing of a message before it is complete. */
+  /**
+   * Whether a large state may be downloading. That looks like silence, since a WebSocket reports only complete
+   * messages.
+   */
   get #isLoading() {
     return this.#isReady && (some(this.#calls, joins) || some(this.rooms, isStale));
   }
 
-  /** Whether seconds count in a room. In a hidden page they do not, so that a phone can sleep. */
+  /**
+   * Whether the shorter silence timeout of real-time rooms applies. Not in a hidden page, so that a phone can sleep.
+   */
   get #isLive() {
     return !globalThis.document?.hidden && some(this.rooms, isLive);
   }
 
-  /** The gateway is alive. If it is silent from now on, ping it twice, then try the next one. */
+  /** Schedules the next silence check. A gateway that stays silent is pinged twice, then abandoned for the next one. */
   #watch(pings = 0) {
     const { silenceMs } = this.#options, live = this.#isLive;
     const idle = this.#isReady && !this.#calls.size && !pings && !silenceMs && !live;
-    // if all gateways were silent, the network may be slow
+    // if every gateway timed out, the network may be slow
     const slow = this.#silent - (this.#isLoading && !silenceMs ? 0 : this.#urls.length);
     const most = max(silenceMs ?? (live ? LIVE_SILENCE_MS : SILENCE_MS), slow < 0 ? 0 : PATIENT_MS * 2 ** min(slow, 3));
-    // the longer there were no news, the later it pings, until the gateway's keepalive comes before
+    // an idle client delays the ping by the time it has been idle, up to the keepalive interval
     const time = now(), ms = most / 3 + (idle && min(SILENCE_MS + time - this.#newsAt, this.#hello.keepalive_ms));
     this.#pings = pings;
     this.#silenceLimitMs = most;
@@ -364,7 +371,7 @@ export class Client extends Shares {
       const rooms = [...this.rooms.values()].filter(room => {
         room.held = [];
         room.stale = room.isIn && room.key;
-        // before login messages are limited; for other rooms all events since the join are sent again
+        // Messages before login have a small size limit. Unlisted rooms are replayed from the join.
         return room.isIn && room.last >= 0 && (size += bytes(room.name) + 40) <= RESUME_BYTES;
       }).map(({ name, last }) => ({ room: name, seq: last }));
       return this.#send({ msg: "session.resume", resume: this.#token, n: this.#stream.last, rooms });
@@ -378,7 +385,7 @@ export class Client extends Shares {
     } catch (error) { this.#end(error); }
   }
 
-  /** Logs in again within the session, before the last login ends in `left` seconds. */
+  /** Schedules a renewal of the login, which expires in `remainingS` seconds. Jitter spreads clients out. */
   #renew(left, least = 0) {
     const { keep, token = keep && (() => kept(keep).token) } = this.#options;
     clearTimeout(this.#renewal);
@@ -409,7 +416,7 @@ export class Client extends Shares {
         call.reply = undefined;
         if (call.sends && !joins(call)) call.reject?.(new SessionOver("expired", error.reason, true));
       }
-      // rooms are joined again before the calls that go on
+      // rejoins go ahead of the calls that carry over
       this.#waiting.unshift(...rooms.filter(room => room.message)
         .map(({ message, name: room }) => ({ message: { ...message, room, history: HISTORY }, room, until: Infinity })),
       ...calls.filter(call => call.reject && (joins(call) || !call.sends)));
@@ -458,12 +465,12 @@ export class Client extends Shares {
     call.id = this.#nextId++;
     call.sends = call.tries = 0;
     this.#calls.set(call.id, call);
-    // the session keeps the last replies, and those of older calls if it knows that they are open
+    // the server caches recent replies, and older ones only for ids reported as pending
     if (this.#isReady && call.id % SAY_OPEN_IDS === 0) this.#send({ msg: "hello", open: [...this.#calls.keys()] });
     this.#sendCall(call);
   }
 
-  /** Carries out a join again whose answer is too old. */
+  /** Repeats a join under a new id, because its cached reply may be stale. */
   #repeat(call) {
     this.#calls.delete(call.id);
     this.#begin(call);
@@ -487,7 +494,8 @@ export class Client extends Shares {
 
   #callReply(call, reply) {
     const error = reply.status === 0 ? undefined : errorOf(reply), wait = max(100, error?.retry_after_ms ?? 0);
-    if (error && call.sends < 2 && /^(rate_limit|overload)ed$/.test(error.error)) call.sends = 0;  // it has not run
+    // The only attempt was rejected.
+    if (error && call.sends < 2 && /^(rate_limit|overload)ed$/.test(error.error)) call.sends = 0;
     const isRetryable = RETRYABLE.includes(error?.error);
     if (isRetryable && now() + wait <= call.until) call.timer = setTimeout(() => this.#sendCall(call), wait);
     else if (!error && joins(call)) this.#joined(call, reply);
@@ -514,23 +522,27 @@ export class Client extends Shares {
 
   // --- rooms ---
 
-  /** A join has led to a room. The program gets it when its state is there. */
+  /** Handles a successful join reply. The join completes once the room's initial state has arrived. */
   #joined(call, reply) {
     const { room: name = call.room, key } = reply;
     const left = this.#unanswered.filter(one => leaves(one) && (one.room === call.room || one.found.name === name)).at(-1);
     let room = left?.found ?? call.found;
     if (room?.name !== name) room = this.#room(name);
-    if (left && !room.gone) (left.found = room).end("left");  // the program has left the kind before this room was found
-    if (call.reply && call.found !== room) call.found.message = undefined;  // it was removed from there
+    if (left && !room.gone) (left.found = room).end("left");  // the kind was left before matchmaking chose this room
+    if (call.reply && call.found !== room) call.found.message = undefined;  // removed from the room of an earlier reply
     Object.assign(call, { found: room, reply });
     room.message = call.message;
-    // This was kept for an earlier connection, and a plugin can have removed the user since: if no state comes, join again.
+    // This may be a cached reply from an earlier connection, and a plugin may have removed the user since. Join again
+    // if the state does not arrive.
     if (key && call.sends > 1 && !room.isIn && !room.gone) call.timer = setTimeout(() => this.#repeat(call), PATIENT_MS);
     else if (!room.gone) room.joined(call.message, reply, call.sends < 2);
     this.#settle(room);
   }
 
-  /** The program leaves a room, or the one found by this kind. Pending joins lead there, and are not retried. */
+  /**
+   * Ends the membership of a room, addressed by its name or by the kind that was joined. Pending joins resolve to the
+   * ended room, and are not retried.
+   */
   #leave(call) {
     const { room: name } = call, found = [...this.rooms.values()].filter(room => room.message?.room === name).at(-1) ?? this.#room(name);
     call.found = found;
@@ -543,7 +555,7 @@ export class Client extends Shares {
     const { msg, room: name } = message;
     let room = this.rooms.get(name), led = [];
     if (!room?.isIn) {
-      // it belongs to the membership that ends
+      // a late event of the membership that is being left
       if (this.#unanswered.some(call => leaves(call) && call.found.name === name) || !room && this.rooms.size >= ROOMS) return;
       room = this.#room(name);
       led = this.#inFlight.filter(call => joins(call) && covers(call, name));
@@ -557,7 +569,7 @@ export class Client extends Shares {
     if (led.length || room.gone) this.#settle(room);
   }
 
-  /** The state of a room is there, or it has ended: answers the joins that have led to it. */
+  /** Completes the joins that resolved to a room, if its state has arrived or the membership has ended. */
   #settle(room) {
     if (room.gone && this.rooms.get(room.name) === room) this.rooms.delete(room.name);
     if (room.isIn || room.gone) for (const call of this.#inFlight) if (call.found === room && call.reply) {

@@ -16,7 +16,7 @@ function roundFloat(value) {
 }
 const POWERS_OF_TEN = Array.from({ length: 21 }, (_, exponent) => +`1e${exponent}`);
 
-/** Moves on by `size` bytes, and returns where they begin. */
+/** Consumes `size` bytes, and returns their offset. */
 function advance(size) {
   if ((position += size) > frame.length) throw new RangeError("truncated MessagePack");
   return position - size;

@@ -1,6 +1,6 @@
 // The errors of calls and sessions.
 
-/** A call that was not carried out, with the fields of the error reply. */
+/** A call failed. The error has the fields of the error reply. */
 export class CallError extends Error {
   constructor(reply) {
     super(`${reply.error}: ${reply.reason}`);

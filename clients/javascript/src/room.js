@@ -6,18 +6,19 @@ import { Shares } from "./shares.js";
 import { Stream } from "./stream.js";
 import { empty, localTime, max, merge, min } from "./values.js";
 
-/** A room that this client is in: all that the client has of it, and what the program sees. */
+/** The client's copy of one room, and the application's interface to it. */
 export class Room extends Shares {
-  #call; #link; #inputs; #hasValues; #began = Infinity;  // the room's seq when the membership began; events before it need not come
-  isIn = false;       // the client is a member, and has the whole state if there is one
-  given = false;    // a join has returned it to the program
-  held = [];          // events received before the answer to the join, on this connection
+  // The seq when the membership began; earlier events are not a gap.
+  #call; #link; #inputs; #hasValues; #began = Infinity;
+  isIn = false;       // a member, with the full state if the room has one
+  given = false;    // a join has returned it to the application
+  held = [];          // events received on this connection before the join reply
   state = new Map();  // key → Map of sender → value
-  gone;               // why this client is not in the room any more: closed, removed or left
-  message;            // the join, to repeat it after a new login
+  gone;               // why the membership has ended: closed, removed or left
+  message;            // the join request, for rejoining after a new login
   tickHz = 0; sendHz = 0;
 
-  /** `link`: what a room needs of its client; see `Client.#link`. */
+  /** `link`: the client's interface for its rooms; see `Client.#link`. */
   constructor(name, link, most) {
     super();
     this.name = name;
@@ -33,7 +34,7 @@ export class Room extends Shares {
   get time() { return this.timeline.time; }
   get renderTime() { return this.timeline.time && this.timeline.read(localTime()); }
 
-  /** Has the volatile values from the first use on: they cost time in rooms that have many. */
+  /** Mirrors the volatile values only from its first use, because that costs CPU time in rooms that have many. */
   get shared() {
     if (!this.#hasValues) {
       this.#hasValues = true;
@@ -52,7 +53,7 @@ export class Room extends Shares {
   #ended(error) { return new CallError({ error, reason: `no longer a member of ${this.name}: ${this.gone}` }); }
 
   async leave() {
-    if (this.gone) throw this.#ended("not_found");  // it may be in the room again, which is another membership
+    if (this.gone) throw this.#ended("not_found");  // don't end a newer membership of the same room
     return this.#call("room.leave");
   }
 
@@ -65,22 +66,22 @@ export class Room extends Shares {
     }
   }
 
-  /** A join has led here. `fresh`: it ran just now, so events before its answer are from before it. */
+  /** Applies a join reply. `fresh`: the join was sent only once, so buffered events predate it. */
   joined({ history }, { seq, key }, fresh) {
     this.#begin(seq, history);
-    if (key) return this.key = key;  // the whole state comes, or is there
+    if (key) return this.key = key;  // shared state: the membership starts with the full state
     this.isIn = true;
     for (const message of this.held.splice(0)) if (!fresh) this.received(message);
   }
 
-  /** The room was at `seq` when a membership began. Up to `history` past events come. */
+  /** Positions the stream at the start of a membership, allowing for up to `history` replayed events. */
   #begin(seq, history = 0) {
-    if (this.last >= 0 && (seq >= this.last || this.isIn)) return;  // a lower seq: it is a new room
+    if (this.last >= 0 && (seq >= this.last || this.isIn)) return;  // a lower seq means a recreated room
     this.stream.last = max(0, seq - history);
     this.#began = seq;
   }
 
-  /** `history`: that of the joins which can have led here. */
+  /** Handles a room event. `history`: the largest that a pending join of this room has requested. */
   received(message, history) {
     if (message.msg === "room.shared") this.#stateReceived(message, history);
     else this.#eventReceived(message);
@@ -120,20 +121,20 @@ export class Room extends Shares {
     this.isIn = true;
   }
 
-  /** The client is not in the room any more. */
+  /** Ends the membership and its event stream. */
   end(reason) {
     this.isIn = false;
     this.gone = reason || "removed";
     this.stream.end();
   }
 
-  /** The session has expired. What the program has joined is joined again. */
+  /** Resets the room after the session has expired. It is rejoined if the application had joined it. */
   forget() {
     this.isIn = false;
     this.held = [];
     this.#changeValues(0, this.#removedValues());
     if (this.message) return;
-    this.#began = Infinity;  // a plugin can bring the user back later; a whole state tells if the room is new
+    this.#began = Infinity;  // a plugin may add the user again; the full state shows if the room was recreated
     if (!this.key) this.stream.last = -1;
   }
 

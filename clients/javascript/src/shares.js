@@ -13,14 +13,14 @@ function notify(calls) {
   }
 }
 
-/** What the cluster shares with a client: `shared` is always current. */
+/** State sync: the client's copy of the shared state of a room, or of the user's own object. */
 export class Shares {
   #shared = empty(); #listeners = new Map(); #smoothers = new Map();
   timeline = new Timeline();
 
   get shared() { return this.#shared; }
 
-  /** Calls `tell` for each entry of a field, now and when it changes, until the returned function is called. */
+  /** Calls `tell` for each entry of a field, immediately and on every change. Returns a function that unsubscribes. */
   on(field, tell) {
     const { shared } = this, listeners = this.#listeners, others = () => listeners.get(field)?.filter(other => other !== tell) ?? [];
     listeners.set(field, [...others(), tell]);  // a new list, because `notify` may be waiting with the old one
@@ -29,7 +29,7 @@ export class Shares {
     return () => { listeners.set(field, others()); };
   }
 
-  /** The entries of a field as they are to be drawn now. */
+  /** The entries of a field, interpolated for the current frame. */
   smooth(field, options) {
     const entries = this.shared[field], now = localTime(), renderTime = this.timeline.read(now);
     const isNew = !this.#smoothers.has(field);
@@ -41,11 +41,13 @@ export class Shares {
     return smoother.draw(renderTime, now);
   }
 
-  /** Applies a `room.shared` or `session.shared`, and tells the program what is different. Returns its timing. */
+  /**
+   * Applies a `room.shared` or `session.shared` message, notifies listeners of what changed, and returns its timing.
+   */
   change({ all, gone = NONE, set, splice = NONE, t: time }, isVolatile) {
     const shared = this.#shared, replacesFields = gone.some(path => path.length === 1);
     const update = this.timeline.receive(time, localTime(), all, isVolatile, replacesFields);
-    if (all) gone = places(shared);  // maps stay the same objects
+    if (all) gone = places(shared);  // top-level maps keep their identity
     const before = new Map();  // field → key → the old value, for the fields that anything observes
     for (const field in set) this.#remember(before, field, set[field]);
     for (const [field, key] of gone) this.#remember(before, field, shared[field], key);

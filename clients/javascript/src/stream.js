@@ -1,14 +1,14 @@
 // Ordered events.
 import { max } from "./values.js";
 
-/** Events for `for await`, with one reader. Their number is limited; volatile changes are merged. */
+/** A bounded event queue for `for await`, with one reader. Volatile changes are coalesced. */
 export class Stream {
   #queue = []; #changes = new Map(); #changed; #loss; #ended; #reader; #limit; #gap; #isRead;
 
-  /** `gap`: what reports missing events. `last`: the number of the newest event that was passed on or reported. */
+  /** `gap`: the template of the event that reports a missing range. `last`: the highest number queued or reported. */
   constructor(most, gap, last = 0) { this.#limit = most; this.#gap = gap; this.last = last; }
 
-  /** Passes on a numbered event, unless it has come before, and reports those that it has overtaken. */
+  /** Queues a numbered event unless it is a duplicate, first reporting any gap before it. */
   number(number, event) {
     if (number <= this.last) return;
     this.skip(0, number - 1, "skipped");
@@ -16,7 +16,7 @@ export class Stream {
     this.put(event);
   }
 
-  /** Reports the events `first` to `last` as missing, except those that were passed on. */
+  /** Reports the events `first` to `last` as missing, except those already queued. */
   skip(first, last, cause) {
     first = max(first, this.last + 1);
     if (last < first) return;

@@ -3,7 +3,7 @@
 export const { abs, max, min } = Math;
 
 export const isMap = value => value && typeof value === "object" && !Array.isArray(value);
-export const empty = () => Object.create(null);  // a name such as "constructor" must not be there already
+export const empty = () => Object.create(null);  // no prototype, so keys such as "constructor" are safe
 export const at = (state, path) => path.reduce((found, name) => isMap(found) ? found[name] : undefined, state);
 
 export const copy = value => isMap(value) ? merge(empty(), value) : Array.isArray(value) ? value.map(copy) : value;
@@ -11,7 +11,7 @@ export const same = (one, other) => one === other || !!one && !!other && typeof 
   && Array.isArray(one) === Array.isArray(other)
   && Object.keys(one).length === Object.keys(other).length && Object.keys(one).every(name => same(one[name], other[name]));
 
-/** Sets new values in the maps that contain them. */
+/** Deep-merges changed values into a map, in place. */
 export function merge(into, changed) {
   for (const name of Object.keys(changed)) {
     const value = changed[name];
@@ -20,7 +20,7 @@ export function merge(into, changed) {
   return into;
 }
 
-/** The entries of all maps in a state as [field, key], and the fields that are no maps as [field]. */
+/** Every map entry of a state as [field, key], and every other field as [field]. */
 export const places = state => Object.entries(state).flatMap(([field, value]) =>
   isMap(value) ? Object.keys(value).map(key => [field, key]) : [[field]]);
 

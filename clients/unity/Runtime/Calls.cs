@@ -4,30 +4,30 @@ using System.Threading.Tasks;
 
 namespace ConnServer
 {
-    /// <summary>One call of the program, or a join that the client repeats by itself after a new login.</summary>
+    /// <summary>An application's call, or an automatic rejoin after a new login.</summary>
     internal sealed class Call
     {
         public readonly Map Message;
         public readonly string Room;
         public readonly TaskCompletionSource<Map> Done = new TaskCompletionSource<Map>();
         public bool IsOwn;
-        /// <summary>The same on every connection, so the call runs once; 0 if it has not begun.</summary>
+        /// <summary>Stable across connections, for deduplication; 0 until first sent.</summary>
         public long Id;
         public int Sends;
         /// <summary>How many connections have ended while it was in flight.</summary>
         public int Connections;
-        /// <summary>When to send it, or to begin it.</summary>
+        /// <summary>When to start or resend it.</summary>
         public long Due;
-        /// <summary>After this time it is not retried.</summary>
+        /// <summary>The deadline for retries.</summary>
         public long Until;
-        /// <summary>Where a join has led to, or which room is left.</summary>
+        /// <summary>The room that a join resolved to, or that a leave applies to.</summary>
         public Room Found;
-        /// <summary>The reply to a join whose room has no state yet.</summary>
+        /// <summary>A join's reply, held until the room's state arrives.</summary>
         public Map Reply;
 
         readonly string text;
 
-        /// <param name="message">Is not changed any more.</param>
+        /// <param name="message">The caller must not modify it afterwards.</param>
         public Call(Map message, long until)
         {
             Message = message;
@@ -41,42 +41,42 @@ namespace ConnServer
         public bool IsMove => IsJoin || IsLeave;
         public string Text => text.Substring(0, text.Length - 1) + ",\"id\":" + Id + "}";
 
-        /// <summary>Whether it names this room or its kind.</summary>
+        /// <summary>Whether the call addresses this room, by its name or by its kind.</summary>
         public bool Covers(string name) => name == Room || name.StartsWith(Room + ":", StringComparison.Ordinal);
 
         public bool LeadsTo(string name) => Found != null && Found.Name == name;
 
-        /// <summary>Whether it must wait until this earlier join or leave is answered.</summary>
+        /// <summary>Whether the call must wait for the reply to this earlier join or leave.</summary>
         public bool WaitsFor(Call earlier) =>
             IsMove ? Covers(earlier.Room) || earlier.Covers(Room) : Room == earlier.Room;
     }
 
-    /// <summary>The calls that are not answered yet.</summary>
+    /// <summary>The pending calls.</summary>
     /// <remarks>
-    /// Joins and leaves of a room do not overlap: each waits for the answer to the one before, as do other calls in
-    /// that room. Times are in milliseconds.
+    /// Joins and leaves of a room are serialized: each waits for the reply to the previous one, and other calls to that
+    /// room wait behind them. Times are in milliseconds.
     /// </remarks>
     internal sealed class Calls
     {
         public const long Never = long.MaxValue / 2;
         const int CallsInFlight = 64;
         public const int SayOpenEveryIds = 32;
-        /// <summary>Only so many calls are looked at, so those in flight are among the first.</summary>
+        /// <summary>Only this many calls are scanned and started.</summary>
         const int First = 2 * CallsInFlight;
 
-        /// <summary>In the order of the program.</summary>
+        /// <summary>In the order in which they were made.</summary>
         public readonly List<Call> All = new List<Call>();
 
         readonly List<Call> due = new List<Call>();
         readonly List<Call> moves = new List<Call>();
         long nextId = 1;
 
-        /// <summary>Those that have an id.</summary>
+        /// <summary>The calls that have been assigned an id.</summary>
         public List<Call> InFlight() => All.GetRange(0, Math.Min(First, All.Count)).FindAll(call => call.Id > 0);
 
         public Call WithId(double id) => All.Find(call => call.Id == id && id > 0);
 
-        /// <summary>Removes and returns all calls, so that they can begin again.</summary>
+        /// <summary>Removes and returns all calls, reset so that they can be queued again.</summary>
         public Call[] TakeAll()
         {
             var all = All.ToArray();
@@ -90,8 +90,8 @@ namespace ConnServer
         }
 
         /// <summary>
-        /// The calls to send now, in order. Those that begin get an id, greater than all before. The list is valid
-        /// until the next call of this method.
+        /// Returns the calls to send now, in order. New ones are assigned increasing ids. The list is reused by the
+        /// next call of this method.
         /// </summary>
         public List<Call> Begin(long now)
         {

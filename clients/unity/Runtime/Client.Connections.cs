@@ -3,7 +3,7 @@ using System.Threading.Tasks;
 
 namespace ConnServer
 {
-    // Connects to the gateways, one after the other, and leaves those that are silent.
+    // Connects to the gateways in turn, and fails over when one is silent.
     public sealed partial class Client
     {
         const string Name = "connserver-unity/1 any-keys";
@@ -12,9 +12,7 @@ namespace ConnServer
         const long SilenceMs = 4500;
         const long LiveSilenceMs = 3000;
         const long PatientMs = 10000;
-        /// <summary>
-        /// A gateway is given up if it was silent at so many checks; the first ones send a ping.
-        /// </summary>
+        /// <summary>Silent checks before failing over; the earlier ones send a ping.</summary>
         const int Checks = 3;
         const long OpenMs = 5000;
 
@@ -34,11 +32,11 @@ namespace ConnServer
         double helloAt;
         long connectAt;
         long checkAt;
-        /// <summary>Since the last message.</summary>
+        /// <summary>Silent checks since the last message.</summary>
         int checks;
-        /// <summary>Gateways that were given up for their silence since the last reply to a call.</summary>
+        /// <summary>Gateways abandoned for silence since the last reply to a call.</summary>
         int silent;
-        /// <summary>When the last message came that was not a sign of life.</summary>
+        /// <summary>When the last message other than a heartbeat arrived.</summary>
         long newsAt;
 
         void Step()
@@ -66,7 +64,7 @@ namespace ConnServer
                 {
                     Receive(message);
                 }
-                catch (Exception error)  // a value of a wrong type: the whole state comes again after a resume
+                catch (Exception error)  // a value of the wrong type; resuming resends the full state
                 {
                     current.Fail("a wrong message: " + error.Message);
                     Log.Warn(Gateway + " has sent " + current.Failure);
@@ -135,7 +133,7 @@ namespace ConnServer
             SendLogin();
         }
 
-        /// <summary>The connection has ended or is given up: the next gateway is tried after a pause.</summary>
+        /// <summary>Handles a lost or abandoned connection: backs off, then tries the next gateway.</summary>
         void Lose(string reason, int closeCode = 0, long waitMs = 0)
         {
             failure = Gateway + ": " + reason;
@@ -170,7 +168,9 @@ namespace ConnServer
             awaitedToken = null;
         }
 
-        /// <summary>How long a gateway may be silent. If all were, the network may be slow.</summary>
+        /// <summary>
+        /// The silence timeout. It is raised once every gateway has timed out, as the network may be slow.
+        /// </summary>
         long CurrentSilenceMs() => silent >= gateways.Length ? PatientMs : IsLive() ? LiveSilenceMs : SilenceMs;
 
         bool IsLive()
@@ -184,8 +184,8 @@ namespace ConnServer
         }
 
         /// <summary>
-        /// The gateway is alive: sets the next check. If nothing is awaited, it is the later the longer there were
-        /// no news, until the gateway's keepalive comes before.
+        /// Records activity, and schedules the next silence check. An idle client delays it by the time it has been
+        /// idle, up to the keepalive interval.
         /// </summary>
         void Heard()
         {
@@ -196,8 +196,8 @@ namespace ConnServer
         }
 
         /// <summary>
-        /// The gateway has sent nothing since the last check. Checks are counted, not time: the game may have been
-        /// paused.
+        /// Counts a silent check, and pings or abandons the gateway. Checks are counted instead of elapsed time,
+        /// because the application may have been paused.
         /// </summary>
         void CheckSilence()
         {

@@ -10,12 +10,12 @@ namespace ConnServer
         const long RenewAgainMs = 30000;
 
         Map login;
-        /// <summary>Gives the token of the next login; null if there is none.</summary>
+        /// <summary>Supplies the token for the next login; null if there is none.</summary>
         Func<Task<string>> token;
         bool renews;
         Task<string> awaitedToken;
         Action<string> withToken;
-        /// <summary>When to log in again within the session, on the clock of <see cref="ticks"/>.</summary>
+        /// <summary>When to renew the login, on the clock of <c>ticks</c>.</summary>
         long renewAt = Calls.Never;
         bool hasHadSession;
 
@@ -32,7 +32,7 @@ namespace ConnServer
                 AskToken(text => connection.Send(text == null ? login : login.With("token", text)));
         }
 
-        /// <summary>Asks the program for a token, which can take a while.</summary>
+        /// <summary>Asks the application for a token, which may take a while.</summary>
         void AskToken(Action<string> then)
         {
             withToken = then;
@@ -128,7 +128,9 @@ namespace ConnServer
             session.Resumed();
         }
 
-        /// <summary>A login counts for so many seconds; less than 0: for ever.</summary>
+        /// <summary>
+        /// Schedules the renewal of a login that expires in this many seconds, or never if that is negative.
+        /// </summary>
         void PlanRenewal(double leftS, long leastMs)
         {
             renewAt = leftS < 0 || !renews
@@ -136,7 +138,7 @@ namespace ConnServer
                 : ticks + Math.Max(leastMs, (long)(leftS * 1000 * (0.7 + 0.1 * random.NextDouble())));
         }
 
-        /// <summary>Logs in again within the session, which goes on with the roles of the newer token.</summary>
+        /// <summary>Renews the login without leaving the session, which takes on the new token's roles.</summary>
         void Renew()
         {
             renewAt = Calls.Never;
@@ -155,7 +157,7 @@ namespace ConnServer
                     Log.Warn("no newer login: " + error.Message);
                     PlanRenewal(0, RenewAgainMs);
                 }
-                catch (ConnServerError)  // the session is over, as `Ended` tells
+                catch (ConnServerError)  // reported through `Ended`
                 {
                 }
             });
@@ -185,7 +187,7 @@ namespace ConnServer
                 return;
             foreach (var call in session.Calls.Begin(now))
             {
-                // the session keeps the last replies, and those of older calls if it knows that they are open
+                // the server caches recent replies, and older ones only for ids reported as pending
                 if (call.Sends == 0 && call.Id % Calls.SayOpenEveryIds == 0)
                 {
                     var open = session.Calls.InFlight().ConvertAll(one => (object)(double)one.Id);

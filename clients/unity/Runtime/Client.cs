@@ -7,7 +7,7 @@ namespace ConnServer
 {
     public enum ClientState
     {
-        /// <summary>Not opened yet, or over.</summary>
+        /// <summary>Not opened yet, or ended.</summary>
         Closed,
         Connecting,
         /// <summary>Connected, and logging in or resuming.</summary>
@@ -19,9 +19,9 @@ namespace ConnServer
 
     /// <summary>A player's session with a ConnServer cluster, through any of its gateways.</summary>
     /// <remarks>
-    /// Call <see cref="Update"/> in each frame: all handlers, and what follows an <c>await</c>, run inside it. Use
-    /// the client on that thread only. The session outlives connections: the client connects to the next gateway
-    /// by itself, and each call runs once.
+    /// Call <see cref="Update"/> on every frame: all handlers and <c>await</c> continuations run inside it. Use the
+    /// client on that thread only. The session outlives connections: the client fails over to the next gateway
+    /// automatically, and each call runs exactly once.
     /// </remarks>
     public sealed partial class Client : Shares
     {
@@ -30,38 +30,40 @@ namespace ConnServer
 
         /// <summary>The state of the connection has changed.</summary>
         public event Action<ClientState> StateChanged;
-        /// <summary>The session is over: a <see cref="SessionOver"/>, or what has prevented the login.</summary>
+        /// <summary>
+        /// The session has ended, with a <see cref="SessionOver"/> or the error that prevented the login.
+        /// </summary>
         public event Action<Exception> Ended;
-        /// <summary>An event for this user alone. They are kept until this has a handler.</summary>
+        /// <summary>An event sent to this user only. Events are buffered until a handler is added.</summary>
         public event Action<DirectEvent> EventReceived;
-        /// <summary>These events for the user are missing.</summary>
+        /// <summary>A range of the user's direct events was lost.</summary>
         public event Action<EventsLost> EventsMissed;
-        /// <summary>The old session has expired, and this is a new one. Its rooms are being joined again.</summary>
+        /// <summary>The session expired, so the client logged in again and is rejoining its rooms.</summary>
         public event Action LoggedInAgain;
 
         /// <summary>
-        /// A name under which this device keeps in <c>PlayerPrefs</c> who the player is: the same one each time,
-        /// without a name or a token. Set it before <see cref="Open(string, string)"/>.
+        /// A <c>PlayerPrefs</c> key under which to store a persistent guest account. The device then logs in as the
+        /// same player every time, without a name or token. Set it before opening the client.
         /// </summary>
         public string Keep { get; set; }
-        /// <summary>Starts a new session when the old one has expired, and joins its rooms again.</summary>
+        /// <summary>When the session expires, log in again and rejoin its rooms.</summary>
         public bool LoginAgain { get; set; }
-        /// <summary>For so many seconds, calls are retried for which the server has no time now.</summary>
-        public double PatienceS { get; set; }
         /// <summary>
-        /// For how many seconds <see cref="Open(string, string)"/> tries; 0: 5 per gateway, and 10 at least.
+        /// How long to retry a call while the server is unavailable, overloaded or rate limiting, in seconds.
         /// </summary>
+        public double PatienceS { get; set; }
+        /// <summary>The timeout of the first login, in seconds. 0 means 5 per gateway, and at least 10.</summary>
         public double OpenS { get; set; }
         /// <summary>Receives changes of fast fields in the compact binary form, with 32-bit floats.</summary>
         public bool Compact { get; set; } = true;
         public ClientState State { get; private set; }
-        /// <summary>The user's name, also of a guest.</summary>
+        /// <summary>The name of the logged-in user. The cluster assigns names to guests.</summary>
         public string User { get; private set; } = "";
 
         readonly string[] gateways;
         readonly Session session;
         long ticks = Ticks();
-        /// <summary>In milliseconds, without the time in which the game was paused.</summary>
+        /// <summary>In milliseconds, excluding time spent paused.</summary>
         long now;
 
         /// <param name="gateways">
@@ -76,7 +78,7 @@ namespace ConnServer
                 this, new Events(Told, () => EventReceived != null, lost => EventsMissed?.Invoke(lost)));
         }
 
-        // --- for the program ---
+        // --- for the application ---
 
         /// <summary>Logs in.</summary>
         /// <param name="user">Can be left out for a guest.</param>
@@ -86,9 +88,9 @@ namespace ConnServer
             return Begin(user, token == null ? (Func<Task<string>>)null : () => Task.FromResult(token));
         }
 
-        /// <summary>Logs in with a token that is asked for at each login.</summary>
+        /// <summary>Logs in with a token provider, which is called at each login.</summary>
         /// <remarks>
-        /// The client also logs in again before a token expires, so that the user keeps its roles.
+        /// The client also renews its login before the token expires, so that the user keeps their roles.
         /// </remarks>
         public Task Open(string user, Func<Task<string>> token)
         {
@@ -96,15 +98,15 @@ namespace ConnServer
             return Begin(user, token);
         }
 
-        /// <summary>Calls a method. It runs once, also if connections break meanwhile.</summary>
-        /// <returns>The fields of the answer.</returns>
-        /// <exception cref="CallError">It was not carried out.</exception>
+        /// <summary>Calls a method. It runs exactly once, even if connections drop in the meantime.</summary>
+        /// <returns>The fields of the result.</returns>
+        /// <exception cref="CallError">The call failed.</exception>
         /// <exception cref="SessionOver">The session has ended.</exception>
         public Task<Map> Call(string method, Map fields = null) => Begin(method, fields).Done.Task;
 
-        /// <summary>Joins a room, or finds one of a kind that a plugin has declared.</summary>
+        /// <summary>Joins a room by name, or by kind through matchmaking.</summary>
         /// <param name="fields">
-        /// Are for the plugin, except <c>history</c>: so many past messages come first.
+        /// Passed to the plugin, except <c>history</c>, the number of past messages to replay.
         /// </param>
         public async Task<Room> Join(string room, Map fields = null)
         {
@@ -113,7 +115,8 @@ namespace ConnServer
                 var call = Begin("room.join", (fields ?? new Map()).With("room", room));
                 await call.Done.Task;
                 var found = call.Found;
-                // if the program has left it since an earlier join returned it, the leave belongs to that one
+                // If an earlier join returned the room and it was left since, that leave ended the earlier membership.
+                // This join needs a new one.
                 if (found.Gone == "left" && found.IsGiven)
                     continue;
                 found.IsGiven = found.Gone == null;
@@ -121,7 +124,7 @@ namespace ConnServer
             }
         }
 
-        /// <summary>A room that this client is in, or that a plugin will put its user into.</summary>
+        /// <summary>Returns a room that the client is in, or that a plugin is about to add the user to.</summary>
         public Room Room(string name)
         {
             var room = session.Room(name);
@@ -131,7 +134,7 @@ namespace ConnServer
         }
 
         /// <summary>
-        /// Logs out, and ends at once. Call it in <c>OnDestroy</c>: else the connection stays open in the editor.
+        /// Logs out and ends immediately. Call it in <c>OnDestroy</c>, or the connection stays open in the editor.
         /// </summary>
         public void Close()
         {
@@ -166,8 +169,8 @@ namespace ConnServer
         static long Ticks() => Stopwatch.GetTimestamp() / (Stopwatch.Frequency / 1000);
 
         /// <summary>
-        /// Calls the handlers for what has happened. They can use every method meanwhile. If one throws, the others
-        /// are called in the next frame.
+        /// Runs the deferred handler calls. Handlers may call any method. If one throws, the rest run in the next
+        /// frame.
         /// </summary>
         void Tell()
         {
@@ -194,7 +197,7 @@ namespace ConnServer
                 Log.Warn(
                     "room " + room.Name + ": this client has not joined it, and no plugin has put its user there");
             }
-            catch (ConnServerError)  // then it is not known
+            catch (ConnServerError)  // membership is unknown, so don't warn
             {
             }
         }

@@ -5,24 +5,22 @@ using System.Text;
 
 namespace ConnServer
 {
-    /// <summary>
-    /// One WebSocket to a gateway. It puts long messages together, and notices when one is missing.
-    /// </summary>
+    /// <summary>One WebSocket to a gateway. Reassembles fragmented messages, and detects lost ones.</summary>
     /// <remarks>
-    /// The gateway sends no more than <see cref="UnreadBytes"/> before they were read. So a game that was paused
-    /// gets the present positions, and not all that have been there meanwhile.
+    /// Flow control limits unread data to <see cref="UnreadBytes"/>, so a game that was paused receives the current
+    /// state rather than a backlog of updates.
     /// </remarks>
     internal sealed class Connection
     {
         public const int UnreadBytes = 1 << 18;
-        /// <summary>Of a whole message.</summary>
+        /// <summary>The size limit of a reassembled message.</summary>
         public const int MostBytes = 16 << 20;
         const string Protocol = "connserver.v1.json";
         /// <summary>For how long after an input the gateway may read this socket only once per tick.</summary>
         const double PaddingS = 2;
         const int MaxWakeBytes = 16384;
 
-        /// <summary>Why it has ended; null as long as it has not.</summary>
+        /// <summary>Why the connection ended; null while it is alive.</summary>
         public string Failure { get; private set; }
         public int CloseCode { get; private set; }
 
@@ -59,7 +57,7 @@ namespace ConnServer
 
         public bool IsOpen => socket.IsOpen;
 
-        /// <summary>Whether something has arrived since this was asked last.</summary>
+        /// <summary>Whether data has arrived since the previous call.</summary>
         public bool HasHeard()
         {
             int before = heard;
@@ -126,7 +124,7 @@ namespace ConnServer
 
         public void Close() => socket.Close();
 
-        /// <summary>The gateway has sent something that is wrong.</summary>
+        /// <summary>Fails the connection because of invalid data from the gateway.</summary>
         public void Fail(string reason) => Failure = reason;
 
         /// <summary>The next message; null if there is none now.</summary>
@@ -146,7 +144,7 @@ namespace ConnServer
                 }
                 switch (frame.Length > 0 ? (char)frame[0] : ' ')
                 {
-                    case '?':  // has everything before this been read?
+                    case '?':  // a flow control probe, to be echoed
                         Send("?");
                         break;
                     case '+':

@@ -2,10 +2,10 @@ using System;
 
 namespace ConnServer
 {
-    /// <summary>What the client throws and reports.</summary>
+    /// <summary>The base class of the client's errors.</summary>
     public abstract class ConnServerError : Exception
     {
-        /// <summary>What went wrong, for people.</summary>
+        /// <summary>A human-readable explanation.</summary>
         public readonly string Reason;
 
         internal ConnServerError(string message, string reason) : base(message)
@@ -14,20 +14,21 @@ namespace ConnServer
         }
     }
 
-    /// <summary>A call was not carried out. <c>docs/protocol.md</c> lists the errors.</summary>
+    /// <summary>A call failed. <c>docs/protocol.md</c> lists the error codes.</summary>
     public class CallError : ConnServerError
     {
-        /// <summary>The error for the program, such as <c>forbidden</c>.</summary>
+        /// <summary>The protocol error code, such as <c>forbidden</c>.</summary>
         public readonly string Error;
 
-        /// <summary>The plugin's own word for it, if a plugin refuses the call or the login, such as
-        /// <c>banned</c>; else empty.</summary>
+        /// <summary>
+        /// A code chosen by the plugin, such as <c>banned</c>, if it rejected the call or login; otherwise empty.
+        /// </summary>
         public string Code { get; private set; } = "";
 
-        /// <summary>When it can succeed, for example because a ban ends; 0 if that is not known.</summary>
+        /// <summary>How long to wait before it can succeed, for example until a ban ends; 0 if unknown.</summary>
         public long RetryAfterMs { get; private set; }
 
-        /// <summary>Whether it is not known if the call has run, so that it cannot simply be repeated.</summary>
+        /// <summary>True if the call may have been executed, in which case it is not safe to repeat.</summary>
         public readonly bool MayHaveRun;
 
         internal CallError(string error, string reason, bool mayHaveRun = false)
@@ -47,7 +48,7 @@ namespace ConnServer
         }
     }
 
-    /// <summary>A rule of the game refuses the call.</summary>
+    /// <summary>The game logic rejected the call.</summary>
     public sealed class Refused : CallError
     {
         internal Refused(string reason) : base("refused", reason)
@@ -55,7 +56,7 @@ namespace ConnServer
         }
     }
 
-    /// <summary>No gateway has let the client in.</summary>
+    /// <summary>No gateway accepted the client in time.</summary>
     public sealed class Unreachable : ConnServerError
     {
         internal Unreachable(string reason) : base(reason, reason)
@@ -69,7 +70,7 @@ namespace ConnServer
         /// <summary><c>expired</c>, <c>replaced</c>, <c>kicked</c> or <c>closed</c>.</summary>
         public readonly string Why;
 
-        /// <summary>Whether the call was sent, so that it is not known whether it has run.</summary>
+        /// <summary>True if the call was sent but not answered, and so may have been executed.</summary>
         public readonly bool MayHaveRun;
 
         internal SessionOver(string why, string reason, bool mayHaveRun = false)

@@ -3,17 +3,13 @@ using System.Collections.Generic;
 
 namespace ConnServer
 {
-    /// <summary>
-    /// Numbered events on their way to the program: each is passed on once and in order, or reported as missing.
-    /// </summary>
-    /// <remarks>
-    /// They are kept until the program has added a handler, so none is lost between a join and that.
-    /// </remarks>
+    /// <summary>An event queue. Numbered events are delivered once and in order, or reported as missing.</summary>
+    /// <remarks>Events are buffered until a handler is added, so none is lost right after a join.</remarks>
     internal sealed class Events
     {
         const int UnreadEvents = 1024;
 
-        /// <summary>The number of the newest event that was passed on or reported.</summary>
+        /// <summary>The highest number queued or reported as missing.</summary>
         public long Last;
 
         readonly Queue<Action> told;
@@ -35,9 +31,7 @@ namespace ConnServer
             Last = last;
         }
 
-        /// <summary>
-        /// Passes on a numbered event, unless it has come before, and reports those that it has overtaken.
-        /// </summary>
+        /// <summary>Queues a numbered event unless it is a duplicate, first reporting any gap before it.</summary>
         public void Add(long number, Action tell)
         {
             if (number <= Last)
@@ -47,10 +41,10 @@ namespace ConnServer
             Keep(number, number, tell);
         }
 
-        /// <summary>Passes on an event without a number.</summary>
+        /// <summary>Queues an unnumbered event.</summary>
         public void Add(Action tell) => Keep(0, 0, tell);
 
-        /// <summary>Reports these events as missing, except those that were passed on.</summary>
+        /// <summary>Reports a range of events as missing, except those already queued.</summary>
         public void Skip(long first, long last, string cause)
         {
             first = Math.Max(first, Last + 1);
@@ -60,7 +54,7 @@ namespace ConnServer
             Keep(first, last, () => missed(new EventsLost(first, last, cause)));
         }
 
-        /// <summary>Has the kept events passed on, if there are any and the program has a handler.</summary>
+        /// <summary>Schedules delivery of the buffered events, if there is a handler.</summary>
         public void PassOn()
         {
             if (kept.Count > 0 && hasHandler())

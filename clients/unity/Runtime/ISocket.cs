@@ -1,6 +1,6 @@
 namespace ConnServer
 {
-    /// <summary>What a client needs of a WebSocket: frames, read in <see cref="Client.Update"/>.</summary>
+    /// <summary>A non-blocking WebSocket, polled in <see cref="Client.Update"/>.</summary>
     internal interface ISocket
     {
         bool IsOpen { get; }
@@ -9,7 +9,7 @@ namespace ConnServer
         /// <summary>The code of the gateway's close frame; 0 if there was none.</summary>
         int CloseCode { get; }
         string CloseReason { get; }
-        /// <summary>Grows whenever something arrives, also a part of a frame.</summary>
+        /// <summary>A counter that increases whenever data arrives, even part of a frame.</summary>
         int Arrived { get; }
 
         /// <summary>The next frame, binary or UTF-8 text; null if there is none now.</summary>

@@ -76,7 +76,7 @@ namespace ConnServer
             {
                 if (letter == '"' || letter == '\\')
                     to.Append('\\').Append(letter);
-                else if (letter < ' ' || char.IsSurrogate(letter))  // half a pair would not be UTF-8
+                else if (letter < ' ' || char.IsSurrogate(letter))  // a lone surrogate is invalid in UTF-8
                     to.Append("\\u").Append(((int)letter).ToString("x4", CultureInfo.InvariantCulture));
                 else
                     to.Append(letter);
@@ -110,7 +110,7 @@ namespace ConnServer
 
             FormatException Wrong() => new FormatException("no JSON object: wrong at character " + at);
 
-            /// <summary>The next character that is no space; <c>\0</c> at the end.</summary>
+            /// <summary>The next non-whitespace character; <c>\0</c> at the end.</summary>
             char Next()
             {
                 while (at < text.Length && (text[at] == ' ' || text[at] == '\n' || text[at] == '\r' || text[at] == '\t'))

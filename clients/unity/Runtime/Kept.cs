@@ -3,10 +3,10 @@ using System.Security.Cryptography;
 
 namespace ConnServer
 {
-    /// <summary>The login that a device keeps, so that the player is the same one each time.</summary>
+    /// <summary>A persistent guest account: a stored device key identifies the same player on every run.</summary>
     internal static class Kept
     {
-        /// <summary>A key that this device has made, and the player's name once that is known.</summary>
+        /// <summary>Returns the stored device key, and the user name once it is known.</summary>
         /// <exception cref="ArgumentException">Something else is stored under this name.</exception>
         public static Map Login(string name)
         {
@@ -49,7 +49,7 @@ namespace ConnServer
             UnityEngine.PlayerPrefs.Save();
         }
 #else
-        // elsewhere the name is that of a file
+        // outside Unity, the name is a file path
         static string Read(string name) => System.IO.File.Exists(name) ? System.IO.File.ReadAllText(name) : "";
 
         static void Write(string name, string text) => System.IO.File.WriteAllText(name, text);

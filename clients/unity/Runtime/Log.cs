@@ -1,6 +1,6 @@
 namespace ConnServer
 {
-    /// <summary>Tells the programmer about a likely mistake: in Unity's console, else on the error output.</summary>
+    /// <summary>Logs warnings about likely mistakes, to Unity's console or else to standard error.</summary>
     internal static class Log
     {
         public static void Warn(string text)

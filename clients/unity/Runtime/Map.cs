@@ -20,7 +20,7 @@ namespace ConnServer
         {
         }
 
-        /// <summary>A copy, with the same values.</summary>
+        /// <summary>Creates a shallow copy.</summary>
         public Map(Map other) : base(other)
         {
         }
@@ -34,7 +34,7 @@ namespace ConnServer
         /// <summary>A field that is an integer.</summary>
         public long GetInteger(string name, long otherwise = 0) => (long)GetNumber(name, otherwise);
 
-        /// <summary>A field that is a text; <c>""</c> if there is none.</summary>
+        /// <summary>A string field; <c>""</c> if there is none.</summary>
         public string GetText(string name) => Get(name) as string ?? "";
 
         /// <summary>Whether a field is true.</summary>
@@ -49,10 +49,10 @@ namespace ConnServer
         /// <summary>Like <see cref="GetList"/> without allocating. The result must not be changed.</summary>
         internal List<object> ReadList(string name) => Get(name) as List<object> ?? NoItems;
 
-        /// <summary>The same map with another value for one field.</summary>
+        /// <summary>Returns a copy with one field set.</summary>
         internal Map With(string name, object value) => new Map(this) { [name] = value };
 
-        /// <summary>The same map without these fields.</summary>
+        /// <summary>Returns a copy without these fields.</summary>
         internal Map Without(params string[] names)
         {
             var rest = new Map(this);
@@ -62,7 +62,7 @@ namespace ConnServer
         }
 
         /// <summary>A copy of a value, with the types that received values have.</summary>
-        /// <exception cref="ArgumentException">JSON cannot express it.</exception>
+        /// <exception cref="ArgumentException">The value cannot be encoded as JSON.</exception>
         internal static object Copy(object value, int level = 0)
         {
             if (level > Json.MostLevels)

@@ -58,7 +58,7 @@ namespace ConnServer
                 socket = await Handshake.Open(new Uri(url), protocol, end.Token).ConfigureAwait(false);
                 await ReceiveAll().ConfigureAwait(false);
             }
-            catch (Exception error)  // of many types, and each means that the connection has ended
+            catch (Exception error)  // any exception means that the connection has ended
             {
                 CloseReason = error.GetBaseException().Message;
             }

@@ -5,7 +5,7 @@ namespace ConnServer
     {
         public readonly string Sender;
         public readonly Map Fields;
-        /// <summary>Its place in the order of the room, without gaps.</summary>
+        /// <summary>The room's sequence number, which increases by one with each message.</summary>
         public readonly long Seq;
 
         internal RoomMessage(string sender, Map fields, long seq)
@@ -16,7 +16,7 @@ namespace ConnServer
         }
     }
 
-    /// <summary>An event for this user alone, such as those of a plugin's <c>ctx.tell</c>.</summary>
+    /// <summary>An event sent to this user only, for example with <c>ctx.tell</c>.</summary>
     public sealed class DirectEvent
     {
         public readonly string Name;
@@ -32,14 +32,14 @@ namespace ConnServer
         }
     }
 
-    /// <summary>Numbered events or messages that do not come.</summary>
+    /// <summary>A range of numbered events or messages that was lost.</summary>
     public sealed class EventsLost
     {
         public readonly long First;
         public readonly long Last;
         /// <summary>
-        /// <c>gone</c> (the client was away for too long), <c>overflow</c> (the program has no handler for them) or
-        /// <c>skipped</c> (please report it).
+        /// <c>gone</c> (the client was disconnected for too long), <c>overflow</c> (the application had no handler) or
+        /// <c>skipped</c> (a bug; please report it).
         /// </summary>
         public readonly string Cause;
 
@@ -61,7 +61,7 @@ namespace ConnServer
         public readonly object Value;
         /// <summary>The value before; null if there was none.</summary>
         public readonly object Old;
-        /// <summary>When a position or the like was sent, in Unix seconds of the cluster's clock; else 0.</summary>
+        /// <summary>For fast fields, the server's timestamp in Unix seconds; otherwise 0.</summary>
         public readonly double Time;
 
         internal SharedChange(string field, string key, object value, object old, double time)

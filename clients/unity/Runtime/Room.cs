@@ -14,42 +14,40 @@ namespace ConnServer
         const int MostHeld = 1024;
 
         /// <summary>
-        /// A member has sent a message to the room. They come once and in order, also those that were sent while
-        /// this client was disconnected; they are kept until this has a handler.
+        /// A member has sent a message to the room. Messages arrive once and in order, including those sent while this
+        /// client was disconnected. They are buffered until there is a handler.
         /// </summary>
         public event Action<RoomMessage> MessageReceived;
-        /// <summary>These messages are missing.</summary>
+        /// <summary>A range of messages was lost.</summary>
         public event Action<EventsLost> EventsMissed;
         /// <summary>
-        /// The client is not in the room any more: a plugin has <c>closed</c> it or <c>removed</c> the user, the
-        /// program has <c>left</c>, or the room was <c>lost</c> with the session.
+        /// The membership has ended. The reason is <c>closed</c> or <c>removed</c> (by a plugin), <c>left</c> (by the
+        /// application) or <c>lost</c> (with the session).
         /// </summary>
         public event Action<string> Left;
 
         public readonly string Name;
 
-        /// <summary>A member, and has the whole state if there is one.</summary>
+        /// <summary>A member, with the full state if the room has one.</summary>
         internal bool IsIn;
-        /// <summary>A join has returned it to the program.</summary>
+        /// <summary>A join has returned it to the application.</summary>
         internal bool IsGiven;
         /// <summary>Why the membership has ended; null if it has not.</summary>
         internal string Gone;
-        /// <summary>How the program has joined it, to repeat that after a new login; null if it has not.</summary>
+        /// <summary>The join request, for rejoining after a new login; null if a plugin added the user.</summary>
         internal Map Join;
         internal bool IsLive;
-        /// <summary>When to check whether the name may be misspelt.</summary>
+        /// <summary>When to warn if the user is still not a member, as the name may be misspelt.</summary>
         internal long CheckAt = Calls.Never;
         internal readonly Events Events;
         internal readonly Inputs Inputs;
-        /// <summary>Events that came before the answer to the join, on this connection.</summary>
+        /// <summary>Events received on this connection before the join reply.</summary>
         internal readonly List<Map> Held = new List<Map>();
 
         readonly Client client;
         /// <summary>The fields of <see cref="Shares.Shared"/> that hold volatile values.</summary>
         readonly HashSet<string> volatileKeys = new HashSet<string>();
-        /// <summary>
-        /// The room's <c>seq</c> when the membership began; it is no gap if events before it do not come.
-        /// </summary>
+        /// <summary>The seq when the membership began; earlier events are not a gap.</summary>
         long began = Calls.Never;
         bool hasState;
         bool hasToldEnd;
@@ -68,7 +66,7 @@ namespace ConnServer
         /// </summary>
         public string Key { get; private set; } = "";
 
-        /// <summary>The number of the newest message.</summary>
+        /// <summary>The sequence number of the newest message.</summary>
         public long Seq => Math.Max(0, Events.Last);
 
         /// <summary>The number of the last input that the state includes, or that the server has dropped.</summary>
@@ -96,7 +94,7 @@ namespace ConnServer
         public Prediction Predict(string field, PredictionOptions options) =>
             new Prediction(this, field, options, client.IsDev);
 
-        /// <summary>Calls a method of the room. It runs once, also if connections break meanwhile.</summary>
+        /// <summary>Calls a room method. It runs exactly once, even if connections drop in the meantime.</summary>
         public async Task<Map> Call(string method, Map fields = null)
         {
             try
@@ -109,13 +107,13 @@ namespace ConnServer
             }
         }
 
-        /// <summary>Sends a message to all members of a room without a state.</summary>
-        /// <returns>Its place in their order.</returns>
+        /// <summary>Broadcasts a message in a room without shared state.</summary>
+        /// <returns>The message's sequence number.</returns>
         public async Task<long> Send(Map fields) => (await Call("room.send", fields)).GetInteger("seq");
 
         /// <summary>
-        /// Sets a value of this user, such as a position, in a room without a state. Members get only the latest
-        /// one; null removes it.
+        /// Sets a volatile value, such as a position, in a room without shared state. Members receive only the latest
+        /// value; null removes it.
         /// </summary>
         public Task Update(string key, object value) =>
             Call("room.update", new Map { ["key"] = key, ["value"] = value });
@@ -137,7 +135,7 @@ namespace ConnServer
 
         public async Task Leave()
         {
-            if (Gone != null)  // the client may be in the room again, which is another membership
+            if (Gone != null)  // don't end a newer membership of the same room
                 throw new CallError("not_found", NoMember);
             await Call("room.leave");
         }
@@ -145,13 +143,13 @@ namespace ConnServer
         string NoMember => "no longer a member of " + Name + ": " + Gone;
 
         /// <summary>
-        /// A join has led here. <paramref name="isFresh"/>: it ran just now, so events before its answer are from
-        /// before it.
+        /// Applies a join reply. <paramref name="isFresh"/>: the join was sent only once, so buffered events predate
+        /// it.
         /// </summary>
         internal void Joined(Map join, Map reply, bool isFresh)
         {
             Begin(reply.GetInteger("seq"), join.GetInteger("history"));
-            if (reply.GetText("key") != "")  // the whole state comes, or is there
+            if (reply.GetText("key") != "")  // shared state: the membership starts with the full state
             {
                 Key = reply.GetText("key");
                 return;
@@ -173,7 +171,7 @@ namespace ConnServer
                 Held.RemoveAt(0);
         }
 
-        /// <param name="history">That of the joins which can have led here.</param>
+        /// <param name="history">The largest that a pending join of this room has requested.</param>
         internal void Receive(Map message, long history = 0)
         {
             long seq = message.GetInteger("seq");
@@ -207,11 +205,11 @@ namespace ConnServer
             IsIn = true;
         }
 
-        /// <summary>The whole state of the room is there.</summary>
+        /// <summary>Handles the arrival of the room's full state.</summary>
         void BeginState(Map message, long seq, long history)
         {
             if (seq < Events.Last)
-                Events.Last = -1;  // the room was created anew
+                Events.Last = -1;  // the room was recreated
             Begin(seq, history);
             Held.Clear();
             Key = message.Get("key") as string ?? Key;
@@ -239,7 +237,9 @@ namespace ConnServer
                 Gone = why == "" ? "removed" : why;
         }
 
-        /// <summary>The session has expired. What the program has joined is joined again.</summary>
+        /// <summary>
+        /// Resets the room after the session has expired. It is rejoined if the application had joined it.
+        /// </summary>
         internal void ForgetSession()
         {
             IsIn = false;
@@ -248,8 +248,8 @@ namespace ConnServer
                 SetValues(new List<object>(), 0, true);
             if (Join != null)
                 return;
-            began = Calls.Never;  // a plugin can bring the user back later
-            if (!hasState)  // else a whole state tells whether the room is new
+            began = Calls.Never;  // a plugin may add the user again later
+            if (!hasState)  // otherwise the full state reveals a recreated room
                 Events.Last = -1;
         }
 
@@ -262,12 +262,12 @@ namespace ConnServer
         }
 
         /// <summary>
-        /// The room was at <paramref name="seq"/> when a membership began. Up to <paramref name="history"/> past
-        /// events come.
+        /// Positions the stream at the start of a membership, allowing for up to <paramref name="history"/> replayed
+        /// events.
         /// </summary>
         void Begin(long seq, long history)
         {
-            if (Events.Last < 0 || (seq < Events.Last && !IsIn))  // a lower one: it is a new room
+            if (Events.Last < 0 || (seq < Events.Last && !IsIn))  // a lower seq means a recreated room
             {
                 Events.Last = Math.Max(0, seq - history);
                 began = seq;
@@ -275,8 +275,7 @@ namespace ConnServer
         }
 
         /// <summary>
-        /// The values of members have changed. <paramref name="isWhole"/>: those that are not among the changes
-        /// were removed.
+        /// Applies changes to volatile values. With <paramref name="isWhole"/>, values that are not listed are removed.
         /// </summary>
         void SetValues(List<object> changes, double sent, bool isWhole)
         {

@@ -4,12 +4,10 @@ using System.Text;
 
 namespace ConnServer
 {
-    /// <summary>
-    /// What a client has that outlives its connections: its calls, its rooms, and the events for its user.
-    /// </summary>
+    /// <summary>Client state that outlives a connection: pending calls, rooms and the user's direct events.</summary>
     /// <remarks>
-    /// A call runs once: it is sent again with the same id until it is answered. A leave belongs to the joins that
-    /// have returned, and a later join leads to a new membership. Times are in milliseconds.
+    /// A call runs exactly once: it is resent with the same id until it is answered. A leave ends the membership that
+    /// earlier joins returned, and a later join starts a new one. Times are in milliseconds.
     /// </remarks>
     internal sealed class Session
     {
@@ -21,9 +19,9 @@ namespace ConnServer
         const int History = 256;
         const int ResumeBytes = 3072;
 
-        /// <summary>Resumes the session; null if there is none.</summary>
+        /// <summary>The resume token; null if there is no session.</summary>
         public string Token;
-        /// <summary>Why there is no session any more; null while there is one.</summary>
+        /// <summary>Why the session ended; null while it is alive.</summary>
         public Exception Over = new SessionOver("closed", "Open has not been called");
         public readonly Dictionary<string, Room> ByName = new Dictionary<string, Room>();
         public readonly Calls Calls = new Calls();
@@ -41,7 +39,7 @@ namespace ConnServer
 
         // --- connections ---
 
-        /// <summary>The request that continues the session on a new connection.</summary>
+        /// <summary>Builds the request that resumes the session on a new connection.</summary>
         public Map Resume()
         {
             var listed = new List<object>();
@@ -52,7 +50,7 @@ namespace ConnServer
                 if (!room.IsIn || room.Events.Last < 0)
                     continue;
                 size += Encoding.UTF8.GetByteCount(room.Name) + 40;
-                if (size <= ResumeBytes)  // for other rooms all events since the join come again
+                if (size <= ResumeBytes)  // unlisted rooms are replayed from the join
                     listed.Add(new Map { ["room"] = room.Name, ["seq"] = (double)room.Events.Last });
             }
             return new Map
@@ -61,7 +59,7 @@ namespace ConnServer
             };
         }
 
-        /// <summary>Sends the calls in flight again.</summary>
+        /// <summary>Resends the calls in flight.</summary>
         public void Resumed()
         {
             foreach (var call in Calls.InFlight())
@@ -78,8 +76,8 @@ namespace ConnServer
         }
 
         /// <summary>
-        /// Calls that were sent fail, since they may have run. The others go to the next session, and joins, too.
-        /// There the program's rooms are joined again first.
+        /// Prepares for a new session. Calls that were sent fail: they may have run, and the new session cannot
+        /// deduplicate them. Joins and unsent calls carry over, queued behind the rejoins of the application's rooms.
         /// </summary>
         public void Expired(string reason)
         {
@@ -157,7 +155,7 @@ namespace ConnServer
             {
                 long at = now + Math.Max(RetryMs, reply.GetInteger("retry_after_ms"));
                 if (call.Sends == 1 && (error == "overloaded" || error == "rate_limited"))
-                    call.Sends = 0;  // it has not run
+                    call.Sends = 0;  // the only attempt was rejected
                 if (at <= call.Until)
                 {
                     call.Due = at;  // with the same id
@@ -192,7 +190,9 @@ namespace ConnServer
             return room;
         }
 
-        /// <summary>A join has led to a room. The program gets it when its state is there.</summary>
+        /// <summary>
+        /// Handles a successful join reply. The join completes once the room's initial state has arrived.
+        /// </summary>
         void Joined(Call call, Map reply, long now)
         {
             string name = reply.Get("room") as string ?? call.Room;
@@ -201,20 +201,20 @@ namespace ConnServer
             var found = leave == null ? call.Found : leave.Found;
             if (found == null || found.Name != name)
                 found = Room(name);
-            if (leave != null && found.Gone == null)  // the program has left the kind before this room was found
+            if (leave != null && found.Gone == null)  // the kind was left before matchmaking chose this room
             {
                 found.End("left");
                 leave.Found = found;
             }
             if (call.Found != null && call.Found != found && call.Reply != null)
-                call.Found.Join = null;  // an earlier answer has led there, and the user was removed
+                call.Found.Join = null;  // removed from the room of an earlier reply
             call.Found = found;
             call.Reply = reply;
             found.Join = call.Message;
             if (reply.GetText("key") != "" && call.Sends > 1 && !found.IsIn && found.Gone == null)
             {
-                // This was kept for an earlier connection, and a plugin can have removed the user since. If the
-                // state does not come, it is joined again.
+                // This may be a cached reply from an earlier connection, and a plugin may have removed the user since.
+                // Join again if the state does not arrive.
                 call.Id = 0;
                 call.Due = now + PatientMs;
             }
@@ -226,8 +226,8 @@ namespace ConnServer
         }
 
         /// <summary>
-        /// The program leaves a room, or the one that it has found by this kind. Joins that are under way lead
-        /// there, and are not retried.
+        /// Ends the membership of a room, addressed by its name or by the kind that was joined. Pending joins resolve
+        /// to the ended room, and are not retried.
         /// </summary>
         void Leave(Call leave)
         {
@@ -266,7 +266,7 @@ namespace ConnServer
         void EventBeforeMembership(string name, Map message)
         {
             if (Calls.All.Exists(call => call.IsLeave && call.LeadsTo(name)))
-                return;  // it belongs to the membership that ends
+                return;  // a late event of the membership that is being left
             var room = Room(name);
             var joins = Calls.All.FindAll(
                 call => call.IsJoin && (call.Id > 0 || call.Found != null) && call.Covers(name));
@@ -279,7 +279,7 @@ namespace ConnServer
             foreach (var call in joins)
                 history = Math.Max(history, call.Message.GetInteger("history"));
             room.Receive(message, history);
-            foreach (var call in joins)  // they can have led here
+            foreach (var call in joins)  // any of these may have resolved to this room
             {
                 if (call.Reply == null)
                     call.Found = room;
@@ -289,7 +289,7 @@ namespace ConnServer
         }
 
         /// <summary>
-        /// The state of a room is there, or it has ended: answers the joins that have led to it.
+        /// Completes the joins that resolved to a room, if its state has arrived or the membership has ended.
         /// </summary>
         void Settle(Room room)
         {
@@ -312,7 +312,7 @@ namespace ConnServer
             }
             if (room.Gone == null || isAwaited)
                 return;
-            client.Told.Enqueue(room.Events.PassOn);  // the program adds its handlers when the join returns
+            client.Told.Enqueue(room.Events.PassOn);  // handlers are attached once the join returns
             room.TellEnd();
         }
     }

@@ -4,15 +4,13 @@ using System.Diagnostics;
 
 namespace ConnServer
 {
-    /// <summary>
-    /// What the cluster shares with this client: the state of a room, or of the user's own object.
-    /// </summary>
+    /// <summary>State sync: the client's copy of the shared state of a room, or of the user's own object.</summary>
     public abstract class Shares
     {
         /// <summary>The local time in seconds. Tests replace it.</summary>
         internal static Func<double> Clock = () => Stopwatch.GetTimestamp() / (double)Stopwatch.Frequency;
 
-        /// <summary>Calls the handlers for what has happened, when a message has been handled.</summary>
+        /// <summary>Handler calls, deferred until the current message has been handled.</summary>
         internal readonly Queue<Action> Told;
 
         internal readonly Timeline Timeline = new Timeline();
@@ -20,11 +18,11 @@ namespace ConnServer
         readonly Dictionary<string, SmoothedField> smoothed = new Dictionary<string, SmoothedField>();
         /// <summary>The field of each subscription with <see cref="On"/>.</summary>
         readonly List<string> watchedFields = new List<string>();
-        /// <summary>
-        /// The handlers of both <see cref="Changed"/> and <see cref="On"/>, in the order of their adding.
-        /// </summary>
+        /// <summary>The handlers of both <see cref="Changed"/> and <see cref="On"/>, in subscription order.</summary>
         Action<SharedChange> handlers;
-        /// <summary>Those of <see cref="Changed"/> alone. Without them, only watched fields are compared.</summary>
+        /// <summary>
+        /// The handlers of <see cref="Changed"/> only. Without any, only watched fields are compared.
+        /// </summary>
         Action<SharedChange> handlersOfAllFields;
 
         internal Shares(Queue<Action> told)
@@ -32,7 +30,7 @@ namespace ConnServer
             Told = told;
         }
 
-        /// <summary>An entry has changed. After a reconnect it tells only what is different.</summary>
+        /// <summary>An entry has changed. After a reconnect, only the differences are reported.</summary>
         public event Action<SharedChange> Changed
         {
             add
@@ -48,17 +46,16 @@ namespace ConnServer
         }
 
         /// <summary>
-        /// The shared fields by name, always current. Read from it each time, and do not change it.
+        /// The shared fields by name, kept up to date automatically. Do not modify it, or keep references to nested
+        /// values.
         /// </summary>
         public Map Shared { get; } = new Map();
 
-        /// <summary>
-        /// When the newest positions and the like were sent, in Unix seconds of the cluster's clock; else 0.
-        /// </summary>
+        /// <summary>The server's timestamp of the newest update, in Unix seconds; 0 before the first one.</summary>
         public double Time => Timeline.Time;
 
-        /// <summary>Tells each entry of a field, now and when it changes.</summary>
-        /// <returns>Ends this.</returns>
+        /// <summary>Calls <paramref name="tell"/> for each entry of a field, immediately and on every change.</summary>
+        /// <returns>An action that unsubscribes.</returns>
         public Action On(string field, Action<SharedChange> tell)
         {
             Action<SharedChange> handler = change =>
@@ -111,7 +108,9 @@ namespace ConnServer
             return view;
         }
 
-        /// <summary>Applies a <c>room.shared</c> or <c>session.shared</c>, and tells what is different.</summary>
+        /// <summary>
+        /// Applies a <c>room.shared</c> or <c>session.shared</c> message, and notifies listeners of what changed.
+        /// </summary>
         internal Timing Change(Map message, bool isVolatile = false)
         {
             double sent = message.GetNumber("t");
@@ -181,13 +180,13 @@ namespace ConnServer
             }
         }
 
-        /// <summary>The entries that a path can concern.</summary>
+        /// <summary>The entries that a path may affect.</summary>
         IEnumerable<Place> PlacesOf(List<object> path) =>
             path.Count > 1
                 ? new List<Place> { new Place((string)path[0], (string)path[1]) }
                 : PlacesOf((string)path[0]);
 
-        /// <summary>The entries of a field; the field itself if it is no map.</summary>
+        /// <summary>The entries of a field, or the field itself if it is not a map.</summary>
         List<Place> PlacesOf(string field)
         {
             var places = new List<Place>();
@@ -233,7 +232,7 @@ namespace ConnServer
             list.InsertRange(at, (List<object>)Map.Copy(splice[3]));
         }
 
-        /// <summary>Sets new values in the maps that contain them.</summary>
+        /// <summary>Deep-merges changed values into a map, in place.</summary>
         static void Merge(Map into, Map fresh)
         {
             foreach (var field in fresh)

@@ -34,7 +34,7 @@ Value answer_of(const Reply& reply, const Value& result) {
   return {{"error", error}};
 }
 
-// What a client or a room has told and no step has read yet.
+// Events of a client or room that no step has read yet.
 struct Heard {
   Value::List events;
   std::string over;
@@ -99,7 +99,7 @@ void open(const Value& step, const Answer& answer) {
               [&client, answer](const Reply& reply) { answer(answer_of(reply, {{"user", client.user()}})); });
 }
 
-// Answers with so many events.
+// Replies with the given number of events.
 void take(const Player& player, Heard& from, std::size_t count, const Answer& answer) {
   waits.push_back([&player, &from, count, answer] {
     if (from.events.size() < count) {
@@ -123,7 +123,7 @@ void when_over(const Heard& heard, std::function<void()> then) {
   });
 }
 
-// So many calls at once; answers with the `field` of each result.
+// Makes concurrent calls, and returns the `field` of each result.
 void many(int count, const char* field, const Answer& answer,
           const std::function<void(int number, connserver::OnReply)>& ask) {
   struct Replies {

@@ -179,7 +179,7 @@ func _rest(room: ConnServerRoom) -> Array:
 	return _heard[room]
 
 
-## So many calls at once; gives the `field` of each result.
+## Makes concurrent calls, and returns the [code]field[/code] of each result.
 func _many(count: int, field: String, ask: Callable) -> Dictionary:
 	var replies := []
 	replies.resize(count)

@@ -29,7 +29,7 @@ static class Driver
         foreach (var client in Clients.Values.ToArray())
             client.Update();
         isUpdating = false;
-        byte[] step = control.Receive();  // one in each frame: the client tells what follows from it in the next
+        byte[] step = control.Receive();  // one per frame, because the client reports its effects in the next
         if (step != null)
             CarryOut(Json.Read(Encoding.UTF8.GetString(step)));
     }

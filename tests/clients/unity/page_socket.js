@@ -5,7 +5,7 @@ const vm = require("vm");
 
 const [file, address] = process.argv.slice(2);
 
-// Browsers also tell the end of a socket that could not connect. Node 20 does not.
+// Browsers also fire `close` for a socket that failed to connect. Node 20 does not.
 class Socket extends WebSocket {
   constructor(...options) {
     super(...options);

@@ -1,20 +1,20 @@
 extends RefCounted
-## The calls that are not answered yet.
+## The pending calls.
 ##
-## Joins and leaves of a room do not overlap: each waits for the answer to the one before, as do
-## other calls in that room. Times are in milliseconds.
+## Joins and leaves of a room are serialized: each waits for the reply to the previous one, and
+## other calls to that room wait behind them. Times are in milliseconds.
 
 const CALLS_IN_FLIGHT := 64
 const SAY_OPEN_EVERY_IDS := 32
-const FIRST := 2 * CALLS_IN_FLIGHT  # only so many are looked at, so those in flight are among them
+const FIRST := 2 * CALLS_IN_FLIGHT  # only this many calls are scanned and started
 const NEVER := 1 << 62
 
-var all: Array[Call] = []  # in the order of the program
+var all: Array[Call] = []  # in the order in which they were made
 
 var _newest_id := 0
 
 
-## The calls that have an id.
+## The calls that have been assigned an id.
 func in_flight() -> Array[Call]:
 	return all.slice(0, FIRST).filter(func(call: Call) -> bool: return call.id > 0)
 
@@ -30,7 +30,7 @@ func with_id(id: int) -> Call:
 	return null
 
 
-## Removes and returns all calls, so that they can begin again.
+## Removes and returns all calls, reset so that they can be queued again.
 func take_all() -> Array[Call]:
 	var calls := all
 	all = []
@@ -41,7 +41,7 @@ func take_all() -> Array[Call]:
 	return calls
 
 
-## The calls to send now. Those that begin get an id, greater than all before.
+## Returns the calls to send now. New ones are assigned increasing ids.
 func begin(now: int) -> Array[Call]:
 	var due: Array[Call] = []
 	var moves: Array[Call] = []
@@ -68,14 +68,14 @@ class Call:
 
 	var message: Dictionary
 	var room: String
-	var until: int  # after this time it is not retried
-	var is_own := false  # of the client itself: a join after a new login
-	var id := 0  # the same on every connection, so the call runs once; 0 if it has not begun
+	var until: int  # the deadline for retries
+	var is_own := false  # an automatic rejoin after a new login
+	var id := 0  # stable across connections, for deduplication; 0 until first sent
 	var sends := 0
-	var connections := 0  # that broke while it was in flight
-	var due := 0  # when to send it, or to begin it
-	var found: ConnServerRoom  # where a join has led to, or which is left
-	var reply := {}  # of a join whose room has no state yet
+	var connections := 0  # connections lost while it was in flight
+	var due := 0  # when to start or resend it
+	var found: ConnServerRoom  # the room that a join resolved to, or that a leave applies to
+	var reply := {}  # a join's reply, held until the room's state arrives
 
 	func _init(of_message: Dictionary, retried_until: int) -> void:
 		message = of_message
@@ -91,14 +91,14 @@ class Call:
 	func is_move() -> bool:
 		return is_join() or is_leave()
 
-	## Whether it names this room or its kind.
+	## Whether the call addresses this room, by its name or by its kind.
 	func covers(name: String) -> bool:
 		return name == room or name.begins_with(room + ":")
 
 	func leads_to(name: String) -> bool:
 		return found != null and found.name == name
 
-	## Whether it must wait until this earlier join or leave is answered.
+	## Whether the call must wait for the reply to this earlier join or leave.
 	func waits_for(earlier: Call) -> bool:
 		if is_move():
 			return covers(earlier.room) or earlier.covers(room)

@@ -3,7 +3,7 @@ extends Node
 ## A player's session with a ConnServer cluster, through any of its gateways.
 ##
 ## Add it to the scene tree, then call [method open]. The session outlives connections: the client
-## connects to the next gateway by itself, and each call runs once.
+## fails over to the next gateway automatically, and each call runs exactly once.
 ## [codeblock]
 ## var client := ConnServerClient.new()
 ## client.gateways = ["127.0.0.1:9000", "127.0.0.1:9001"]
@@ -19,17 +19,17 @@ extends Node
 signal state_changed(state: State)
 ## The session is over: see [member ConnServerReply.error] for the errors.
 signal ended(error: String, reason: String)
-## An event for this user alone, such as those of a plugin's [code]ctx.tell[/code].
+## An event sent to this user only, for example with [code]ctx.tell[/code].
 signal event_received(event: String, fields: Dictionary, number: int)
 ## See [signal ConnServerRoom.events_missed].
 signal events_missed(first: int, last: int, cause: String)
-## The old session has expired, and this is a new one. Its rooms are being joined again.
+## The session expired, so the client logged in again and is rejoining its rooms.
 signal logged_in_again
 ## See [signal ConnServerShared.changed]: what a plugin shares of the user's own object.
 signal changed(field: String, key: Variant, value: Variant, old: Variant)
 
 enum State {
-	CLOSED,  ## Not opened yet, or over.
+	CLOSED,  ## Not opened yet, or ended.
 	CONNECTING,
 	ENTERING,  ## Connected, and logging in or resuming.
 	READY,
@@ -42,19 +42,20 @@ const Link := preload("link.gd")
 const Login := preload("login.gd")
 const Session := preload("session.gd")
 const OPEN_S := 5.0
-const ENVELOPE_BYTES := 64  # of a call or input, besides its method and fields
+const ENVELOPE_BYTES := 64  # the overhead of a call or input
 
 ## Addresses such as [code]127.0.0.1:9000[/code] or [code]wss://play.example.com/game/[/code], tried
 ## in this order.
 @export var gateways: PackedStringArray = ["127.0.0.1:9000"]
-## A file such as [code]user://player[/code], in which this device keeps who the player is: the same
-## one each time, without a name or a token.
+## A file, such as [code]user://player[/code], in which to store a persistent guest account. The
+## device then logs in as the same player every time, without a name or token.
 @export var keep := ""
-## Starts a new session when the old one has expired, and joins its rooms again.
+## When the session expires, log in again and rejoin its rooms.
 @export var login_again := false
-## For so many seconds, calls are retried for which the server has no time now.
+## How long to retry a call while the server is unavailable, overloaded or rate limiting, in
+## seconds.
 @export var patience_s := 0.0
-## For how long [method open] tries; 0: for 5 seconds per gateway, and for 10 at least.
+## The timeout of the first login, in seconds. 0 means 5 per gateway, and at least 10.
 @export var open_s := 0.0
 ## Receives fast fields as compact binary updates. Their floats have about seven significant digits;
 ## turn this off if you need more.
@@ -63,11 +64,11 @@ const ENVELOPE_BYTES := 64  # of a call or input, besides its method and fields
 var state: State:
 	get:
 		return _link.state
-## The user's name, also of a guest.
+## The name of the logged-in user. The cluster assigns names to guests.
 var user: String:
 	get:
 		return _link.user
-## What a plugin shares of the user's own object, always current.
+## The shared fields of the user's own object, kept up to date automatically.
 var shared: Dictionary:
 	get:
 		return _session.own.shared
@@ -84,15 +85,15 @@ var _link := Link.new(self, _session)
 
 
 func _init() -> void:
-	process_mode = PROCESS_MODE_ALWAYS  # also while the game is paused
+	process_mode = PROCESS_MODE_ALWAYS  # keep running while the game is paused
 	process_priority = -1000  # before the scripts that use it
 	_session.own.changed.connect(changed.emit)
 	_session.over = ConnServerReply.failed("session_closed", "open() has not been called")
 
 
-## Logs in. [param user_name] can be empty for a guest; [param token] is a text, or a function that
-## is called at each login and returns one. With a function the client also logs in again before a
-## token expires, so that the user keeps its roles.
+## Logs in. Leave [param user_name] empty for a guest. [param token] is a string, or a function that
+## is called at each login and returns one. Given a function, the client also renews its login
+## before the token expires, so that the user keeps their roles.
 func open(user_name := "", token: Variant = "") -> ConnServerReply:
 	var login := Login.new(user_name, token, keep)
 	var mistake := login.mistake
@@ -110,15 +111,15 @@ func open(user_name := "", token: Variant = "") -> ConnServerReply:
 	return await opening.done
 
 
-## Calls a method. It runs once, also if connections break meanwhile.
+## Calls a method. It runs exactly once, even if connections drop in the meantime.
 func call_method(method: String, fields := {}) -> ConnServerReply:
 	var call := _call(method, fields)
 	return await call.done
 
 
-## Joins a room, or finds one of a kind that a plugin has declared. [param fields] are for the
-## plugin, except [code]history[/code]: so many past messages come first. If it fails, [member
-## ConnServerRoom.error] says why.
+## Joins a room by name, or by kind through matchmaking. [param fields] go to the plugin, except
+## [code]history[/code], the number of past messages to replay. If the join fails, the room's
+## [code]error[/code] says why.
 func join(room_name: String, fields := {}) -> ConnServerRoom:
 	while true:
 		var call := _call("room.join", fields.merged({room = room_name}, true))
@@ -130,15 +131,15 @@ func join(room_name: String, fields := {}) -> ConnServerRoom:
 			failed.code = reply.code
 			failed._gone = reply.error
 			return failed
-		# if the program has left it since an earlier join returned it, the leave belongs to that
-		# one
+		# If an earlier join returned the room and it was left since, that leave ended the earlier
+		# membership. This join needs a new one.
 		if call.found._gone != "left" or not call.found._is_given:
 			call.found._is_given = not call.found._gone
 			return call.found
 	return null
 
 
-## A room that this client is in, or that a plugin will put its user into.
+## Returns a room that the client is in, or that a plugin is about to add the user to.
 func room(room_name: String) -> ConnServerRoom:
 	if not room_name in _session.rooms:
 		_warn_if_absent(_session.room(room_name))
@@ -188,7 +189,7 @@ func _call(method: String, fields: Dictionary) -> Session.Calls.Call:
 	return call
 
 
-## Why these fields cannot be sent; null if they can.
+## Returns an error if these fields cannot be sent, otherwise null.
 static func _check(method: String, fields: Dictionary, max_bytes: int) -> ConnServerReply:
 	var wrong := Connection.unsendable(fields)
 	if wrong:

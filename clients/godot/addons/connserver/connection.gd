@@ -1,18 +1,18 @@
 extends RefCounted
-## One WebSocket to a gateway. It puts long messages together, and notices when one is missing.
+## One WebSocket to a gateway. Reassembles fragmented messages, and detects lost ones.
 ##
-## In a browser, Godot drops what does not fit into the buffer of a WebSocketPeer, for example while
-## the page sleeps. So the gateway sends no more than there is room for, and numbers its messages.
+## In a browser, Godot drops data that overflows a WebSocketPeer's buffer, for example while the
+## page is suspended. The gateway therefore applies flow control, and numbers its messages.
 
 const Compact := preload("compact.gd")
-const PADDING_MS := 2000  # for so long after an input, the gateway may read only once per tick
+const PADDING_MS := 2000  # for this long after an input, the gateway may read only once per tick
 const UNREAD_BYTES := 1 << 18
 const PROTOCOL := "connserver.v1.json"
 
-## Why it has ended; empty as long as it has not.
+## Why the connection ended; empty while it is alive.
 var failure := ""
 var close_code := 0
-## Something has come since this was set to false.
+## Set whenever data arrives. The reader resets it.
 var has_heard := false
 ## The size of a message that wakes the gateway at once; 0 if every message does.
 var wake_bytes := 0
@@ -28,7 +28,7 @@ var _needs_padding := false
 func _init(url: String, tls: TLSOptions) -> void:
 	_socket.supported_protocols = [PROTOCOL]
 	_socket.inbound_buffer_size = 2 * UNREAD_BYTES
-	_socket.outbound_buffer_size = 1 << 23  # 64 calls of the greatest size
+	_socket.outbound_buffer_size = 1 << 23  # 64 calls of the maximum size.
 	_socket.max_queued_packets = UNREAD_BYTES / 8  # no message is shorter
 	if _socket.connect_to_url(url, tls) != OK:
 		failure = "%s: not an address that can be reached" % url
@@ -37,7 +37,7 @@ func _init(url: String, tls: TLSOptions) -> void:
 ## Sends the first message of a connection that has just opened.
 func begin(message: Dictionary) -> void:
 	if not OS.has_feature("web"):
-		_socket.set_no_delay(true)  # else a short message can wait until the one before has arrived
+		_socket.set_no_delay(true)  # nagle's algorithm would delay small messages
 	send(message)
 
 
@@ -68,7 +68,7 @@ func receive() -> Dictionary:
 		var frame := _socket.get_packet()
 		has_heard = true
 		match char(frame[0]) if frame else "":
-			"?":  # has everything before this been read?
+			"?":  # a flow control probe, to be echoed
 				_send_urgently("?")
 			"+":
 				_parts.append_array(frame.slice(1))
@@ -129,7 +129,7 @@ func _read(frame: PackedByteArray) -> Dictionary:
 	return message
 
 
-## The address of a WebSocket. Pages with TLS can only reach those with TLS.
+## Returns the WebSocket URL for an address. An HTTPS page can only use [code]wss://[/code].
 static func url_of(address: String) -> String:
 	if "://" in address:
 		return address
@@ -139,7 +139,7 @@ static func url_of(address: String) -> String:
 	return ("wss://%s/" if is_secure else "ws://%s/") % address
 
 
-## Why the gateway refuses this page; empty if it does not, or if none is there.
+## Returns why the gateway rejects this page; empty if it does not, or is unreachable.
 static func refusal(url: String, parent: Node) -> String:
 	var request := HTTPRequest.new()
 	parent.add_child(request)
@@ -152,7 +152,7 @@ static func refusal(url: String, parent: Node) -> String:
 	return str(told.get("refused", "")) if told is Dictionary else ""
 
 
-## Why JSON cannot express this; empty if it can.
+## Returns why the value cannot be encoded as JSON; empty if it can.
 static func unsendable(value: Variant) -> String:
 	if value is Dictionary:
 		for key: Variant in value:

@@ -1,13 +1,11 @@
 extends RefCounted
-## Numbered events on their way to a signal: each is passed on once and in order, or reported as
-## missing.
+## An event queue. Numbered events are delivered once and in order, or reported as missing.
 ##
-## They are kept until the program has connected to the signal, so none is lost between a join and
-## that.
+## Events are buffered until the signal is connected, so none is lost right after a join.
 
 const UNREAD_EVENTS := 1024
 
-var last: int  # the number of the newest event that was passed on or reported
+var last: int  # the highest number queued or reported as missing
 
 var _received: Signal
 var _missed: Signal
@@ -22,7 +20,7 @@ func _init(received: Signal, missed: Signal, told: Array[Callable], from := 0) -
 	last = from
 
 
-## Passes on a numbered event, unless it has come before, and reports those that it has overtaken.
+## Queues a numbered event unless it is a duplicate, first reporting any gap before it.
 func number(of_event: int, arguments: Array) -> void:
 	if of_event > last:
 		skip(0, of_event - 1, "skipped")
@@ -30,7 +28,7 @@ func number(of_event: int, arguments: Array) -> void:
 		put(arguments, of_event, of_event)
 
 
-## Reports the events [param first] to [param until] as missing, except those that were passed on.
+## Reports the events [param first] to [param until] as missing, except those already queued.
 func skip(first: int, until: int, cause: String) -> void:
 	first = maxi(first, last + 1)
 	if first <= until:

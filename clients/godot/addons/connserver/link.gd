@@ -1,6 +1,6 @@
 extends RefCounted
-## Keeps a client connected: tries one gateway after the other, logs in or resumes the session, and
-## leaves a gateway that is silent. Times are in milliseconds.
+## Keeps a client connected: tries the gateways in turn, logs in or resumes the session, and fails
+## over when a gateway is silent. Times are in milliseconds.
 
 const Clock := preload("clock.gd")
 const Connection := preload("connection.gd")
@@ -16,7 +16,7 @@ const LONGEST_FRAME_MS := 250
 
 var state := State.CLOSED
 var user := ""
-var now := 0  # without the time in which the engine has paused, or the page has slept
+var now := 0  # excludes time spent paused or suspended
 var message_bytes := 65536
 var silence := Silence.new()
 var clock := Clock.new()
@@ -68,7 +68,7 @@ func close() -> void:
 		_end("session_closed", "the client was closed")
 
 
-## Does what is due; called in each frame.
+## Handles I/O and timers. Called on every frame.
 func step() -> void:
 	var ticks := Time.get_ticks_msec()
 	var passed := ticks - _ticks
@@ -124,7 +124,7 @@ func send_due() -> void:
 	if state != State.READY:
 		return
 	for call in _session.calls.begin(now):
-		# the session keeps the last replies, and those of calls that it knows to be open
+		# the server caches recent replies, and older ones only for ids reported as pending
 		if not call.sends and call.id % Session.Calls.SAY_OPEN_EVERY_IDS == 0:
 			_connection.send({msg = "hello", open = _session.calls.open_ids()})
 		call.sends += 1
@@ -179,7 +179,7 @@ func _enter() -> void:
 	_send_login()
 
 
-## The connection has ended or is given up: the next gateway is tried after a pause.
+## Handles a lost or abandoned connection: backs off, then tries the next gateway.
 func _lost(reason: String, close_code := 0, wait_ms := 0) -> void:
 	_failure = "%s: %s" % [_url(), reason]
 	if state == State.CONNECTING and not _has_had_session and not _refusal:
@@ -202,7 +202,7 @@ func _lost(reason: String, close_code := 0, wait_ms := 0) -> void:
 	_set_state(State.WAITING)
 
 
-## A browser does not tell why it could not connect, but the gateway does.
+## Browsers hide why a WebSocket failed to connect, so ask the gateway over HTTP.
 func _ask_why(url: String) -> void:
 	if OS.has_feature("web"):
 		var refusal := await Connection.refusal(url, _client)
@@ -282,7 +282,7 @@ func _session_ready(reply: Dictionary) -> void:
 	_session.resumed()
 
 
-## Logs in again within the session, which goes on with the roles of the newer token.
+## Renews the login without leaving the session, which takes on the new token's roles.
 func _renew() -> void:
 	_login.again_at = Login.NEVER
 	var login: Dictionary = await _login.request()

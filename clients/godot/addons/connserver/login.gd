@@ -1,12 +1,12 @@
 extends RefCounted
-## Who the player is, and when to log in again. On this device that can be kept in a file.
+## The player's credentials, optionally stored in a file, and the schedule for renewing the login.
 
-const AGAIN_S := 30.0  # shortest time between two logins in a session
+const AGAIN_S := 30.0  # the minimum interval between renewals
 const NEVER := 1 << 62
 
-## Why there can be no login; empty if there can.
+## Why logging in is impossible; empty if it is possible.
 var mistake := ""
-## When to log in again within the session, in the engine's ticks.
+## When to renew the login, in engine ticks.
 var again_at := NEVER
 
 var _token: Variant
@@ -25,13 +25,14 @@ func _init(user := "", token: Variant = "", file := "") -> void:
 		_fields.user = user
 
 
-## The request. The program can need a while for a new token.
+## Builds the login request. The application's token function may take a while.
 func request() -> Dictionary:
 	var token: Variant = await _token.call() if _token is Callable else _token
 	return _fields.merged({msg = "login", token = token} if token else {msg = "login"})
 
 
-## The player is this user from now on. The login counts for so many seconds; less than 0: for ever.
+## Records a successful login that expires in [param remaining_s] seconds, or never if that is
+## negative.
 func accepted(user: String, left_s: float, least_s := 0.0) -> void:
 	if _file:
 		_fields.user = user
@@ -41,7 +42,7 @@ func accepted(user: String, left_s: float, least_s := 0.0) -> void:
 		again_at = Time.get_ticks_msec() + int(1000 * maxf(least_s, left_s * randf_range(0.7, 0.8)))
 
 
-## A key that this device has made, and the player's name once that is known.
+## Returns the stored device key, and the user name once it is known.
 func _read() -> Dictionary:
 	if FileAccess.file_exists(_file):
 		var found: Variant = JSON.parse_string(FileAccess.get_file_as_string(_file))
@@ -55,7 +56,7 @@ func _read() -> Dictionary:
 	return _fields
 
 
-## Replaces the file as a whole, so that a crash does not cost the player's identity.
+## Replaces the file atomically, so that a crash cannot lose the player's identity.
 func _write() -> void:
 	var text := JSON.stringify(_fields)
 	if FileAccess.file_exists(_file) and FileAccess.get_file_as_string(_file) == text:

@@ -1,6 +1,6 @@
 class_name ConnServerReply
 extends RefCounted
-## What came of a call. [member error] is empty if it went well.
+## The outcome of a call. [code]error[/code] is empty on success.
 ##
 ## [codeblock]
 ## var reply := await client.call_method("world.take", {thing = "lamp"})
@@ -10,18 +10,17 @@ extends RefCounted
 ##     lamp.visible = reply.result.lit
 ## [/codeblock]
 
-## One of the errors in docs/protocol.md, such as [code]refused[/code]. If the session is over, what
-## has ended it: [code]session_expired[/code], [code]session_replaced[/code],
-## [code]session_kicked[/code], [code]session_closed[/code] or [code]unreachable[/code].
+## An error code from docs/protocol.md, such as [code]refused[/code], or the reason why the session
+## ended: [code]session_expired[/code], [code]session_replaced[/code], [code]session_kicked[/code],
+## [code]session_closed[/code] or [code]unreachable[/code].
 var error := ""
-## What went wrong, for people.
+## A human-readable explanation.
 var reason := ""
-## With [code]refused[/code]: the plugin's own word for it.
+## For [code]refused[/code], a code chosen by the plugin.
 var code := ""
-## The fields of the answer. Numbers are floats, as always in Godot's JSON.
+## The fields of the result. Numbers are floats, as always in Godot's JSON.
 var result := {}
-## It is not known whether the call has run, for example because the session ended before the answer
-## came.
+## True if the call may have been executed, for example because the session ended before the reply.
 var may_have_run := false
 
 

@@ -14,16 +14,16 @@ extends ConnServerShared
 ## [member shared] also has volatile values, such as those of [method update]: key → name of the
 ## sender → value.
 
-## Someone has sent a message to the room. They come once and in order, also those that were sent
-## while this client was disconnected; they are kept until the signal is connected.
+## A member has sent a message to the room. Messages arrive once and in order, including those sent
+## while this client was disconnected. They are buffered until the signal is connected.
 signal message_received(sender: String, fields: Dictionary, seq: int)
-## These messages are missing: [code]gone[/code] (the client was away for too long),
-## [code]overflow[/code] (nothing was connected to [signal message_received]) or
-## [code]skipped[/code] (please report it).
+## A range of messages was lost. The cause is [code]gone[/code] (the client was disconnected for too
+## long), [code]overflow[/code] (nothing was connected to [signal message_received]) or
+## [code]skipped[/code] (a bug; please report it).
 signal events_missed(first: int, last: int, cause: String)
-## The client is not in the room any more: a plugin has [code]closed[/code] it or
-## [code]removed[/code] the user, the program has [code]left[/code], the room was [code]lost[/code]
-## with an expired session, or an error of the session.
+## The membership has ended. The reason is [code]closed[/code] or [code]removed[/code] (by a
+## plugin), [code]left[/code] (by the application), [code]lost[/code] (with an expired session), or
+## the error that ended the session.
 signal left(why: String)
 
 const Events := preload("events.gd")
@@ -34,12 +34,12 @@ const NEVER := 1 << 62
 var name: String
 ## The key of this user's entries in the maps of [member shared]; empty in a room without a state.
 var key := ""
-## Why the join has failed; empty if it has not. [member reason] is for people, [member code] the
-## plugin's word.
+## Why the join failed; empty on success. [code]reason[/code] is a human-readable explanation, and
+## [code]code[/code] is chosen by the plugin.
 var error := ""
 var reason := ""
 var code := ""
-## The number of the newest message.
+## The sequence number of the newest message.
 var seq: int:
 	get:
 		return maxi(0, _events.last)
@@ -57,13 +57,13 @@ var send_hz := 0.0
 var _inputs: Inputs
 var _events: Events
 var _client: ConnServerClient
-var _is_in := false  # a member, and has the whole state if there is one
-var _is_given := false  # a join has returned it to the program
+var _is_in := false  # a member, with the full state if the room has one
+var _is_given := false  # a join has returned it to the application
 var _gone := ""  # why the membership has ended
 var _has_told_end := false
-var _join := {}  # how the program has joined it, to repeat that after a new login
-var _began := NEVER  # the room's seq when the membership began; it is no gap if events before it do not come
-var _held: Array[Dictionary] = []  # events that came before the answer to the join, on this connection
+var _join := {}  # the join request, for rejoining after a new login
+var _began := NEVER  # the seq when the membership began; earlier events are not a gap
+var _held: Array[Dictionary] = []  # events received on this connection before the join reply
 var _is_live := false
 var _has_state := false
 var _volatile := {}  # the fields of `shared` that hold volatile values, as keys
@@ -77,7 +77,7 @@ func _init(room_name: String, client: ConnServerClient, told: Array[Callable]) -
 	_events = Events.new(message_received, events_missed, told, -1)
 
 
-## Calls a method of the room. It runs once, also if connections break meanwhile.
+## Calls a room method. It runs exactly once, even if connections drop in the meantime.
 func call_method(method: String, fields := {}) -> ConnServerReply:
 	var reply := await _client.call_method(method, fields.merged({room = name}, true))
 	if reply.error == "forbidden" and _gone:
@@ -119,14 +119,14 @@ func predict(field: String, method: String, step: Callable, options := {}) -> Co
 	return ConnServerPrediction.new(self, field, method, step, options)
 
 
-## Sends a message to all members of a room without a state. [code]result.seq[/code] is its place in
-## their order.
+## Broadcasts a message in a room without shared state. The result's [code]seq[/code] is its
+## sequence number.
 func send(fields: Dictionary) -> ConnServerReply:
 	return await call_method("room.send", fields)
 
 
-## Sets a value of this user, such as a position, in a room without a state. Members get only the
-## latest one; null removes it.
+## Sets a volatile value, such as a position, in a room without shared state. Members receive only
+## the latest value; null removes it.
 func update(of_key: String, value: Variant) -> ConnServerReply:
 	return await call_method("room.update", {key = of_key, value = value})
 
@@ -145,7 +145,7 @@ func who() -> ConnServerReply:
 
 
 func leave() -> ConnServerReply:
-	if _gone:  # the client may be in the room again, which is another membership
+	if _gone:  # don't end a newer membership of the same room
 		return ConnServerReply.failed("not_found", "no longer a member of %s: %s" % [name, _gone])
 	return await call_method("room.leave")
 
@@ -153,11 +153,11 @@ func leave() -> ConnServerReply:
 # --- for the client ---
 
 
-## A join has led here. [param is_fresh]: it ran just now, so events before its answer are from
-## before it.
+## Applies a join reply. [param is_fresh]: the join was sent only once, so buffered events predate
+## it.
 func _joined(join: Dictionary, reply: Dictionary, is_fresh: bool) -> void:
 	_begin(int(reply.seq), int(join.get("history", 0)))
-	if reply.get("key"):  # the whole state comes, or is there
+	if reply.get("key"):  # shared state: the membership starts with the full state
 		key = reply.key
 		return
 	_is_in = true
@@ -168,9 +168,10 @@ func _joined(join: Dictionary, reply: Dictionary, is_fresh: bool) -> void:
 			_received(message)
 
 
-## The room was at [param at] when a membership began. Up to [param history] past events come.
+## Positions the stream at the start of a membership, allowing for up to [param history] replayed
+## events.
 func _begin(at: int, history: int) -> void:
-	if _events.last < 0 or (at < _events.last and not _is_in):  # a lower one: it is a new room
+	if _events.last < 0 or (at < _events.last and not _is_in):  # a lower seq means a recreated room
 		_events.last = maxi(0, at - history)
 		_began = at
 
@@ -181,14 +182,15 @@ func _hold(message: Dictionary) -> void:
 		_held.pop_front()
 
 
-## [param history]: that of the joins which can have led here.
+## Handles a room event. [param history]: the largest that a pending join of this room has
+## requested.
 func _received(message: Dictionary, history := 0) -> void:
 	var number := int(message.get("seq", 0))
 	match message.msg:
 		"room.shared":
 			if message.get("all"):
 				if number < _events.last:
-					_events.last = -1  # the room was created anew
+					_events.last = -1  # the room was recreated
 				_begin(number, history)
 				_held.clear()
 				key = message.get("key", key)
@@ -219,7 +221,7 @@ func _received(message: Dictionary, history := 0) -> void:
 	_is_in = true
 
 
-## The values of members have changed. [param is_whole]: those that are not among the changes were
+## Applies changes to volatile values. With [param is_whole], values that are not listed are
 ## removed.
 func _set_values(changes: Array, sent := 0.0, is_whole := false) -> void:
 	var fresh := {}
@@ -241,14 +243,14 @@ func _end(why: String) -> void:
 		_gone = why if why else "removed"
 
 
-## The session has expired. What the program has joined is joined again.
+## Resets the room after the session has expired. It is rejoined if the application had joined it.
 func _forget_session() -> void:
 	_is_in = false
 	_held.clear()
 	_set_values([], 0.0, true)
-	if not _join:  # a plugin can bring the user back later
+	if not _join:  # a plugin may add the user again later
 		_began = NEVER
-		if not _has_state:  # else a whole state tells whether the room is new
+		if not _has_state:  # otherwise the full state reveals a recreated room
 			_events.last = -1
 
 

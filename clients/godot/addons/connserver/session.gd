@@ -1,15 +1,14 @@
 extends RefCounted
-## What a client has that outlives its connections: its calls, its rooms, and the events for its
-## user.
+## Client state that outlives a connection: pending calls, rooms and the user's direct events.
 ##
-## * A call runs once: it is sent again with the same id until it is answered.
-## * A leave belongs to the joins that have returned, and a later join leads to a new membership.
+## * A call runs exactly once: it is resent with the same id until it is answered.
+## * A leave ends the membership that earlier joins returned. A later join starts a new one.
 
 const Calls := preload("calls.gd")
 const Events := preload("events.gd")
 const Inputs := preload("inputs.gd")
 const RETRYABLE := ["unavailable", "overloaded", "rate_limited", "timeout"]
-const NOT_NOW := ["overloaded", "rate_limited"]  # this copy of the call has not run
+const NOT_NOW := ["overloaded", "rate_limited"]  # this attempt was not executed
 const RETRY_MS := 100
 const PATIENT_MS := 10000
 const CONNECTIONS_PER_CALL := 32
@@ -17,14 +16,14 @@ const ROOMS := 1024
 const HISTORY := 256
 const RESUME_BYTES := 3072
 
-## Resumes the session; empty if there is none.
+## The resume token; empty if there is no session.
 var token := ""
-## Why there is no session any more; null while there is one.
+## Why the session ended; null while it is alive.
 var over: ConnServerReply
 var rooms := {}
 var calls := Calls.new()
 var events: Events
-var told: Array[Callable] = []  # emits signals; called when a message has been handled
+var told: Array[Callable] = []  # signal emissions, deferred until a message is handled
 var own := ConnServerShared.new(told)
 
 var _client: ConnServerClient
@@ -35,7 +34,7 @@ func _init(client: ConnServerClient) -> void:
 	events = Events.new(client.event_received, client.events_missed, told)
 
 
-## Emits the signals for what has happened. Programs can call every method meanwhile.
+## Emits the deferred signals. Their handlers may call any method.
 func tell() -> void:
 	while told:
 		var now_told := told.duplicate()
@@ -52,7 +51,7 @@ func disconnected() -> void:
 		joined._inputs.disconnected()
 
 
-## The request that continues the session on a new connection.
+## Builds the request that resumes the session on a new connection.
 func resume() -> Dictionary:
 	var listed := []
 	var size := 0
@@ -60,12 +59,12 @@ func resume() -> Dictionary:
 		one._held.clear()
 		if one._is_in and one._events.last >= 0:
 			size += one.name.to_utf8_buffer().size() + 40
-			if size <= RESUME_BYTES:  # for other rooms all events since the join come again
+			if size <= RESUME_BYTES:  # unlisted rooms are replayed from the join
 				listed.append({room = one.name, seq = one._events.last})
 	return {msg = "session.resume", resume = token, n = events.last, rooms = listed}
 
 
-## Sends the calls in flight again.
+## Resends the calls in flight.
 func resumed() -> void:
 	for call: Calls.Call in calls.in_flight():
 		if not call.sends:
@@ -82,8 +81,9 @@ func resumed() -> void:
 			)
 
 
-## Calls that were sent fail, since they may have run. The others go to the next session, and joins,
-## too. There the program's rooms are joined again first.
+## Prepares for a new session. Calls that were sent fail: they may have run, and the new session
+## cannot deduplicate them. Joins and unsent calls carry over, queued behind the rejoins of the
+## application's rooms.
 func expired(reason: String) -> void:
 	token = ""
 	events.last = 0
@@ -147,7 +147,7 @@ func answered(call: Calls.Call, reply: Dictionary, now: int) -> void:
 	if error in RETRYABLE:
 		var at := now + maxi(RETRY_MS, int(reply.get("retry_after_ms", 0)))
 		if error in NOT_NOW and call.sends == 1:
-			call.sends = 0  # it has not run
+			call.sends = 0  # the only attempt was rejected
 		if at <= call.until:
 			call.due = at  # with the same id
 			return
@@ -175,7 +175,7 @@ func room(name: String) -> ConnServerRoom:
 	return rooms[name]
 
 
-## A join has led to a room. The program gets it when its state is there.
+## Handles a successful join reply. The join completes once the room's initial state has arrived.
 func _joined(call: Calls.Call, reply: Dictionary, now: int) -> void:
 	var name: String = reply.get("room", call.room)
 	var leaves := calls.all.filter(
@@ -185,17 +185,17 @@ func _joined(call: Calls.Call, reply: Dictionary, now: int) -> void:
 	var found: ConnServerRoom = leaves[-1].found if leaves else call.found
 	if not found or found.name != name:
 		found = room(name)
-	if leaves and not found._gone:  # the program has left the kind before this room was found
+	if leaves and not found._gone:  # the kind was left before matchmaking chose this room
 		found._end("left")
 		leaves[-1].found = found
 	if call.found and call.found != found and call.reply:
-		call.found._join = {}  # an earlier answer has led there, and the user was removed
+		call.found._join = {}  # removed from the room of an earlier reply
 	call.found = found
 	call.reply = reply
 	found._join = call.message
 	if reply.get("key") and call.sends > 1 and not found._is_in and not found._gone:
-		# This was kept for an earlier connection, and a plugin can have removed the user since. If
-		# the state does not come, it is joined again.
+		# This may be a cached reply from an earlier connection, and a plugin may have removed the
+		# user since. Join again if the state does not arrive.
 		call.id = 0
 		call.due = now + PATIENT_MS
 	elif not found._gone:
@@ -203,8 +203,8 @@ func _joined(call: Calls.Call, reply: Dictionary, now: int) -> void:
 	_settle(found)
 
 
-## The program leaves a room, or the one that it has found by this kind. Joins that are under way
-## lead there, and are not retried.
+## Ends the membership of a room, addressed by its name or by the kind that was joined. Pending
+## joins resolve to the ended room, and are not retried.
 func _leave(leave: Calls.Call) -> void:
 	var found := rooms.values().filter(
 		func(one: ConnServerRoom) -> bool: return one._join.get("room") == leave.room
@@ -225,7 +225,7 @@ func room_event(message: Dictionary) -> void:
 		if calls.all.any(
 			func(call: Calls.Call) -> bool: return call.is_leave() and call.leads_to(name)
 		):
-			return  # it belongs to the membership that ends
+			return  # a late event of the membership that is being left
 		if not found and rooms.size() >= ROOMS:
 			return
 		found = room(name)
@@ -243,14 +243,15 @@ func room_event(message: Dictionary) -> void:
 	for call: Calls.Call in joins:
 		history = maxi(history, int(call.message.get("history", 0)))
 	found._received(message, history)
-	for call: Calls.Call in joins:  # they can have led here
+	for call: Calls.Call in joins:  # any of these may have resolved to this room
 		if not call.reply:
 			call.found = found
 	if joins or found._gone:
 		_settle(found)
 
 
-## The state of a room is there, or it has ended: answers the joins that have led to it.
+## Completes the joins that resolved to a room, if its state has arrived or the membership has
+## ended.
 func _settle(found: ConnServerRoom) -> void:
 	if found._gone and rooms.get(found.name) == found:
 		rooms.erase(found.name)
@@ -264,6 +265,6 @@ func _settle(found: ConnServerRoom) -> void:
 				finish(call, ConnServerReply.new(call.reply))
 			else:
 				is_awaited = true
-	if found._gone and not is_awaited:  # the program connects to its signals when the join returns
+	if found._gone and not is_awaited:  # handlers are attached once the join returns
 		told.append(found._events.pass_on)
 		found._tell_end()

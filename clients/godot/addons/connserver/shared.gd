@@ -1,6 +1,6 @@
 class_name ConnServerShared
 extends RefCounted
-## What the cluster shares with this client: the state of a room, or of the user's own object.
+## State sync: the client's copy of the shared state of a room, or of the user's own object.
 
 ## An entry has changed. [param key] is the entry's key if the field is a map, else null; [param
 ## value] or [param old] is null if there is none.
@@ -12,10 +12,10 @@ const Timeline := preload("timeline.gd")
 ## The steady local clock that interpolation and prediction use, in seconds.
 static var clock := func() -> float: return Time.get_ticks_usec() / 1e6
 
-## The shared fields by name, always current. Read from it each time, and do not change it.
+## The shared fields by name, kept up to date automatically. Do not modify it, or keep references to
+## nested values.
 var shared := {}
-## When the newest positions and the like were sent, in Unix seconds of the cluster's clock; 0 if none
-## have come.
+## The server's timestamp of the newest update, in Unix seconds; 0 before the first one.
 var time: float:
 	get:
 		return _timeline.time
@@ -24,7 +24,7 @@ var render_time: float:
 	get:
 		return _timeline.read(clock.call()) if _timeline.time else 0.0
 
-var _told: Array[Callable]  # emits signals; called when a message has been handled
+var _told: Array[Callable]  # signal emissions, deferred until a message is handled
 var _smoothers := {}
 var _timeline := Timeline.new()
 
@@ -33,8 +33,8 @@ func _init(told: Array[Callable]) -> void:
 	_told = told
 
 
-## Calls [param tell] with the key, value and old value of each entry of a field, now and when it
-## changes. Disconnect the returned function from [signal changed] to end this.
+## Calls [param tell] with the key, value and old value of each entry of a field, immediately and on
+## every change. To unsubscribe, disconnect the returned function from [signal changed].
 func on(field: String, tell: Callable) -> Callable:
 	var listener := func(changed_field: String, key: Variant, value: Variant, old: Variant) -> void:
 		if changed_field == field:
@@ -70,7 +70,8 @@ func smooth(field: String, angles := {}, fields: Variant = null, snap: Variant =
 	return smoother.draw(drawn_at, now)
 
 
-## Applies a room.shared or session.shared, and tells the program what is different.
+## Applies a [code]room.shared[/code] or [code]session.shared[/code] message, and notifies listeners
+## of what changed.
 func _change(message: Dictionary, is_volatile := false) -> Timeline.Timing:
 	var is_whole: bool = message.get("all", false)
 	var gone: Array = message.get("gone", [])
@@ -115,7 +116,7 @@ func _change(message: Dictionary, is_volatile := false) -> Timeline.Timing:
 	return timing
 
 
-## The entries that these paths can concern.
+## The entries that these paths may affect.
 func _touched(paths: Array) -> Array:
 	var found := []
 	for path: Array in paths:
@@ -126,8 +127,7 @@ func _touched(paths: Array) -> Array:
 	return found
 
 
-## The entries of all maps in a state as [field, key], and the fields that are no maps as [field,
-## null].
+## Every map entry of a state as [field, key], and every other field as [field, null].
 static func _places(state: Dictionary) -> Array:
 	var found := []
 	for field: String in state:
@@ -147,7 +147,7 @@ static func _at(state: Dictionary, path: Array) -> Variant:
 	return found
 
 
-## Sets new values in the maps that contain them.
+## Deep-merges changed values into a map, in place.
 static func _merge(into: Dictionary, fresh: Dictionary) -> void:
 	for name: String in fresh:
 		if fresh[name] is Dictionary:

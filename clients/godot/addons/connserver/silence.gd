@@ -1,28 +1,29 @@
 extends RefCounted
-## Decides when a silent gateway is given up. Times are in milliseconds.
+## Detects a dead connection from the gateway's silence. Times are in milliseconds.
 
 const SILENCE_MS := 4500
 const LIVE_SILENCE_MS := 3000
 const PATIENT_MS := 10000
-const CHECKS := 3  # it is given up if it was silent at so many; the first ones send a ping
+const CHECKS := 3  # silent checks before failing over; the earlier ones send a ping
 
 var gateways := 1
 var keepalive_ms := 30000
-## Gateways that were given up for their silence since the last reply to a call.
+## Gateways abandoned for silence since the last reply to a call.
 var given_up := 0
-## When the last message came that was not a sign of life.
+## When the last message other than a heartbeat arrived.
 var news_at := 0
 
 var _limit := SILENCE_MS
 var _check_at := 0
-var _checks := 0  # since something has arrived
+var _checks := 0  # silent checks since the last message
 
 
-## Something has arrived. [param is_live]: seconds count. [param is_idle]: nothing is awaited, so the
-## next check is the later the longer there were no news, until the gateway's keepalive comes before.
+## Records activity, and schedules the next check. [param is_live]: in a real-time room, so the
+## timeout is shorter. [param is_idle]: no reply is pending, so the check is delayed by the time
+## that the client has been idle, up to the keepalive interval.
 func heard(now: int, is_live: bool, is_idle: bool) -> void:
 	_limit = LIVE_SILENCE_MS if is_live else SILENCE_MS
-	if given_up >= gateways:  # all were silent, so the network may be slow
+	if given_up >= gateways:  # if every gateway timed out, the network may be slow
 		_limit = PATIENT_MS
 	_checks = 0
 	_check_at = now + _limit / CHECKS
@@ -30,7 +31,7 @@ func heard(now: int, is_live: bool, is_idle: bool) -> void:
 		_check_at += mini(SILENCE_MS + now - news_at, keepalive_ms)
 
 
-## Something is awaited now, or the connection may have died.
+## Brings the next check forward, because a reply is pending or the connection may be dead.
 func check_soon(now: int) -> void:
 	_check_at = mini(_check_at, now + _limit / CHECKS)
 
@@ -39,8 +40,8 @@ func is_due(now: int) -> bool:
 	return now >= _check_at
 
 
-## Nothing has arrived since the last check. Returns why the gateway is given up; empty if it gets a
-## ping instead. Checks are counted, not time: the engine may have paused.
+## Counts a silent check. Returns why to abandon the gateway, or an empty string to ping it. Checks
+## are counted instead of elapsed time, because the engine may have been paused.
 func check(now: int) -> String:
 	_checks += 1
 	_check_at = now + _limit / CHECKS

@@ -33,7 +33,7 @@ public sealed class Gems : MonoBehaviour
             await client.Open("Unity " + Random.Range(100, 1000));
             playAt = Time.time;
         }
-        catch (ConnServerError)  // `Ended` tells it, too
+        catch (ConnServerError)  // Reported through `Ended`.
         {
         }
     }
@@ -80,7 +80,7 @@ public sealed class Gems : MonoBehaviour
 
     static float Scale => Mathf.Min(Screen.width, Screen.height) / Field;
 
-    /// <summary>The place in the field at which the mouse or a finger points.</summary>
+    /// <summary>The field position under the mouse or finger.</summary>
     static Vector2 Pointer()
     {
 #if ENABLE_LEGACY_INPUT_MANAGER

@@ -6,7 +6,7 @@ mergeInto(LibraryManager.library, {
     last: 0,
     refused: "",
 
-    // Unity frees the memory when it has made a string of it.
+    // Unity frees the memory after converting it to a string.
     text: function (value) {
       var size = lengthBytesUTF8(value) + 1;
       var memory = _malloc(size);
@@ -14,7 +14,7 @@ mergeInto(LibraryManager.library, {
       return memory;
     },
 
-    // A browser does not tell why it could not connect, but the gateway does.
+    // Browsers hide why a WebSocket failed to connect, so ask the gateway over HTTP.
     askWhy: function (url) {
       fetch(new URL("refusal", url.replace(/^ws/, "http")))
         .then(function (answer) { return answer.json(); })
@@ -22,7 +22,7 @@ mergeInto(LibraryManager.library, {
           connServer.refused = told.refused;
           if (told.refused) console.error(told.refused);
         })
-        .catch(function () {});  // the gateway is not there
+        .catch(function () {});  // the gateway is unreachable
     },
   },
 
