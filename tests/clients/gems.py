@@ -1,4 +1,4 @@
-"""The game that `cs-cluster new` makes, for the samples of the client libraries."""
+"""The game that `cs-cluster new` creates, for testing the client libraries' samples."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ async def meet(cluster: Cluster) -> str:
 
 
 def program_in_readme(page: Path, language: str, cluster: Cluster) -> str:
-    """The program that it shows, with the addresses of this cluster."""
+    """The README's example program, with this cluster's addresses substituted."""
     (program,) = re.findall(f"```{language}\n(.*?)```", page.read_text(), re.DOTALL)
     here = ", ".join(map(json.dumps, addresses(cluster)))
     changed, count = re.subn(r'"127.0.0.1:9000".*"127.0.0.1:9002"', here, program)

@@ -28,7 +28,7 @@ from tests.support.room_scenarios import Played
 COMPILER = shutil.which("g++")
 FLAGS = ("-std=c++17", "-fno-exceptions", "-fno-rtti", "-Wall", "-Wextra", "-Werror")
 CHECKS = ("-D_GLIBCXX_ASSERTIONS", "-fsanitize=undefined", "-fsanitize-undefined-trap-on-error")
-"""Undefined behaviour ends the program."""
+"""Compiler flags that make undefined behaviour abort the program."""
 LIBRARY = Path(__file__).parents[2] / "clients/cpp"
 DRIVER = Path(__file__).with_name("cpp") / "driver.cpp"
 
@@ -53,7 +53,7 @@ BAD_FRAMES = {
 }
 BAD_REPLIES: list[dict[str, Any]] = [{"status": "good"}, {"status": 1}, {"status": 1, "error": 7}]
 ODD: list[Any] = [None, -1, 1e300, "", [], [[]], [[[]]], [["a"]], [[["a"], -9, 1e300, 5]], {"a": {"b": [1]}}]
-"""For fields of events that have another type."""
+"""Values for event fields of the wrong type."""
 EVENTS = (
     "room.shared",
     "room.message",
@@ -102,11 +102,11 @@ def test_netcode_vectors(driver: str) -> None:
     check_vectors([driver, "vectors"], unsupported=["update"])
 
 
-def test_a_gateway_that_fails_costs_a_connection_and_no_call(driver: str) -> None:
+def test_malformed_frames_cause_a_reconnect_without_losing_the_call(driver: str) -> None:
     played = Played()
 
     async def spoil(bad: bytes | dict[str, Any]) -> None:
-        """Answer a call with this. It comes again on a new connection, with the same id."""
+        """Reply to a call with this data. The client must resend it on a new connection, with the same id."""
         asked = await played.asked.get()
         assert played.socket is not None
         if isinstance(bad, bytes):

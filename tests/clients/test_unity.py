@@ -52,7 +52,7 @@ WRONG: list[str | bytes] = [
     '{"msg":"login","status":0,"resume":5}',
     *MALFORMED_UPDATES,
 ]  # fmt: skip
-"""Messages that no gateway sends."""
+"""Malformed messages, which a real gateway never sends."""
 
 needs_mono = pytest.mark.skipif(COMPILER is None or MONO is None, reason="no mcs and mono in PATH")
 pytestmark = pytest.mark.integration
@@ -61,7 +61,7 @@ MONO_LIBRARIES = [
     *("mscorlib", "System", "System.Core", "System.Configuration", "System.Numerics", "System.Security"),
     *("System.Xml", "Mono.Security"),
 ]
-"""What the driver needs of Mono, directly or not."""
+"""The Mono assemblies that the driver depends on, directly or indirectly."""
 
 HERE = Path(__file__).parent / "unity"
 PACKAGE = Path(__file__).parents[2] / "clients" / "unity"
@@ -70,7 +70,7 @@ SAMPLE = PACKAGE / "Samples~" / "Gems" / "Gems.cs"
 
 
 def compiled(target: Path, *sources: Path, define: str = "") -> list[str]:
-    """The command that runs a program made of these C# files and folders. A library is made only."""
+    """Compile these C# files and folders, and return the command that runs them. A library is only built."""
     assert COMPILER is not None and MONO is not None
     files = [
         str(file) for source in sources for file in (source.glob("*.cs") if source.is_dir() else [source])
@@ -82,7 +82,7 @@ def compiled(target: Path, *sources: Path, define: str = "") -> list[str]:
 
 
 def compiled_ahead(command: list[str]) -> list[str]:
-    """The command that runs a program without a compiler. Mono's own libraries are compiled ahead, too."""
+    """Compile a program and Mono's libraries ahead of time; return the command that runs it without a JIT."""
     mono, program = Path(command[0]), Path(command[-1])
     for name in MONO_LIBRARIES:
         shutil.copy(mono.resolve().parents[1] / "lib" / "mono" / "4.5" / f"{name}.dll", program.parent)
@@ -115,7 +115,7 @@ def netcode(tmp_path_factory: pytest.TempPathFactory) -> list[str]:
 
 @needs_mono
 def test_scenarios(cluster: Cluster, driver: list[str]) -> None:
-    """With `ld`, all code is compiled ahead as on iOS and consoles, and none can be made later."""
+    """If `ld` is available, this runs fully AOT-compiled, as on iOS and consoles."""
     play(cluster, compiled_ahead(driver) if shutil.which("ld") else driver, "unity-")
 
 
@@ -182,7 +182,7 @@ def test_volatile_values_do_not_replace_shared_fields(netcode: list[str]) -> Non
 
 
 @needs_mono
-def test_mistakes_of_the_game_are_exceptions_and_keep_the_connection(netcode: list[str]) -> None:
+def test_api_misuse_throws_and_keeps_the_connection(netcode: list[str]) -> None:
     assert printed(netcode, "mistakes") == [
         'Predict("ships") needs the options Method and Step',
         "input move exceeds the limit of 4096 bytes; use Call instead",
@@ -232,7 +232,7 @@ def test_handshake_checks_the_certificate_and_the_response(netcode: list[str], t
 
 
 @needs_mono
-def test_wrong_messages(driver: list[str]) -> None:
+def test_malformed_messages(driver: list[str]) -> None:
     """The client ignores them or connects again. An exception in `Update` would end the driver."""
 
     async def story() -> None:
@@ -266,7 +266,7 @@ def test_wrong_messages(driver: list[str]) -> None:
 
 @contextlib.contextmanager
 def playing(script: Path, cluster: Cluster, program: Path) -> Iterator[None]:
-    """Runs a script with as much of Unity as it needs."""
+    """Run a script against a minimal stub of Unity."""
     sources = (LIBRARY, script, HERE / "sample", HERE / "Frames.cs")
     command = compiled(program, *sources, define="ENABLE_LEGACY_INPUT_MANAGER,UNITY_5_3_OR_NEWER")
     with subprocess.Popen([*command, script.stem, *addresses(cluster)]) as process:

@@ -1,4 +1,4 @@
-"""`keep` of the clients: one key for a file or a browser, whoever creates it first."""
+"""The `keep` option: one device key per file or browser, even if several clients create it at once."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from connserver.auth.player_keys import player_of
 from connserver.client.keeping import Kept
 
 
-def test_the_file_has_one_key_and_later_its_user(tmp_path: Path) -> None:
+def test_the_login_file_keeps_its_key_and_records_the_user(tmp_path: Path) -> None:
     path = tmp_path / "new" / "player"
     with ThreadPoolExecutor(8) as pool:
         logins = list(pool.map(lambda number: Kept(path).login(), range(32)))
@@ -56,7 +56,7 @@ process.exit();
 
 
 @pytest.mark.skipif(shutil.which("node") is None, reason="no node in PATH")
-def test_a_browser_has_one_key_and_later_its_user(tmp_path: Path) -> None:
+def test_a_browser_keeps_its_key_and_records_the_user(tmp_path: Path) -> None:
     program = tmp_path / "program.mjs"
     library = files("connserver.client").joinpath("connserver.min.js").read_text("utf-8")
     (tmp_path / "connserver.mjs").write_text(library, "utf-8")

@@ -1,4 +1,4 @@
-"""The state machine of a client: events and the effects that follow."""
+"""The client's state machine: which effects follow from which events."""
 
 from __future__ import annotations
 
@@ -66,7 +66,7 @@ def test_a_call_and_its_results(story: Story) -> None:
     assert story.hear({"msg": "c", "id": 3, "status": 0}) == []
 
 
-def test_so_many_calls_are_in_flight() -> None:
+def test_calls_beyond_the_in_flight_limit_are_queued() -> None:
     story = Story(in_flight=4)
     story.enter()
     story.said()
@@ -82,8 +82,8 @@ def test_so_many_calls_are_in_flight() -> None:
         Story(in_flight=65)
 
 
-def test_the_session_learns_in_time_that_an_old_call_is_open(story: Story) -> None:
-    """It keeps the reply then, though many later ones have come."""
+def test_an_old_pending_call_is_reported_before_its_reply_is_evicted(story: Story) -> None:
+    """The server then keeps that call's reply, however many later calls complete."""
     slow = story.call("slow")
     sent = story.said()
     for number in range(2, 4 * KEPT_REPLIES):
@@ -117,7 +117,7 @@ def test_after_a_reconnect_calls_are_sent_again_with_their_ids(story: Story) -> 
     assert story.said()[1]["resume"] == "t2"
 
 
-def test_pauses_between_gateways_grow_up_to_a_limit() -> None:
+def test_reconnect_backoff_grows_up_to_a_limit() -> None:
     story = Story()
     story.take(story.machine.start(story.now))
     waits = []
@@ -131,7 +131,7 @@ def test_pauses_between_gateways_grow_up_to_a_limit() -> None:
     assert story.machine.last_failure == "broken"
 
 
-def test_pauses_also_grow_if_gateways_drop_clients_after_login(story: Story) -> None:
+def test_backoff_also_grows_if_gateways_drop_clients_after_login(story: Story) -> None:
     waits = []
     for _ in range(4):
         story.lose()
@@ -147,7 +147,7 @@ def test_pauses_also_grow_if_gateways_drop_clients_after_login(story: Story) -> 
 
 
 @pytest.mark.parametrize("answers", ["nothing", "a connection", "hello"])
-def test_a_login_goes_on_at_the_next_gateway_if_one_is_silent(answers: str) -> None:
+def test_a_login_fails_over_from_a_silent_gateway(answers: str) -> None:
     story = Story()
     story.take(story.machine.start(story.now))
     story.now += 1
@@ -176,8 +176,8 @@ def test_a_login_may_take_longer_while_the_gateway_shows_that_it_is_alive() -> N
     assert story.now - begun == CLIENT_ENTER_S
 
 
-def test_if_all_gateways_are_silent_the_client_becomes_patient() -> None:
-    """The network may be slow: a login that needs longer must succeed in the end."""
+def test_the_silence_timeout_grows_if_all_gateways_are_silent() -> None:
+    """The network may be slow, and a slow login must eventually succeed."""
     story = Story()
     story.take(story.machine.start(story.now))
     waits = []
@@ -192,12 +192,12 @@ def test_if_all_gateways_are_silent_the_client_becomes_patient() -> None:
     assert story.give_up() == CLIENT_SILENCE_S
 
 
-def test_a_call_goes_on_at_the_next_gateway_if_one_falls_silent(story: Story) -> None:
-    story.now += 2  # it counts from the call on
+def test_a_call_fails_over_from_a_silent_gateway(story: Story) -> None:
+    story.now += 2  # the timeout starts with the call
     ticket = story.call("a")
     story.said()
     story.now += 1
-    story.call("b")  # sending is no sign of life
+    story.call("b")  # sending does not reset it
     assert story.give_up() == CLIENT_SILENCE_S - 1
     assert [sent["msg"] for sent in story.said()] == ["b", "ping", "ping"]
     story.enter("t2")
@@ -206,7 +206,7 @@ def test_a_call_goes_on_at_the_next_gateway_if_one_falls_silent(story: Story) ->
     assert story.hear({"msg": "a", "id": 1, "status": 0}) == [Answered(ticket, {})]
 
 
-def test_a_slow_call_does_no_harm_if_the_gateway_is_alive(story: Story) -> None:
+def test_a_slow_call_keeps_its_connection_if_the_gateway_is_alive(story: Story) -> None:
     ticket = story.call("slow")
     while story.now < 130:
         assert story.wait() == []
@@ -217,7 +217,7 @@ def test_a_slow_call_does_no_harm_if_the_gateway_is_alive(story: Story) -> None:
 
 
 def test_a_gateway_that_sends_a_long_message_is_not_silent() -> None:
-    """Bytes arrive, but no message: the state of a user in a login, and then that of a room."""
+    """Bytes arrive without completing a message: first the user's state at login, then a room's."""
     story = Story()
     story.take(story.machine.start(story.now))
     story.take(story.machine.opened(1, story.now))
@@ -243,7 +243,7 @@ def test_an_idle_client_sends_a_ping_only_if_no_keepalive_comes(story: Story) ->
     assert story.said() == [{"msg": "ping"}] * 2
 
 
-def test_a_client_pings_the_later_the_longer_there_were_no_news(story: Story) -> None:
+def test_the_ping_interval_grows_with_idle_time(story: Story) -> None:
     story.hear({"msg": "hello", "status": 0, "keepalive_ms": 30_000, "limits": LIMITS})
     for silences in ([6.0, 12.0, 24.0, 31.5, 31.5], [6.0]):
         story.hear({"msg": "told", "n": 1})
@@ -457,7 +457,7 @@ def test_close_codes_after_which_the_client_reconnects(story: Story, code: int) 
     assert story.said()[1]["msg"] == "session.resume"
 
 
-def test_a_call_that_breaks_every_connection_fails_in_the_end(story: Story) -> None:
+def test_a_call_that_breaks_every_connection_eventually_fails(story: Story) -> None:
     call = story.call("a")
     for _ in range(CLIENT_CONNECTIONS):
         story.lose()
@@ -481,7 +481,7 @@ def test_closing_logs_out_with_a_timeout(story: Story) -> None:
     assert isinstance(deaf.end, SessionClosed)
 
 
-def test_direct_events_are_passed_on_once_and_in_order(story: Story) -> None:
+def test_direct_events_are_delivered_once_and_in_order(story: Story) -> None:
     def event(n: int) -> Message:
         return {"msg": "hit", "n": n, "by": "bob"}
 
@@ -533,7 +533,7 @@ def test_events_replayed_during_an_interrupted_join_are_held_until_its_reply(
     assert story.hear(message("hall", 7)) == [told("hall", 7)]
 
 
-def test_past_events_that_a_member_does_not_get_again_are_no_gap(story: Story) -> None:
+def test_history_that_is_not_replayed_is_not_reported_as_a_gap(story: Story) -> None:
     story.hear({"msg": "room.state", "room": "den", "changes": [{"from": "bob", "key": "pos", "value": 1}]})
     story.join("hall", 5)
     for room in ("den", "hall"):  # a plugin has put the user into the first one, where nothing was said yet
@@ -542,7 +542,7 @@ def test_past_events_that_a_member_does_not_get_again_are_no_gap(story: Story) -
 
 
 def test_a_resume_leaves_out_rooms_that_do_not_fit(story: Story) -> None:
-    """The gateway sends all their events since the join, and the client drops those it has."""
+    """The gateway replays their events from the join, and the client drops the duplicates."""
     names = [f"{number:0100}" for number in range(40)]
     for name in names:
         story.join(name, 5)
@@ -586,7 +586,7 @@ def test_messages_of_an_earlier_connection_are_ignored(story: Story) -> None:
         {},
     ],
 )
-def test_unexpected_messages_do_no_harm(story: Story, hostile: Message) -> None:
+def test_unexpected_messages_are_tolerated(story: Story, hostile: Message) -> None:
     story.join("hall", 1)
     story.call("a")
     story.hear(hostile)
@@ -597,11 +597,11 @@ def test_unexpected_messages_do_no_harm(story: Story, hostile: Message) -> None:
 def test_a_late_resume_on_a_dropped_connection_does_not_end_the_session(story: Story) -> None:
     story.lose()
     story.wait()
-    story.take(story.machine.opened(story.attempt, story.now))  # this gateway stands still
+    story.take(story.machine.opened(story.attempt, story.now))  # this gateway stalls
     story.give_up()
     story.enter("t2")
     replaced = {"msg": "goodbye", "code": 4002, "reason": "replaced"}
-    story.hear(replaced)  # it goes on, and the resume that waited in its socket runs
+    story.hear(replaced)  # it recovers, and runs the resume queued in its socket
     assert story.machine.state is State.WAITING
     story.enter("t3")
     assert story.machine.state is State.READY
@@ -621,14 +621,14 @@ def test_rooms_are_rejoined_if_the_next_session_expires_as_well() -> None:
         assert [asked["msg"] for asked in story.said()] == ["room.join"]
 
 
-def test_a_client_logs_in_again_before_its_login_ends() -> None:
+def test_a_client_renews_its_login_before_it_expires() -> None:
     story = Story()
     story.take(story.machine.start(story.now))
     story.take(story.machine.opened(story.attempt, story.now))
     story.hear({"msg": "login", "status": 0, "user": "ann", "resume": "t", "login_again_s": 1000})
 
     def renewal(after_s: float) -> Message:
-        """The next login in the session."""
+        """The next login renewal."""
         begun = story.now
         while True:
             for message in story.said():
@@ -650,7 +650,7 @@ def test_a_client_logs_in_again_before_its_login_ends() -> None:
     assert story.machine.state is State.READY, "an exception ends only a first login"
 
 
-def test_a_client_with_one_token_does_not_log_in_again() -> None:
+def test_a_client_with_a_fixed_token_does_not_renew_its_login() -> None:
     story = Story(renews=False)
     story.take(story.machine.start(story.now))
     story.take(story.machine.opened(story.attempt, story.now))

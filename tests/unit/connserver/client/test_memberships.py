@@ -1,7 +1,7 @@
-"""Random programs join and leave rooms, while connections break and sessions expire.
+"""Randomized test: an application joins and leaves rooms while connections drop and sessions expire.
 
-The client's machine is the real one; the cluster and the program are models. The program must get what it
-asked for, and see of each room what the cluster has.
+The client's state machine is real; the cluster and the application are models. The application must get what
+it asked for, and its view of each room must match the cluster's.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ PLAIN, TABLE, MATCH = "hall", "table", "match"
 
 @dataclass
 class Place:
-    """A room of the cluster. `since`: the client gets the events after this seq; None: it is not a member."""
+    """A room in the cluster. The client receives the events after `since`, which is None for a non-member."""
 
     name: str
     seq: int = 3
@@ -41,7 +41,7 @@ class Place:
         return [self.event(seq) for seq in range(after + 1, self.seq + 1)]
 
     def whole(self) -> Message:
-        """All that members see, which is the newest seq in this model."""
+        """The room's full state, which in this model is its newest seq."""
         if self.name == PLAIN:
             changes: Any = [{"from": "bob", "key": "n", "value": self.seq}]
             return {"msg": "room.state", "room": self.name, "all": True, "changes": changes}
@@ -52,8 +52,10 @@ class Place:
 
 @dataclass
 class Cluster:
-    """Serves one session as docs/protocol.md says. `repeats`: it sends past events again to a member that
-    joins again, as earlier versions do."""
+    """Serves one session as docs/protocol.md specifies.
+
+    With `repeats`, it replays history to a member that joins again, as earlier releases do.
+    """
 
     random: Random
     repeats: bool
@@ -76,7 +78,7 @@ class Cluster:
             self.sent += [place.event(place.seq), {**place.whole(), "all": name == PLAIN}]
 
     def remove(self, name: str) -> None:
-        """A plugin takes the user out."""
+        """Remove the user, as a plugin would."""
         if self.place(name).since is not None and self.connected:
             self.sent.append({"msg": "room.left", "room": name, "reason": "removed"})
         self.place(name).since = None
@@ -151,10 +153,10 @@ class Cluster:
 
 
 class Program:
-    """A program with a client.
+    """An application with a client.
 
-    `joins`: what each join that is under way has asked for, and whether a leave has called it off. `held`:
-    rooms that joins have returned. `seen`: the events of each room.
+    `joins`: the target of each pending join, and whether a leave has cancelled it. `held`: the rooms that
+    joins have returned. `seen`: the events of each room.
     """
 
     def __init__(self, seed: int) -> None:
@@ -197,7 +199,7 @@ class Program:
         self.joins[self.call(message)] = message, called_off
 
     def cancel(self, ticket: int) -> None:
-        """The task that waits for a join is cancelled, perhaps when the answer is already there."""
+        """Cancel the task that awaits a join, possibly after the reply has arrived."""
         name = str(self.joins.pop(ticket)[0]["room"])
         answers = [answer for answer in self.answers if answer.ticket != ticket]
         if len(answers) == len(self.answers):
@@ -211,8 +213,10 @@ class Program:
             self.take(self.machine.joins_ended(name, self.now))
 
     def leave(self, name: str) -> None:
-        """By name, or as `Room.leave` does. It belongs to the joins that have returned; without any, it calls
-        the others off."""
+        """Leave by name, or as `Room.leave` does.
+
+        This ends the membership that joins have returned. If none has returned, it cancels the pending ones.
+        """
         self.held = [room for room in self.held if not room._end_reason]
         left = [
             room for room in self.held if room.name == name or (name == MATCH and room.name.startswith(MATCH))
@@ -226,7 +230,7 @@ class Program:
         self.call({"msg": "room.leave", "room": name})
 
     def step(self) -> None:
-        """Something happens."""
+        """Perform one random action."""
         name = self.random.choice([PLAIN, TABLE, MATCH])
         known = self.random.choice([name, *self.cluster.places])
         match self.random.choices(
@@ -263,10 +267,10 @@ class Program:
             ):
                 self.cluster.remove(
                     known
-                )  # an answer that was kept does not tell that the user was removed since
+                )  # a cached reply does not show that the user was removed since
 
     def answered(self, answer: Answered) -> None:
-        """A call returns, for a join as in `Client.join`."""
+        """Complete a call. Joins complete as in `Client.join`."""
         if answer.ticket not in self.joins:
             return
         message, called_off = self.joins.pop(answer.ticket)
@@ -282,7 +286,7 @@ class Program:
         self.returned(str(message["room"]))
 
     def rest(self) -> None:
-        """Let everything that is under way come to its end."""
+        """Run until nothing is in flight."""
         patience = 30
         while self.asked or self.cluster.sent or self.answers or self.joins:
             if self.asked:
@@ -298,7 +302,7 @@ class Program:
                 self.take(self.machine.tick(self.now))
 
     def check(self) -> None:
-        """The program's picture is that of the cluster, and each room's next event arrives there."""
+        """Assert that the application's view matches the cluster, and that each room's next event arrives."""
         inside = self.cluster.inside()
         for name in inside:
             self.cluster.speak(name)
@@ -315,12 +319,12 @@ class Program:
             assert seqs == sorted(set(seqs)), room.name
 
     def lost(self, room: Room[Any]) -> bool:
-        """Whether it could not be joined again after a new login."""
+        """Whether rejoining the room failed after a new login."""
         return not room._is_member and any(isinstance(event, RoomLost) for event in self.seen[room])
 
 
 @pytest.mark.parametrize("part", range(4))
-def test_programs_see_of_their_rooms_what_the_cluster_has(part: int) -> None:
+def test_the_application_and_the_cluster_agree_on_memberships(part: int) -> None:
     for seed in range(part, 800, 4):
         program = Program(seed)
         for _ in range(5):

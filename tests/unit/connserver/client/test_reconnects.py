@@ -53,7 +53,7 @@ class Line:
         self.run()
 
     def arm(self) -> None:
-        """From now on the connections break."""
+        """Start breaking connections."""
         self.left = self.cuts.pop(0) if self.cuts else 1 << 30
 
     def ask(self, msg: str, **fields: Any) -> int:
@@ -146,7 +146,7 @@ def a_room() -> Shards:
 
 
 def every_cut(group: int) -> Iterator[Line]:
-    """Clients whose connections break, for every pair of places. Two events are sent meanwhile."""
+    """Yield a client for every pair of points at which to disconnect. Two events are sent meanwhile."""
     for cuts in product(range(12), range(0, 12, 3)):
         shards = a_room()
         line = Line(shards, user_in(group), cuts)
@@ -256,8 +256,8 @@ def test_a_resume_reports_that_a_room_has_lost_its_values() -> None:
 
 
 @pytest.mark.parametrize("group", [0, 1])
-def test_a_room_created_anew_is_counted_anew_after_a_new_login(group: int) -> None:
-    """The new room has fewer events than the client has received from the old one."""
+def test_a_recreated_room_restarts_its_sequence_after_a_new_login(group: int) -> None:
+    """The new room has fewer events than the client received from the old one."""
     for cuts in product(range(12), range(0, 12, 3)):
         line = Line(a_room(), user_in(group), cuts)
         line.ask("room.join")

@@ -1,4 +1,4 @@
-"""The asyncio client with a gateway in the same process: rooms as programs use them."""
+"""Rooms as applications use them: the asyncio client against an in-process gateway."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def run(monkeypatch: pytest.MonkeyPatch) -> Callable[[Story], None]:
 Run = Callable[[Story], None]
 
 
-def test_a_join_after_a_leave_that_waits_for_an_earlier_join_ends_inside(run: Run) -> None:
+def test_overlapping_join_leave_join_ends_with_a_membership(run: Run) -> None:
     """As React does in StrictMode: it mounts, unmounts and mounts each component at once."""
 
     async def story(me: Client, gateway: Gateway) -> None:
@@ -81,7 +81,7 @@ def test_a_leave_while_joining_ends_the_join(run: Run) -> None:
     run(story)
 
 
-def test_the_events_of_a_room_with_a_typo_end(run: Run, caplog: pytest.LogCaptureFixture) -> None:
+def test_the_event_stream_of_a_misspelt_room_ends(run: Run, caplog: pytest.LogCaptureFixture) -> None:
     async def story(me: Client, gateway: Gateway) -> None:
         gateway.refused["room.who"] = "forbidden"
         with pytest.raises(ClientError, match="room typo: this client has not joined it") as caught:
@@ -106,7 +106,7 @@ def test_a_quiet_room_in_which_a_plugin_has_put_the_user_stays_open(run: Run) ->
     run(story)
 
 
-def test_a_function_that_fails_is_reported_and_stops_nothing(run: Run) -> None:
+def test_a_failing_listener_is_reported_and_does_not_stop_the_others(run: Run) -> None:
     async def story(me: Client, gateway: Gateway) -> None:
         reported: list[dict[str, Any]] = []
         asyncio.get_running_loop().set_exception_handler(lambda _, context: reported.append(context))

@@ -1,4 +1,4 @@
-"""Smoothed positions: even speed although updates come irregularly, and jumps where a thing has jumped."""
+"""Interpolation: even speed despite network jitter, and instant jumps for teleports."""
 
 from __future__ import annotations
 
@@ -37,14 +37,14 @@ def speeds(updates: list[tuple[float, float, float]], end: float, failover_at: f
     return [(after - before) / FRAME_S for before, after in pairwise(places)]
 
 
-def test_the_speed_is_even_although_updates_come_irregularly() -> None:
+def test_the_speed_is_even_despite_jitter() -> None:
     random = Random(1)
     sent = [number / 20 for number in range(200)]
     found = speeds([(at + random.uniform(0.01, 0.04), at, at * SPEED) for at in sent], 9)
     assert min(found) > 0.95 * SPEED and max(found) < 1.05 * SPEED
 
 
-def test_what_was_held_up_for_a_second_is_caught_up_with_gently() -> None:
+def test_rendering_catches_up_gently_after_a_one_second_stall() -> None:
     sent = [number / 20 for number in range(240)]
     found = speeds([(4.02 if 3 < at < 4 else at + 0.02, at, at * SPEED) for at in sent], 11)
     assert min(found) >= -1e-6 and max(found) < 3 * SPEED
@@ -58,7 +58,7 @@ def test_values_from_before_a_failover_cause_no_jump() -> None:
 
 
 def test_a_teleport_is_a_jump_within_one_frame() -> None:
-    """The players go through portals at seconds 5 and 5.5, also if the network is not quiet."""
+    """The players go through portals at seconds 5 and 5.5, with and without jitter."""
     random = Random(1)
     sent = [number / 20 for number in range(200)]
     places = [at * SPEED + (500 if 5 < at < 5.5 else 0) for at in sent]
@@ -68,7 +68,7 @@ def test_a_teleport_is_a_jump_within_one_frame() -> None:
     assert all(0 <= speed < 2 * SPEED for speed in found if speed not in (there, back))
 
 
-def test_who_has_stood_and_turned_does_not_begin_to_walk_with_jumps() -> None:
+def test_walking_after_turning_on_the_spot_is_not_taken_for_a_teleport() -> None:
     sent = [number / 20 for number in range(300)]
     found = speeds([(at + 0.02, at, (at if at < 2 else max(at - 10, 0) + 2) * SPEED) for at in sent], 14)
     assert min(found) >= -1e-6 and max(found) < 1.5 * SPEED

@@ -32,7 +32,7 @@ def room_stream(most: int) -> Stream[RoomEvent]:
     return Stream(most, partial(RoomGap, "hall"))
 
 
-def test_events_are_passed_on_once_and_missing_ones_are_reported() -> None:
+def test_events_are_delivered_once_and_missing_ones_are_reported() -> None:
     stream = room_stream(9)
     for seq in (1, 1, 4, 2, 5):
         stream.number(seq, said(seq))
