@@ -105,8 +105,8 @@ class Value {
       const auto number = static_cast<std::size_t>(place);
       return number < list().size() ? list()[number] : none<Value>();
     } else {
-      const auto found = map().find(std::string_view(place));
-      return found == map().end() ? none<Value>() : found->second;
+      const auto entry = map().find(std::string_view(place));
+      return entry == map().end() ? none<Value>() : entry->second;
     }
   }
 
@@ -118,35 +118,35 @@ class Value {
   bool operator!=(const Value& other) const { return !(*this == other); }
 
   std::string json() const {
-    std::string made;
-    write(made);
-    return made;
+    std::string result;
+    write(result);
+    return result;
   }
 
   /// Returns nullopt for invalid JSON.
   static std::optional<Value> parse(std::string_view json) {
     Reader reader{json};
-    Value made;
-    if (!is_utf8(json) || !reader.value(made) || !reader.has("") || reader.at < json.size())
+    Value result;
+    if (!is_utf8(json) || !reader.value(result) || !reader.has("") || reader.at < json.size())
       return std::nullopt;
-    return made;
+    return result;
   }
 
   static bool is_utf8(std::string_view text) {
     int more = 0;                       // continuation bytes still expected
-    int least = 0x80, greatest = 0xBF;  // the valid range of the next one
-    for (const char one : text) {
-      const int byte = static_cast<unsigned char>(one);
+    int low = 0x80, high = 0xBF;  // the valid range of the next one
+    for (const char letter : text) {
+      const int byte = static_cast<unsigned char>(letter);
       if (more) {
-        if (byte < least || byte > greatest) return false;
+        if (byte < low || byte > high) return false;
         more--;
-        least = 0x80, greatest = 0xBF;
+        low = 0x80, high = 0xBF;
       } else if (byte >= 0x80) {
         if (byte < 0xC2 || byte > 0xF4) return false;
         more = byte < 0xE0 ? 1 : byte < 0xF0 ? 2 : 3;
-        if (byte == 0xE0 || byte == 0xF0) least = byte == 0xE0 ? 0xA0 : 0x90;     // no overlong forms
+        if (byte == 0xE0 || byte == 0xF0) low = byte == 0xE0 ? 0xA0 : 0x90;     // no overlong forms
         // No surrogates or > U+10FFFF.
-        if (byte == 0xED || byte == 0xF4) greatest = byte == 0xED ? 0x9F : 0x8F;
+        if (byte == 0xED || byte == 0xF4) high = byte == 0xED ? 0x9F : 0x8F;
       }
     }
     return more == 0;
@@ -158,32 +158,32 @@ class Value {
 
   template <class Type>
   static const Type& none() {
-    static const Type made{};
-    return made;
+    static const Type result{};
+    return result;
   }
   template <class Type>
   const Type& get(const Type& otherwise) const {
-    const Type* found = std::get_if<Type>(&data_);
-    return found ? *found : otherwise;
+    const Type* held = std::get_if<Type>(&data_);
+    return held ? *held : otherwise;
   }
 
   /// Swaps the decimal separator, which printf and strtod take from the locale.
-  static std::string with_point(std::string digits, const char* old, const char* fresh) {
+  static std::string with_point(std::string digits, const char* old, const char* replacement) {
     const std::size_t at = digits.find(old);
-    return at == digits.npos ? digits : digits.replace(at, std::strlen(old), fresh);
+    return at == digits.npos ? digits : digits.replace(at, std::strlen(old), replacement);
   }
 
   static void write(std::string& to, std::string_view text) {
     to += '"';
-    for (const char one : text) {
-      if (static_cast<unsigned char>(one) < ' ') {
+    for (const char letter : text) {
+      if (static_cast<unsigned char>(letter) < ' ') {
         char code[8];
-        std::snprintf(code, sizeof code, "\\u%04x", static_cast<unsigned>(one));
+        std::snprintf(code, sizeof code, "\\u%04x", static_cast<unsigned>(letter));
         to += code;
         continue;
       }
-      if (one == '"' || one == '\\') to += '\\';
-      to += one;
+      if (letter == '"' || letter == '\\') to += '\\';
+      to += letter;
     }
     to += '"';
   }
@@ -259,8 +259,8 @@ class Value {
         at = end + 1;
         if (json[end] == '"') return true;
         const char kind = at < json.size() ? json[at++] : ' ';
-        if (const std::size_t found = ESCAPED.find(kind); found != ESCAPED.npos)
-          into += MEANT[found];
+        if (const std::size_t escape = ESCAPED.find(kind); escape != ESCAPED.npos)
+          into += MEANT[escape];
         else if (kind != 'u' || !character(into))
           return false;
       }
@@ -330,9 +330,9 @@ inline std::uint32_t random() {
 /// A random string over the first `digits` characters of the base64url alphabet.
 inline std::string random_text(std::size_t size, std::uint32_t digits = 64) {
   static constexpr char DIGITS[] = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
-  std::string made;
-  while (made.size() < size) made += DIGITS[random() % digits];
-  return made;
+  std::string result;
+  while (result.size() < size) result += DIGITS[random() % digits];
+  return result;
 }
 
 /// A TCP socket, with all platform-specific networking code. It connects on a thread, since that can block.
@@ -341,12 +341,12 @@ class Socket {
   std::atomic<bool> is_done{false};  ///< Connecting has succeeded or failed.
 
   static std::shared_ptr<Socket> connect(const std::string& host, const std::string& port) {
-    const auto made = std::make_shared<Socket>();
+    const auto connecting = std::make_shared<Socket>();
     std::thread([=] {
-      made->begin(host, port);
-      made->is_done = true;
+      connecting->begin(host, port);
+      connecting->is_done = true;
     }).detach();
-    return made;
+    return connecting;
   }
   ~Socket() {
     if (is_connected()) close(handle_);
@@ -398,18 +398,18 @@ class Socket {
     WSADATA data;
     WSAStartup(MAKEWORD(2, 2), &data);
 #endif
-    addrinfo hints{}, *found = nullptr;
+    addrinfo hints{}, *addresses = nullptr;
     hints.ai_socktype = SOCK_STREAM;
-    if (getaddrinfo(host.c_str(), port.c_str(), &hints, &found) != 0) return;
-    for (const addrinfo* one = found; one && handle_ == NONE; one = one->ai_next) {
-      const Handle made = ::socket(one->ai_family, SOCK_STREAM, 0);
-      if (made == NONE) continue;
-      if (::connect(made, one->ai_addr, static_cast<socklen_t>(one->ai_addrlen)) == 0)
-        handle_ = made;
+    if (getaddrinfo(host.c_str(), port.c_str(), &hints, &addresses) != 0) return;
+    for (const addrinfo* address = addresses; address && handle_ == NONE; address = address->ai_next) {
+      const Handle candidate = ::socket(address->ai_family, SOCK_STREAM, 0);
+      if (candidate == NONE) continue;
+      if (::connect(candidate, address->ai_addr, static_cast<socklen_t>(address->ai_addrlen)) == 0)
+        handle_ = candidate;
       else
-        close(made);
+        close(candidate);
     }
-    freeaddrinfo(found);
+    freeaddrinfo(addresses);
     if (handle_ == NONE) return;
     const int on = 1;
     setsockopt(handle_, IPPROTO_TCP, TCP_NODELAY, reinterpret_cast<const char*>(&on), sizeof on);
@@ -660,9 +660,9 @@ inline double device_time() {
 }
 
 /// Invokes a copy of an application callback, which may replace itself while it runs.
-template <class... Types, class... Given>
-void run(const std::function<void(Types...)>& function, const Given&... given) {
-  if (const std::function<void(Types...)> kept = function) kept(given...);
+template <class... Types, class... Args>
+void run(const std::function<void(Types...)>& function, const Args&... args) {
+  if (const std::function<void(Types...)> copy = function) copy(args...);
 }
 
 inline Value with(Value message, std::string_view name, Value value) {
@@ -688,10 +688,10 @@ inline Reply failed(std::string error, std::string reason, bool may_have_run = f
 /// State shared by a client and its rooms, which can outlive it.
 struct Link {
   Client* client;                           // null once the client is destroyed
-  std::vector<std::function<void()>> told;  // callbacks, deferred until the state is consistent
+  std::vector<std::function<void()>> deferred;  // callbacks, deferred until the state is consistent
 
   void answer(OnReply done, Reply reply) {
-    told.push_back([done = std::move(done), reply = std::move(reply)] { run(done, reply); });
+    deferred.push_back([done = std::move(done), reply = std::move(reply)] { run(done, reply); });
   }
 };
 
@@ -718,16 +718,16 @@ class Events {
   }
 
   /// Whether there are buffered events and a callback for them.
-  bool is_awaited() const { return received_ && !kept_.empty(); }
+  bool is_awaited() const { return received_ && !buffered_.empty(); }
 
-  void pass_on() {
+  void deliver() {
     while (is_awaited()) {
-      const Event one = std::move(kept_.front());
-      kept_.pop_front();
-      if (one.missing.empty())
-        run(received_, one.from, one.fields, one.first);
+      const Event event = std::move(buffered_.front());
+      buffered_.pop_front();
+      if (event.missing.empty())
+        run(received_, event.from, event.fields, event.first);
       else
-        run(missed_, one.first, one.last, one.missing);
+        run(missed_, event.first, event.last, event.missing);
     }
   }
 
@@ -740,16 +740,16 @@ class Events {
   };
 
   void keep(Event event) {
-    kept_.push_back(std::move(event));
-    if (kept_.size() <= UNREAD_EVENTS) return;
-    const Event &lost = kept_[0], &next = kept_[1];
-    kept_[1] = {lost.first ? lost.first : next.first, std::max(lost.last, next.last), "overflow", "", {}};
-    kept_.pop_front();
+    buffered_.push_back(std::move(event));
+    if (buffered_.size() <= UNREAD_EVENTS) return;
+    const Event &lost = buffered_[0], &next = buffered_[1];
+    buffered_[1] = {lost.first ? lost.first : next.first, std::max(lost.last, next.last), "overflow", "", {}};
+    buffered_.pop_front();
   }
 
   const OnEvent& received_;
   const OnMissed& missed_;
-  std::deque<Event> kept_;
+  std::deque<Event> buffered_;
 };
 
 /// An estimate of the server's clock; see docs/netcode.md, "Clock". Times are in seconds.
@@ -1247,8 +1247,8 @@ class Shared {
              std::optional<double> snap = {}) {
     detail::Timing timing{clock()};
     timing.render_time = timeline_.read(timing.now);
-    const auto [found, is_new] = smoothers_.try_emplace(field, field);
-    detail::Smoother& smoother = found->second;
+    const auto [entry, is_new] = smoothers_.try_emplace(field, field);
+    detail::Smoother& smoother = entry->second;
     for (const auto& [name, turn] : angles) smoother.mixer.angles[name] = turn;
     if (fields) smoother.mixer.properties = *fields;
     if (snap) smoother.pace.snap = snap;
@@ -1260,43 +1260,43 @@ class Shared {
   }
 
   static Path path_of(const Value& names) {
-    Path made;
-    for (const Value& name : names.list()) made.push_back(name.text());
-    return made.empty() ? Path{""} : made;
+    Path path;
+    for (const Value& name : names.list()) path.push_back(name.text());
+    return path.empty() ? Path{""} : path;
   }
 
   /// The paths of every map entry of a state, and of every field that is not a map.
   static std::vector<Path> entries(const Value& state) {
-    std::vector<Path> found;
+    std::vector<Path> paths;
     for (const auto& [field, value] : state.map()) {
-      for (const auto& [key, item] : value.map()) found.push_back({field, key});
-      if (!value.is_map()) found.push_back({field});
+      for (const auto& [key, item] : value.map()) paths.push_back({field, key});
+      if (!value.is_map()) paths.push_back({field});
     }
-    return found;
+    return paths;
   }
 
   /// The value at the first `names` elements of a path; null if there is none.
   const Value& at(const Path& path, std::size_t names = 100) const {
-    const Value* found = &shared_;
-    for (std::size_t next = 0; next < std::min(names, path.size()); next++) found = &(*found)[path[next]];
-    return *found;
+    const Value* value = &shared_;
+    for (std::size_t next = 0; next < std::min(names, path.size()); next++) value = &(*value)[path[next]];
+    return *value;
   }
 
   void report(const std::shared_ptr<Listener>& listener, const Path& path, const Value& old, double time) {
     const Value key = path.size() > 1 ? Value(path[1]) : Value();
-    link_->told.push_back([listener, change = SharedChange{path[0], key, at(path), old, time}] {
+    link_->deferred.push_back([listener, change = SharedChange{path[0], key, at(path), old, time}] {
       if (!listener->is_over) listener->tell(change);
     });
   }
 
   /// Deep-merges changed values into a map, in place.
-  static void merge(Value& into, const Value& fresh) {
-    if (!fresh.is_map()) {
-      into = fresh;
+  static void merge(Value& into, const Value& updated) {
+    if (!updated.is_map()) {
+      into = updated;
       return;
     }
     Value::Map& items = into.as_map();
-    for (const auto& [name, value] : fresh.map()) merge(items[name], value);
+    for (const auto& [name, value] : updated.map()) merge(items[name], value);
   }
 
   /// Replaces items of a list.
@@ -1310,7 +1310,7 @@ class Shared {
 
   /// Applies a `room.shared` or `session.shared` message, and notifies listeners of what changed.
   void change(const Value& message, bool is_volatile = false) {
-    const auto is_over = [](const auto& one) { return one->is_over; };
+    const auto is_over = [](const auto& listener) { return listener->is_over; };
     listeners_.erase(std::remove_if(listeners_.begin(), listeners_.end(), is_over), listeners_.end());
     std::vector<Path> gone, touched;
     if (message["all"].truth()) gone = entries(shared_);  // top-level maps keep their identity
@@ -1318,7 +1318,7 @@ class Shared {
     if (!listeners_.empty() || !smoothers_.empty()) {
       touched = entries(message["set"]);
       std::vector<Path> paths = gone;
-      for (const Value& one : message["splice"].list()) paths.push_back(path_of(one[0]));
+      for (const Value& edit : message["splice"].list()) paths.push_back(path_of(edit[0]));
       for (const Path& path : paths) {
         const bool is_entry = path.size() > 1;
         const auto its = is_entry ? std::vector<Path>{{path[0], path[1]}} : entries({{path[0], at(path)}});
@@ -1335,9 +1335,9 @@ class Shared {
       if (const Value& from = at(path, path.size() - 1); from.is_map())
         const_cast<Value&>(from).as_map().erase(path.back());
     if (message["set"].is_map()) merge(shared_, message["set"]);
-    for (const Value& one : message["splice"].list())
-      if (const Value& found = at(path_of(one[0])); found.is_list())
-        splice(const_cast<Value&>(found).as_list(), one);
+    for (const Value& edit : message["splice"].list())
+      if (const Value& target = at(path_of(edit[0])); target.is_list())
+        splice(const_cast<Value&>(target).as_list(), edit);
 
     const double time = message["t"].number();
     const auto is_field = [](const Path& path) { return path.size() == 1; };
@@ -1411,7 +1411,7 @@ class Room final : public Shared, public std::enable_shared_from_this<Room> {
   void who(OnReply done) { who_after({}, std::move(done)); }
 
   void leave(OnReply done = {}) {
-    if (gone_.empty()) return call("room.leave", {}, std::move(done));
+    if (end_reason_.empty()) return call("room.leave", {}, std::move(done));
     // don't end a newer membership of the same room
     link_->answer(std::move(done), detail::failed("not_found", ended()));
   }
@@ -1433,7 +1433,7 @@ class Room final : public Shared, public std::enable_shared_from_this<Room> {
          });
   }
 
-  std::string ended() const { return "no longer a member of " + name + ": " + gone_; }
+  std::string ended() const { return "no longer a member of " + name + ": " + end_reason_; }
 
   /// Applies a join reply. `is_fresh`: the join was sent only once, so buffered events predate it.
   void joined(const Value& join, const Value& reply, bool is_fresh) {
@@ -1442,16 +1442,16 @@ class Room final : public Shared, public std::enable_shared_from_this<Room> {
       key = reply["key"].text();
       return;
     }
-    is_in_ = true;
-    for (const Value& message : std::exchange(held_, {}))
+    is_member_ = true;
+    for (const Value& message : std::exchange(early_events_, {}))
       if (!is_fresh) received(message, 0);
   }
 
   /// Positions the stream at the start of a membership, allowing for up to `history` replayed events.
   void begin(std::int64_t at_seq, std::int64_t history) {
-    if (events_.last >= 0 && (at_seq >= events_.last || is_in_)) return;
+    if (events_.last >= 0 && (at_seq >= events_.last || is_member_)) return;
     events_.last = std::max<std::int64_t>(0, at_seq - history);  // a lower seq means a recreated room
-    began_ = at_seq;
+    start_seq_ = at_seq;
   }
 
   /// Handles a room event. `history`: the largest that a pending join of this room has requested.
@@ -1462,7 +1462,7 @@ class Room final : public Shared, public std::enable_shared_from_this<Room> {
       if (message["all"].truth()) {
         if (!message["seq"].is_null() && number < events_.last) events_.last = -1;  // the room was recreated
         begin(number, history);
-        held_.clear();
+        early_events_.clear();
         if (message["key"].is_text()) key = message["key"].text();
         is_live_ = message["live"].truth();
         has_state_ = true;
@@ -1470,15 +1470,15 @@ class Room final : public Shared, public std::enable_shared_from_this<Room> {
         send_hz_ = message["send_hz"].number();
         if (send_hz_ > 0) timeline_.set_rates(send_hz_, tick_hz_);
         input_methods_ = message["inputs"].list();
-      } else if (!is_in_) {
+      } else if (!is_member_) {
         return;
       }
       ack_ = message["ack"].integer(ack_);
       last_input_ = std::max(last_input_, ack_);  // the session may have been in this room before
       change(message);
     } else if (msg == "room.message" && number > seq()) {
-      events_.last = std::max(events_.last, std::min(number - 1, began_));
-      began_ = std::min(number, began_);
+      events_.last = std::max(events_.last, std::min(number - 1, start_seq_));
+      start_seq_ = std::min(number, start_seq_);
       events_.put(number, message["from"].text(), detail::without(message, {"msg", "room", "seq", "from"}));
     } else if (msg == "room.gap" && events_.last >= 0) {
       events_.skip(message["from"].integer(), message["to"].integer(), "gone");
@@ -1489,29 +1489,29 @@ class Room final : public Shared, public std::enable_shared_from_this<Room> {
     } else if (msg == "room.left") {
       return end(message["reason"].text());
     }
-    is_in_ = true;
-    link_->told.push_back([self = shared_from_this()] { self->events_.pass_on(); });
+    is_member_ = true;
+    link_->deferred.push_back([self = shared_from_this()] { self->events_.deliver(); });
   }
 
   /// Applies changes to volatile values. With `is_whole`, values that are not listed are removed.
   void set_values(const Value::List& changes, const Value& sent, bool is_whole) {
     Value::List gone;
-    Value::Map fresh;
+    Value::Map updated;
     if (is_whole)
       for (const Path& path : entries(shared()))
         if (volatile_keys_.count(path[0])) gone.push_back(Value::List(path.begin(), path.end()));
-    for (const Value& one : changes) {
-      gone.push_back(Value::List{one["key"], one["from"]});
-      if (one["value"].is_null()) continue;
-      fresh[one["key"].text()].as_map()[one["from"].text()] = one["value"];
-      volatile_keys_.insert(one["key"].text());
+    for (const Value& item : changes) {
+      gone.push_back(Value::List{item["key"], item["from"]});
+      if (item["value"].is_null()) continue;
+      updated[item["key"].text()].as_map()[item["from"].text()] = item["value"];
+      volatile_keys_.insert(item["key"].text());
     }
-    change({{"gone", std::move(gone)}, {"set", std::move(fresh)}, {"t", sent}}, true);
+    change({{"gone", std::move(gone)}, {"set", std::move(updated)}, {"t", sent}}, true);
   }
 
   void end(const std::string& why) {
-    is_in_ = false;
-    if (gone_.empty()) gone_ = why.empty() ? "removed" : why;
+    is_member_ = false;
+    if (end_reason_.empty()) end_reason_ = why.empty() ? "removed" : why;
   }
 
   void fail(const Reply& reply, const std::string& why) {
@@ -1523,19 +1523,19 @@ class Room final : public Shared, public std::enable_shared_from_this<Room> {
 
   /// Resets the room after the session has expired. It is rejoined if the application had joined it.
   void forget_session() {
-    is_in_ = false;
-    held_.clear();
+    is_member_ = false;
+    early_events_.clear();
     if (!has_state_) set_values({}, {}, true);
     if (!join_.is_null()) return;
-    began_ = detail::NEVER;              // a plugin may add the user again later
+    start_seq_ = detail::NEVER;              // a plugin may add the user again later
     if (!has_state_) events_.last = -1;  // otherwise the full state reveals a recreated room
   }
 
   /// Repeated for each join that returns the room, since the application may have set new callbacks.
-  void tell_end() {
-    link_->told.push_back([self = shared_from_this()] {
-      self->events_.pass_on();
-      detail::run(self->on_left, self->gone_);
+  void notify_left() {
+    link_->deferred.push_back([self = shared_from_this()] {
+      self->events_.deliver();
+      detail::run(self->on_left, self->end_reason_);
       self->drop_functions();
     });
   }
@@ -1548,15 +1548,15 @@ class Room final : public Shared, public std::enable_shared_from_this<Room> {
   }
 
   detail::Events events_{on_message, on_events_missed, -1};
-  bool is_in_ = false;                  // a member, with the full state if the room has one
-  bool is_given_ = false;               // a join has returned it to the application
-  bool is_live_ = false;                // a real-time room: shorter silence timeout
-  bool has_state_ = false;              // the room has shared state
-  std::string gone_;                    // why the membership has ended
-  Value join_;                          // the join request, for rejoining after a new login
-  std::int64_t began_ = detail::NEVER;  // the seq when the membership began; earlier events are not a gap
-  Value::List held_;                    // events received on this connection before the join reply
-  std::set<std::string> volatile_keys_;  // the fields of shared() that hold volatile values
+  bool is_member_ = false;                  // a member, with the full state if the room has one
+  bool was_returned_ = false;               // a join has returned it to the application
+  bool is_live_ = false;                    // a real-time room: shorter silence timeout
+  bool has_state_ = false;                  // the room has shared state
+  std::string end_reason_;                  // why the membership has ended
+  Value join_;                              // the join request, for rejoining after a new login
+  std::int64_t start_seq_ = detail::NEVER;  // the seq at the join; earlier events are not a gap
+  Value::List early_events_;                // events received on this connection before the join reply
+  std::set<std::string> volatile_keys_;     // the fields of shared() that hold volatile values
   double tick_hz_ = 0, send_hz_ = 0;
   std::int64_t last_input_ = 0, ack_ = 0;
   std::optional<Value::List> input_methods_;  // none until the whole state has arrived on this connection
@@ -1574,9 +1574,9 @@ struct Call {
   Ms until = NEVER;                                        // the deadline for retries
   std::int64_t id = 0;                                     // stable across connections, for deduplication
   int sends = 0;
-  int connections = 0;  // connections lost while it was in flight
+  int connections = 0;  // lost while it was in flight
   Ms due = 0;           // when to start or resend it
-  RoomPtr found;        // the room that a join resolved to, or that a leave applies to
+  RoomPtr target;       // the room that a join resolved to, or that a leave applies to
   Value reply;          // a join's reply, held until the room's state arrives
 
   const std::string& room() const { return message["room"].text(); }
@@ -1843,7 +1843,7 @@ class Client final : public Shared {
   ~Client() {
     link_->client = nullptr;
     for (const auto& [name, room] : rooms_) room->drop_functions();
-    link_->told.clear();
+    link_->deferred.clear();
   }
 
   State state() const { return state_; }
@@ -1872,15 +1872,15 @@ class Client final : public Shared {
     if (!keep.empty() && fetch_token) return refuse("`keep` makes a token itself: leave `fetch_token` out");
     login_ = Value::Map();
     if (!keep.empty()) {
-      const std::string kept = load(keep);
-      login_ = Value::parse(kept).value_or(Value::Map());
-      if (kept.empty()) save_login({{"token", "key-" + detail::random_text(43)}});
+      const std::string stored = load(keep);
+      login_ = Value::parse(stored).value_or(Value::Map());
+      if (stored.empty()) save_login({{"token", "key-" + detail::random_text(43)}});
       if (login_["token"].text().empty()) return refuse("`keep` has something else: choose another name");
     }
     if (!user.empty()) login_ = detail::with(login_, "user", std::move(user));
     token_.clear();
     events_.last = 0;
-    failures_ = silent_ = 0;
+    failures_ = silent_gateways_ = 0;
     const double usual_s = 5.0 * static_cast<double>(std::max<std::size_t>(2, gateways.size()));
     open_until_ = now_ + detail::ms(open_s > 0 ? open_s : usual_s);
     opening_ = std::move(done);
@@ -1904,18 +1904,18 @@ class Client final : public Shared {
       }
       // If an earlier join returned the room and it was left since, that leave ended the earlier membership.
       // This join needs a new one.
-      if (room->gone_ == "left" && room->is_given_) return join(name, fields, done);
-      room->is_given_ = room->gone_.empty();
+      if (room->end_reason_ == "left" && room->was_returned_) return join(name, fields, done);
+      room->was_returned_ = room->end_reason_.empty();
       detail::run(done, room);
-      if (!room->gone_.empty()) room->tell_end();
+      if (!room->end_reason_.empty()) room->notify_left();
     });
   }
 
   /// Returns a room that the client is in, or that a plugin is about to add the user to.
   RoomPtr room(const std::string& name) {
-    RoomPtr& found = rooms_[name];
-    if (!found) found = RoomPtr(new Room(name, link_));
-    return found;
+    RoomPtr& entry = rooms_[name];
+    if (!entry) entry = RoomPtr(new Room(name, link_));
+    return entry;
   }
 
   /// Logs out. `on_ended` follows.
@@ -1939,12 +1939,12 @@ class Client final : public Shared {
     now_ += std::min(passed, LONGEST_FRAME_MS);
     if (passed > LONGEST_FRAME_MS) watch_soon();  // the connection may be dead
     if (state_ != State::closed) step();
-    tell();
-    events_.pass_on();
+    run_deferred();
+    events_.deliver();
     for (const auto& [name, room] : rooms_)
       if (room->events_.is_awaited())  // a callback has been set since
-        link_->told.push_back([room = room] { room->events_.pass_on(); });
-    tell();
+        link_->deferred.push_back([room = room] { room->events_.deliver(); });
+    run_deferred();
     is_updating_ = false;
   }
 
@@ -1980,7 +1980,7 @@ class Client final : public Shared {
     if (state_ == State::connecting && transport->is_open()) enter();
     for (std::string text; transport == transport_ && transport->receive(text);) {
       arrived(text);
-      tell();
+      run_deferred();
     }
     if (transport != transport_) return;
     if (std::exchange(transport->has_heard, false)) watch();
@@ -1992,14 +1992,14 @@ class Client final : public Shared {
   }
 
   /// Runs the deferred callbacks.
-  void tell() {
-    while (!link_->told.empty())
-      for (const auto& one : std::exchange(link_->told, {})) one();
+  void run_deferred() {
+    while (!link_->deferred.empty())
+      for (const auto& callback : std::exchange(link_->deferred, {})) callback();
   }
 
   void set_state(State to) {
     state_ = to;
-    link_->told.push_back([this, to] { detail::run(on_state, to); });
+    link_->deferred.push_back([this, to] { detail::run(on_state, to); });
   }
 
   // --- connections ---
@@ -2045,8 +2045,8 @@ class Client final : public Shared {
     Value::List rooms;
     std::size_t size = 0;
     for (const auto& [name, room] : rooms_) {
-      room->held_.clear();
-      if (!room->is_in_ || room->events_.last < 0) continue;
+      room->early_events_.clear();
+      if (!room->is_member_ || room->events_.last < 0) continue;
       size += name.size() + 40;
       if (size <= RESUME_BYTES)  // unlisted rooms are replayed from the join
         rooms.push_back({{"room", name}, {"seq", room->events_.last}});
@@ -2076,14 +2076,14 @@ class Client final : public Shared {
   /// time it has been idle, up to the keepalive interval.
   void watch(int checks = 0) {
     const bool is_live =
-        std::any_of(rooms_.begin(), rooms_.end(), [](const auto& one) { return one.second->is_live_; });
+        std::any_of(rooms_.begin(), rooms_.end(), [](const auto& entry) { return entry.second->is_live_; });
     // If every gateway timed out, the network may be slow.
-    const bool is_slow = silent_ >= static_cast<int>(gateways.size());
+    const bool is_slow = silent_gateways_ >= static_cast<int>(gateways.size());
     silence_ms_ = is_slow ? PATIENT_MS : is_live ? detail::LIVE_SILENCE_MS : detail::SILENCE_MS;
     checks_ = checks;
     check_at_ = now_ + silence_ms_ / CHECKS;
     if (state_ == State::ready && !checks && !is_live && calls_.empty())
-      check_at_ += std::min(detail::SILENCE_MS + now_ - news_at_, keepalive_ms_);
+      check_at_ += std::min(detail::SILENCE_MS + now_ - last_traffic_at_, keepalive_ms_);
   }
 
   void watch_soon() { check_at_ = std::min(check_at_, now_ + silence_ms_ / CHECKS); }
@@ -2092,7 +2092,7 @@ class Client final : public Shared {
   /// because the application may have been paused.
   void check_silence() {
     if (checks_ + 1 == CHECKS) {
-      silent_++;
+      silent_gateways_++;
       return lost("no answer for " + std::to_string(silence_ms_) + " ms");
     }
     if (state_ == State::ready) send({{"msg", "ping"}});
@@ -2106,14 +2106,15 @@ class Client final : public Shared {
     over_ = detail::failed(error, reason);
     for (const CallPtr& call : std::exchange(calls_, {})) {
       if (call->done) finish(call, over_);
-      if (call->found && !call->found->gone_.empty()) call->found->tell_end();  // it is not in `rooms_`
+      // An ended room is no longer in `rooms_`.
+      if (call->target && !call->target->end_reason_.empty()) call->target->notify_left();
     }
     for (const auto& [name, room] : std::exchange(rooms_, {})) {
       room->end(error);
-      room->tell_end();
+      room->notify_left();
     }
     if (opening_) link_->answer(*std::exchange(opening_, {}), over_);
-    link_->told.push_back([this, error, reason] { detail::run(on_ended, error, reason); });
+    link_->deferred.push_back([this, error, reason] { detail::run(on_ended, error, reason); });
   }
 
   // --- sessions ---
@@ -2153,9 +2154,9 @@ class Client final : public Shared {
     token_ = reply["resume"].text();
     if (!keep.empty()) save_login(detail::with(login_, "user", user_));
     ready_since_ = now_;
-    plan_renewal(reply["login_again_s"].number(-1), 0);
+    schedule_renewal(reply["login_again_s"].number(-1), 0);
     set_state(State::ready);
-    if (is_new) link_->told.push_back([this] { detail::run(on_logged_in_again); });
+    if (is_new) link_->deferred.push_back([this] { detail::run(on_logged_in_again); });
     if (opening_) link_->answer(*std::exchange(opening_, {}), detail::reply_of(reply));
     for (const CallPtr& call : in_flight()) {
       if (!call->sends) continue;
@@ -2192,9 +2193,10 @@ class Client final : public Shared {
   }
 
   /// Schedules the renewal of a login that expires in this many seconds, or never if that is negative.
-  void plan_renewal(double left_s, double least_s) {
+  void schedule_renewal(double remaining_s, double min_delay_s) {
     const double part = 0.7 + detail::random() % 100 / 1000.0;
-    renew_at_ = left_s < 0 ? detail::NEVER : ticks_ + detail::ms(std::max(least_s, left_s * part));
+    renew_at_ =
+        remaining_s < 0 ? detail::NEVER : ticks_ + detail::ms(std::max(min_delay_s, remaining_s * part));
   }
 
   /// Renews the login without leaving the session, which takes on the new token's roles.
@@ -2202,8 +2204,8 @@ class Client final : public Shared {
     renew_at_ = detail::NEVER;
     with_token([this](Value login) {
       call("login", detail::with(std::move(login), "user", user_), [this](const Reply& reply) {
-        const double left_s = reply.error.empty() ? reply.result["login_again_s"].number(-1) : 0;
-        if (state_ != State::closed) plan_renewal(left_s, RENEW_AGAIN_S);
+        const double remaining_s = reply.error.empty() ? reply.result["login_again_s"].number(-1) : 0;
+        if (state_ != State::closed) schedule_renewal(remaining_s, RENEW_AGAIN_S);
       });
     });
   }
@@ -2216,10 +2218,10 @@ class Client final : public Shared {
 
   /// The calls that have been assigned an id. Only calls at the front of the queue are ever started.
   Calls in_flight() const {
-    Calls found;
+    Calls started;
     for (std::size_t at = 0; at < std::min(calls_.size(), FIRST); at++)
-      if (calls_[at]->id) found.push_back(calls_[at]);
-    return found;
+      if (calls_[at]->id) started.push_back(calls_[at]);
+    return started;
   }
 
   void remove(const CallPtr& call) { calls_.erase(std::find(calls_.begin(), calls_.end(), call)); }
@@ -2256,7 +2258,7 @@ class Client final : public Shared {
         begun++;
         call->id = next_id_++;  // ids only increase
         call->sends = call->connections = 0;
-        if (call->id % detail::SAY_OPEN_EVERY_IDS == 0) say_open();
+        if (call->id % detail::SAY_OPEN_EVERY_IDS == 0) report_pending();
       }
       if (call->due <= now_ && call->id) {
         call->sends++;
@@ -2269,7 +2271,7 @@ class Client final : public Shared {
   }
 
   /// The server caches recent replies, and older ones only for ids reported as pending.
-  void say_open() {
+  void report_pending() {
     Value::List ids;
     for (const CallPtr& call : in_flight()) ids.push_back(call->id);
     send({{"msg", "hello"}, {"open", std::move(ids)}});
@@ -2277,15 +2279,17 @@ class Client final : public Shared {
 
   void finish(const CallPtr& call, Reply reply) {
     if (!call->done) {
-      const auto found = rooms_.find(call->room());
-      if (found == rooms_.end() || reply.error.empty()) return;
-      const RoomPtr room = found->second;
+      const auto entry = rooms_.find(call->room());
+      if (entry == rooms_.end() || reply.error.empty()) return;
+      const RoomPtr room = entry->second;
       room->fail(reply, "lost");
-      return settle(room);
+      return complete_joins(room);
     }
     if (call->sends && reply.error.compare(0, 8, "session_") == 0)
       reply = detail::failed(reply.error, reply.reason, true);
-    link_->told.push_back([call, reply = std::move(reply)] { detail::run(call->done, reply, call->found); });
+    link_->deferred.push_back([call, reply = std::move(reply)] {
+      detail::run(call->done, reply, call->target);
+    });
   }
 
   void answered(const CallPtr& call, const Value& message) {
@@ -2302,7 +2306,7 @@ class Client final : public Shared {
     Reply reply = detail::reply_of(message);
     reply.may_have_run = call->sends && (is_retryable(error) || error == "id_expired");
     finish(call, std::move(reply));
-    if (call->found) settle(call->found);  // an ended room may have waited for this
+    if (call->target) complete_joins(call->target);  // an ended room may have waited for this
   }
 
   /// Sends a request that ends with this connection, and is never retried. Its id is a string, so the server
@@ -2327,7 +2331,7 @@ class Client final : public Shared {
 
   /// Sends a room's next input; false if it was dropped. See docs/netcode.md, "Inputs".
   bool send_input(const RoomPtr& room, const std::string& method, Value args) {
-    if (state_ != State::ready || !room->is_in_ || !room->input_methods_) return false;
+    if (state_ != State::ready || !room->is_member_ || !room->input_methods_) return false;
     const std::int64_t number = room->last_input_ + 1;
     Value::List frame{room->name, number, method, args.as_map()};
     // When updates are late, the screen shows the newest state rather than the one at the render time.
@@ -2368,7 +2372,7 @@ class Client final : public Shared {
     if (!warned_.insert(method + " " + why.error).second) return;
     const std::string text =
         "room " + room + ": input " + method + " was rejected: " + why.error + ": " + why.reason;
-    link_->told.push_back([this, text] { detail::run(on_warning, text); });
+    link_->deferred.push_back([this, text] { detail::run(on_warning, text); });
   }
 
   // --- rooms ---
@@ -2377,40 +2381,40 @@ class Client final : public Shared {
   void joined(const CallPtr& call, const Value& reply) {
     const std::string name = reply["room"].is_text() ? reply["room"].text() : call->room();
     CallPtr leave;
-    for (const CallPtr& one : calls_)
-      if (one->is_leave() && (one->room() == call->room() || one->found->name == name)) leave = one;
-    RoomPtr found = leave ? leave->found : call->found;
-    if (!found || found->name != name) found = room(name);
-    if (leave && found->gone_.empty()) {  // the kind was left before matchmaking chose this room
-      found->end("left");
-      leave->found = found;
+    for (const CallPtr& other : calls_)
+      if (other->is_leave() && (other->room() == call->room() || other->target->name == name)) leave = other;
+    RoomPtr target = leave ? leave->target : call->target;
+    if (!target || target->name != name) target = room(name);
+    if (leave && target->end_reason_.empty()) {  // the kind was left before matchmaking chose this room
+      target->end("left");
+      leave->target = target;
     }
-    if (call->found && call->found != found && !call->reply.is_null())
-      call->found->join_ = {};  // removed from the room of an earlier reply
-    call->found = found;
+    if (call->target && call->target != target && !call->reply.is_null())
+      call->target->join_ = {};  // removed from the room of an earlier reply
+    call->target = target;
     call->reply = reply;
-    found->join_ = call->message;
-    if (!reply["key"].is_null() && call->sends > 1 && !found->is_in_ && found->gone_.empty()) {
+    target->join_ = call->message;
+    if (!reply["key"].is_null() && call->sends > 1 && !target->is_member_ && target->end_reason_.empty()) {
       // This may be a cached reply from an earlier connection, and a plugin may have removed the user since.
       // Join again if the state does not arrive.
       call->id = 0;
       call->due = now_ + PATIENT_MS;
-    } else if (found->gone_.empty()) {
-      found->joined(call->message, reply, call->sends == 1);
+    } else if (target->end_reason_.empty()) {
+      target->joined(call->message, reply, call->sends == 1);
     }
-    settle(found);
+    complete_joins(target);
   }
 
   /// Ends the membership of a room, addressed by its name or by the kind that was joined. Pending joins
   /// resolve to the ended room, and are not retried.
   void leave(const CallPtr& leave) {
-    for (const auto& [name, one] : rooms_)
-      if (one->join_["room"].text() == leave->room()) leave->found = one;
-    if (!leave->found) leave->found = room(leave->room());
-    leave->found->end("left");
+    for (const auto& [name, joined_room] : rooms_)
+      if (joined_room->join_["room"].text() == leave->room()) leave->target = joined_room;
+    if (!leave->target) leave->target = room(leave->room());
+    leave->target->end("left");
     for (const CallPtr& call : calls_)
       if (call->is_join() && call->covers(leave->room())) call->until = 0;
-    settle(leave->found);
+    complete_joins(leave->target);
   }
 
   void room_event(const Value& message) {
@@ -2418,40 +2422,40 @@ class Client final : public Shared {
     const auto known = rooms_.find(name);
     Calls joins;  // any of these may have resolved to this room
     std::int64_t history = 0;
-    if (known == rooms_.end() || !known->second->is_in_) {
+    if (known == rooms_.end() || !known->second->is_member_) {
       bool is_awaited = false;
       for (const CallPtr& call : calls_) {
         // A late event of the membership that is being left.
-        if (call->is_leave() && call->found->name == name) return;
-        if (!call->is_join() || !(call->id || call->found) || !call->covers(name)) continue;
+        if (call->is_leave() && call->target->name == name) return;
+        if (!call->is_join() || !(call->id || call->target) || !call->covers(name)) continue;
         joins.push_back(call);
         history = std::max(history, call->message["history"].integer());
         is_awaited = is_awaited || call->room() == name;
       }
       if (known == rooms_.end() && rooms_.size() >= detail::ROOMS) return;
       if (is_awaited && message["msg"].text() != "room.shared") {
-        Value::List& held = room(name)->held_;
+        Value::List& held = room(name)->early_events_;
         held.push_back(message);
         if (held.size() > detail::UNREAD_EVENTS) held.erase(held.begin());
         return;
       }
     }
-    const RoomPtr found = room(name);
-    found->received(message, history);
+    const RoomPtr target = room(name);
+    target->received(message, history);
     for (const CallPtr& call : joins)
-      if (call->reply.is_null()) call->found = found;
-    if (!joins.empty() || !found->gone_.empty()) settle(found);
+      if (call->reply.is_null()) call->target = target;
+    if (!joins.empty() || !target->end_reason_.empty()) complete_joins(target);
   }
 
   /// Completes the joins that resolved to a room, if its state has arrived or the membership has ended.
-  void settle(const RoomPtr& found) {
-    const bool has_ended = !found->gone_.empty();
-    const auto known = rooms_.find(found->name);
-    if (has_ended && known != rooms_.end() && known->second == found) rooms_.erase(known);
-    if (!found->is_in_ && !has_ended) return;
+  void complete_joins(const RoomPtr& target) {
+    const bool has_ended = !target->end_reason_.empty();
+    const auto known = rooms_.find(target->name);
+    if (has_ended && known != rooms_.end() && known->second == target) rooms_.erase(known);
+    if (!target->is_member_ && !has_ended) return;
     bool is_awaited = false;
     for (const CallPtr& call : Calls(calls_.begin(), calls_.end())) {
-      if (!call->is_join() || call->found != found) continue;
+      if (!call->is_join() || call->target != target) continue;
       if (call->reply.is_null()) {
         is_awaited = true;
         continue;
@@ -2459,7 +2463,7 @@ class Client final : public Shared {
       remove(call);
       finish(call, detail::reply_of(call->reply));
     }
-    if (has_ended && !is_awaited) found->tell_end();  // handlers are attached once the join returns
+    if (has_ended && !is_awaited) target->notify_left();  // handlers are attached once the join returns
   }
 
   // --- received messages ---
@@ -2491,7 +2495,7 @@ class Client final : public Shared {
 
   void received(const Value& message) {
     const std::string& msg = message["msg"].text();
-    if (msg != "keepalive" && msg != "ping") news_at_ = now_;
+    if (msg != "keepalive" && msg != "ping") last_traffic_at_ = now_;
     if (!message["status"].is_null())
       replied(msg, message);
     else if (msg == "goodbye")
@@ -2530,7 +2534,7 @@ class Client final : public Shared {
     for (const CallPtr& call : in_flight()) {
       if (call->id != id) continue;
       if (state_ != State::ready) return;
-      silent_ = 0;
+      silent_gateways_ = 0;
       return answered(call, reply);
     }
     if (msg == "hello") {
@@ -2573,7 +2577,7 @@ class Client final : public Shared {
   std::size_t message_bytes_ = 65536;
   int failures_ = 0;
   int checks_ = 0;  // silent checks since the last message
-  int silent_ = 0;  // gateways abandoned for silence since the last reply to a call
+  int silent_gateways_ = 0;  // gateways abandoned for silence since the last reply to a call
   Ms silence_ms_ = detail::SILENCE_MS;
   Ms keepalive_ms_ = 30000;
   Ms ticks_ = 0;
@@ -2583,7 +2587,7 @@ class Client final : public Shared {
   Ms next_at_ = 0;  // when to connect or, while leaving, to end
   Ms check_at_ = 0;
   Ms renew_at_ = detail::NEVER;  // when to renew the login, on the clock of `ticks_`
-  Ms news_at_ = 0;               // when the last message other than a heartbeat arrived
+  Ms last_traffic_at_ = 0;               // when the last message other than a heartbeat arrived
 };
 
 inline std::int64_t Room::input(const std::string& method, Value args) {
@@ -2595,7 +2599,8 @@ inline void Room::call(const std::string& method, Value fields, OnReply done) {
   if (!link_->client) return;
   link_->client->call(method, detail::with(std::move(fields), "room", name),
                       [self = shared_from_this(), done = std::move(done)](Reply reply) {
-                        if (reply.error == "forbidden" && !self->gone_.empty()) reply.reason = self->ended();
+                        if (reply.error == "forbidden" && !self->end_reason_.empty())
+                          reply.reason = self->ended();
                         detail::run(done, reply);
                       });
 }

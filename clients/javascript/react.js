@@ -6,30 +6,30 @@ import { useEffect, useMemo, useRef, useState, useSyncExternalStore } from "reac
  * neither StrictMode nor swapping components leaves the room.
  */
 class Membership {
-  #users = new Set(); #joined; #room; #forget;
+  #subscribers = new Set(); #joined; #room; #forget;
 
   constructor(joined, forget) {
     this.#joined = joined;
     this.#forget = forget;
-    this.#read().finally(forget).catch(error => this.#tell({ error }));
+    this.#read().finally(forget).catch(error => this.#notify({ error }));
   }
 
   async #read() {
     this.#room = await this.#joined;
-    this.#tell({ room: this.#room });
-    for await (const event of this.#room.events()) this.#tell({ event });
+    this.#notify({ room: this.#room });
+    for await (const event of this.#room.events()) this.#notify({ event });
   }
 
-  #tell(news) { for (const user of this.#users) user(news); }
+  #notify(update) { for (const subscriber of this.#subscribers) subscriber(update); }
 
   /** Calls `subscriber` with { room }, each { event }, and any { error }. Returns a function that unsubscribes. */
-  enter(user) {
-    this.#users.add(user);
-    if (this.#room) user({ room: this.#room });
+  enter(subscriber) {
+    this.#subscribers.add(subscriber);
+    if (this.#room) subscriber({ room: this.#room });
     return () => {
-      this.#users.delete(user);
+      this.#subscribers.delete(subscriber);
       setTimeout(() => {
-        if (this.#users.size) return;
+        if (this.#subscribers.size) return;
         this.#forget();
         this.#joined.then(room => room.leave()).catch(() => {});  // it has ended already
       });
@@ -43,39 +43,41 @@ function membership(client, name, { history, ...fields }) {
   if (!memberships.has(client)) memberships.set(client, new Map());
   const all = memberships.get(client), key = JSON.stringify([name, fields]);
   if (!all.has(key)) {
-    const made = new Membership(client.join(name, { history, ...fields }), () => all.get(key) === made && all.delete(key));
-    all.set(key, made);
+    const created = new Membership(client.join(name, { history, ...fields }),
+      () => all.get(key) === created && all.delete(key));
+    all.set(key, created);
   }
   return all.get(key);
 }
 
 export function useRoom(client, name, options = {}, onEvent) {
-  const [found, setFound] = useState({}), latest = useRef(), key = JSON.stringify([name, options]);
+  const [result, setResult] = useState({}), latest = useRef(), key = JSON.stringify([name, options]);
   useEffect(() => { latest.current = onEvent; });
   useEffect(() => {
     if (!client) return undefined;
-    const leave = membership(client, name, options).enter(({ event, ...found }) => {
+    const leave = membership(client, name, options).enter(({ event, ...result }) => {
       if (event) latest.current?.(event);
-      else setFound({ client, key, ...found });
+      else setResult({ client, key, ...result });
     });
     return () => {
       leave();
-      setFound({});  // a later identical join may resolve to another room
+      setResult({});  // a later identical join may resolve to another room
     };
   }, [client, key]);
-  if (found.client !== client || found.key !== key) return undefined;  // the result of the previous join
-  if (found.error) throw found.error;
-  return found.room;
+  if (result.client !== client || result.key !== key) return undefined;  // the result of the previous join
+  if (result.error) throw result.error;
+  return result.room;
 }
 
 /** Copies a value, reusing the parts of the previous copy `before` that have not changed. */
 function copy(before, value) {
   if (!value || typeof value !== "object") return value;
-  const isList = Array.isArray(value), made = isList ? [] : Object.create(null), names = Object.keys(value);
-  const old = before && typeof before === "object" && Array.isArray(before) === isList ? before : made;
-  for (const name of names) made[name] = copy(old[name], value[name]);
-  const isSame = Object.keys(old).length === names.length && names.every(name => name in old && old[name] === made[name]);
-  return isSame ? old : made;
+  const isList = Array.isArray(value), copied = isList ? [] : Object.create(null), names = Object.keys(value);
+  const old = before && typeof before === "object" && Array.isArray(before) === isList ? before : copied;
+  for (const name of names) copied[name] = copy(old[name], value[name]);
+  const isSame = Object.keys(old).length === names.length
+    && names.every(name => name in old && old[name] === copied[name]);
+  return isSame ? old : copied;
 }
 
 export function useShared(place, field) {

@@ -9,15 +9,17 @@
 const { abs, max, min } = Math;
 
 const isMap = value => value && typeof value === "object" && !Array.isArray(value);
-const empty = () => Object.create(null);  // a name such as "constructor" must not be there already
-const at = (state, path) => path.reduce((found, name) => isMap(found) ? found[name] : undefined, state);
+const empty = () => Object.create(null);  // no prototype, so keys such as "constructor" are safe
+const at = (state, path) => path.reduce((value, name) => isMap(value) ? value[name] : undefined, state);
 
 const copy = value => isMap(value) ? merge(empty(), value) : Array.isArray(value) ? value.map(copy) : value;
-const same = (one, other) => one === other || !!one && !!other && typeof one === "object" && typeof other === "object"
-  && Array.isArray(one) === Array.isArray(other)
-  && Object.keys(one).length === Object.keys(other).length && Object.keys(one).every(name => same(one[name], other[name]));
+const same = (value, other) => value === other
+  || !!value && !!other && typeof value === "object" && typeof other === "object"
+  && Array.isArray(value) === Array.isArray(other)
+  && Object.keys(value).length === Object.keys(other).length
+  && Object.keys(value).every(name => same(value[name], other[name]));
 
-/** Sets new values in the maps that contain them. */
+/** Deep-merges changed values into a map, in place. */
 function merge(into, changed) {
   for (const name of Object.keys(changed)) {
     const value = changed[name];
@@ -26,7 +28,7 @@ function merge(into, changed) {
   return into;
 }
 
-/** The entries of all maps in a state as [field, key], and the fields that are no maps as [field]. */
+/** Every map entry of a state as [field, key], and every other field as [field]. */
 const places = state => Object.entries(state).flatMap(([field, value]) =>
   isMap(value) ? Object.keys(value).map(key => [field, key]) : [[field]]);
 
@@ -99,7 +101,7 @@ function roundFloat(value) {
 }
 const POWERS_OF_TEN = Array.from({ length: 21 }, (_, exponent) => +`1e${exponent}`);
 
-/** Moves on by `size` bytes, and returns where they begin. */
+/** Consumes `size` bytes, and returns their offset. */
 function advance(size) {
   if ((position += size) > frame.length) throw new RangeError("truncated MessagePack");
   return position - size;
@@ -199,7 +201,7 @@ class CompactDecoder {
 
 // The errors of calls and sessions.
 
-/** A call that was not carried out, with the fields of the error reply. */
+/** A call failed. The error has the fields of the error reply. */
 export class CallError extends Error {
   constructor(reply) {
     super(`${reply.error}: ${reply.reason}`);
@@ -240,7 +242,7 @@ class Inputs {
   send(method, args) {
     if (!isMap(args)) throw new TypeError(`the arguments of the input ${method} must be an object, such as { x: 1 }`);
     const room = this.#room, link = this.#link, isStream = this.#methods.includes(method);
-    if (!room.isIn || room.stale || !link.isReady() || !isStream && this.#inFlight >= FALLBACK_IN_FLIGHT) return 0;
+    if (!room.isMember || room.stale || !link.isReady() || !isStream && this.#inFlight >= FALLBACK_IN_FLIGHT) return 0;
     const { timeline } = room, now = localTime(), number = this.#number + 1;
     if (isStream) {
       const frame = [room.name, number, method, args];
@@ -277,7 +279,7 @@ class Inputs {
   /** Whether acknowledgements have stopped, as in a failover. Further movement would only be taken back. */
   isStalled(now) {
     const room = this.#room, [oldest] = this.pending;
-    if (!room.isIn || room.stale || !this.#link.isReady()) return true;
+    if (!room.isMember || room.stale || !this.#link.isReady()) return true;
     return !!oldest && now - max(oldest.sentAt, this.#ackedAt) > STALL_S + room.timeline.step;
   }
 
@@ -781,14 +783,14 @@ function notify(calls) {
   }
 }
 
-/** What the cluster shares with a client: `shared` is always current. */
+/** State sync: the client's copy of the shared state of a room, or of the user's own object. */
 class Shares {
   #shared = empty(); #listeners = new Map(); #smoothers = new Map();
   timeline = new Timeline();
 
   get shared() { return this.#shared; }
 
-  /** Calls `tell` for each entry of a field, now and when it changes, until the returned function is called. */
+  /** Calls `tell` for each entry of a field, immediately and on every change. Returns a function that unsubscribes. */
   on(field, tell) {
     const { shared } = this, listeners = this.#listeners, others = () => listeners.get(field)?.filter(other => other !== tell) ?? [];
     listeners.set(field, [...others(), tell]);  // a new list, because `notify` may be waiting with the old one
@@ -797,7 +799,7 @@ class Shares {
     return () => { listeners.set(field, others()); };
   }
 
-  /** The entries of a field as they are to be drawn now. */
+  /** The entries of a field, interpolated for the current frame. */
   smooth(field, options) {
     const entries = this.shared[field], now = localTime(), renderTime = this.timeline.read(now);
     const isNew = !this.#smoothers.has(field);
@@ -809,11 +811,13 @@ class Shares {
     return smoother.draw(renderTime, now);
   }
 
-  /** Applies a `room.shared` or `session.shared`, and tells the program what is different. Returns its timing. */
+  /**
+   * Applies a `room.shared` or `session.shared` message, notifies listeners of what changed, and returns its timing.
+   */
   change({ all, gone = NONE, set, splice = NONE, t: time }, isVolatile) {
     const shared = this.#shared, replacesFields = gone.some(path => path.length === 1);
     const update = this.timeline.receive(time, localTime(), all, isVolatile, replacesFields);
-    if (all) gone = places(shared);  // maps stay the same objects
+    if (all) gone = places(shared);  // top-level maps keep their identity
     const before = new Map();  // field → key → the old value, for the fields that anything observes
     for (const field in set) this.#remember(before, field, set[field]);
     for (const [field, key] of gone) this.#remember(before, field, shared[field], key);
@@ -848,14 +852,14 @@ class Shares {
 
 // Ordered events.
 
-/** Events for `for await`, with one reader. Their number is limited; volatile changes are merged. */
+/** A bounded event queue for `for await`, with one reader. Volatile changes are coalesced. */
 class Stream {
   #queue = []; #changes = new Map(); #changed; #loss; #ended; #reader; #limit; #gap; #isRead;
 
-  /** `gap`: what reports missing events. `last`: the number of the newest event that was passed on or reported. */
-  constructor(most, gap, last = 0) { this.#limit = most; this.#gap = gap; this.last = last; }
+  /** `gap`: the template of the event that reports a missing range. `last`: the highest number queued or reported. */
+  constructor(capacity, gap, last = 0) { this.#limit = capacity; this.#gap = gap; this.last = last; }
 
-  /** Passes on a numbered event, unless it has come before, and reports those that it has overtaken. */
+  /** Queues a numbered event unless it is a duplicate, first reporting any gap before it. */
   number(number, event) {
     if (number <= this.last) return;
     this.skip(0, number - 1, "skipped");
@@ -863,7 +867,7 @@ class Stream {
     this.put(event);
   }
 
-  /** Reports the events `first` to `last` as missing, except those that were passed on. */
+  /** Reports the events `first` to `last` as missing, except those already queued. */
   skip(first, last, cause) {
     first = max(first, this.last + 1);
     if (last < first) return;
@@ -920,26 +924,27 @@ class Stream {
 
 // The client's copy of one room.
 
-/** A room that this client is in: all that the client has of it, and what the program sees. */
+/** The client's copy of one room, and the application's interface to it. */
 export class Room extends Shares {
-  #call; #link; #inputs; #hasValues; #began = Infinity;  // the room's seq when the membership began; events before it need not come
-  isIn = false;       // the client is a member, and has the whole state if there is one
-  given = false;    // a join has returned it to the program
-  held = [];          // events received before the answer to the join, on this connection
+  // The seq when the membership began; earlier events are not a gap.
+  #call; #link; #inputs; #mirrorsValues; #startSeq = Infinity;
+  isMember = false;       // a member, with the full state if the room has one
+  wasReturned = false;    // a join has returned it to the application
+  earlyEvents = [];          // events received on this connection before the join reply
   state = new Map();  // key → Map of sender → value
-  gone;               // why this client is not in the room any more: closed, removed or left
-  message;            // the join, to repeat it after a new login
+  gone;               // why the membership has ended: closed, removed or left
+  message;            // the join request, for rejoining after a new login
   tickHz = 0; sendHz = 0;
 
-  /** `link`: what a room needs of its client; see `Client.#link`. */
-  constructor(name, link, most) {
+  /** `link`: the client's interface for its rooms; see `Client.#link`. */
+  constructor(name, link, capacity) {
     super();
     this.name = name;
     this.#link = link;
     this.#inputs = new Inputs(this, link);
     const explain = error => { throw this.gone && error.error === "forbidden" ? this.#ended("forbidden") : error; };
     this.#call = (method, fields) => link.call(method, fields, name).catch(explain);
-    this.stream = new Stream(most, { kind: "RoomGap", room: name }, -1);
+    this.stream = new Stream(capacity, { kind: "RoomGap", room: name }, -1);
   }
 
   get last() { return this.stream.last; }
@@ -947,10 +952,10 @@ export class Room extends Shares {
   get time() { return this.timeline.time; }
   get renderTime() { return this.timeline.time && this.timeline.read(localTime()); }
 
-  /** Has the volatile values from the first use on: they cost time in rooms that have many. */
+  /** Mirrors the volatile values only from its first use, because that costs CPU time in rooms that have many. */
   get shared() {
-    if (!this.#hasValues) {
-      this.#hasValues = true;
+    if (!this.#mirrorsValues) {
+      this.#mirrorsValues = true;
       this.change({ set: Object.fromEntries([...this.state].map(([key, by]) => [key, Object.fromEntries(by)])) }, true);
     }
     return super.shared;
@@ -966,7 +971,7 @@ export class Room extends Shares {
   #ended(error) { return new CallError({ error, reason: `no longer a member of ${this.name}: ${this.gone}` }); }
 
   async leave() {
-    if (this.gone) throw this.#ended("not_found");  // it may be in the room again, which is another membership
+    if (this.gone) throw this.#ended("not_found");  // don't end a newer membership of the same room
     return this.#call("room.leave");
   }
 
@@ -979,22 +984,22 @@ export class Room extends Shares {
     }
   }
 
-  /** A join has led here. `fresh`: it ran just now, so events before its answer are from before it. */
+  /** Applies a join reply. `fresh`: the join was sent only once, so buffered events predate it. */
   joined({ history }, { seq, key }, fresh) {
     this.#begin(seq, history);
-    if (key) return this.key = key;  // the whole state comes, or is there
-    this.isIn = true;
-    for (const message of this.held.splice(0)) if (!fresh) this.received(message);
+    if (key) return this.key = key;  // shared state: the membership starts with the full state
+    this.isMember = true;
+    for (const message of this.earlyEvents.splice(0)) if (!fresh) this.received(message);
   }
 
-  /** The room was at `seq` when a membership began. Up to `history` past events come. */
+  /** Positions the stream at the start of a membership, allowing for up to `history` replayed events. */
   #begin(seq, history = 0) {
-    if (this.last >= 0 && (seq >= this.last || this.isIn)) return;  // a lower seq: it is a new room
+    if (this.last >= 0 && (seq >= this.last || this.isMember)) return;  // a lower seq means a recreated room
     this.stream.last = max(0, seq - history);
-    this.#began = seq;
+    this.#startSeq = seq;
   }
 
-  /** `history`: that of the joins which can have led here. */
+  /** Handles a room event. `history`: the largest that a pending join of this room has requested. */
   received(message, history) {
     if (message.msg === "room.shared") this.#stateReceived(message, history);
     else this.#eventReceived(message);
@@ -1004,50 +1009,50 @@ export class Room extends Shares {
     if (message.all) {
       if (message.seq < this.last) this.stream.last = -1;  // the room was recreated
       this.#begin(message.seq, history);
-      this.held = [];
+      this.earlyEvents = [];
       this.key = message.key ?? this.key;
       this.live = message.live;
       this.tickHz = message.tick_hz ?? 0;
       this.sendHz = message.send_hz ?? 0;
       if (this.sendHz) this.timeline.setRates(this.sendHz, this.tickHz);
       this.stale = false;
-      this.isIn = true;
+      this.isMember = true;
     }
-    if (this.isIn) this.#inputs.received(message, this.change(message));
+    if (this.isMember) this.#inputs.received(message, this.change(message));
   }
 
   #eventReceived({ msg, room, seq, from: sender, ...fields }) {
     if (msg === "room.message") {
       if (seq <= this.last) return;
-      this.stream.last = max(this.last, min(seq - 1, this.#began));
-      this.#began = min(seq, this.#began);
+      this.stream.last = max(this.last, min(seq - 1, this.#startSeq));
+      this.#startSeq = min(seq, this.#startSeq);
       this.stream.number(seq, { kind: "RoomMessage", room, seq, sender, fields });
     } else if (msg === "room.anew") this.stream.last = min(this.last, seq);
     else if (msg === "room.gap" && this.last >= 0) this.stream.skip(sender, fields.to, "gone");
     else if (msg === "room.state") {
-      const told = fields.changes.map(({ from, key, value = null }) => ({ sender: from, key, value }));
-      this.#changeValues(fields.t, fields.all ? this.#removedValues().concat(told) : told);
+      const changes = fields.changes.map(({ from, key, value = null }) => ({ sender: from, key, value }));
+      this.#changeValues(fields.t, fields.all ? this.#removedValues().concat(changes) : changes);
     } else if (msg === "room.left") {
       this.stream.put({ kind: "RoomLeft", room, reason: fields.reason });
       return this.end(fields.reason);
     }
-    this.isIn = true;
+    this.isMember = true;
   }
 
-  /** The client is not in the room any more. */
+  /** Ends the membership and its event stream. */
   end(reason) {
-    this.isIn = false;
+    this.isMember = false;
     this.gone = reason || "removed";
     this.stream.end();
   }
 
-  /** The session has expired. What the program has joined is joined again. */
+  /** Resets the room after the session has expired. It is rejoined if the application had joined it. */
   forget() {
-    this.isIn = false;
-    this.held = [];
+    this.isMember = false;
+    this.earlyEvents = [];
     this.#changeValues(0, this.#removedValues());
     if (this.message) return;
-    this.#began = Infinity;  // a plugin can bring the user back later; a whole state tells if the room is new
+    this.#startSeq = Infinity;  // a plugin may add the user again; the full state shows if the room was recreated
     if (!this.key) this.stream.last = -1;
   }
 
@@ -1063,7 +1068,7 @@ export class Room extends Shares {
       if (by.size) this.state.set(key, by); else this.state.delete(key);
     }
     if (changes.length) this.stream.put({ kind: "RoomChange", room: this.name, time, changes });
-    if (!this.#hasValues) return void this.timeline.receive(time, localTime(), false, true);
+    if (!this.#mirrorsValues) return void this.timeline.receive(time, localTime(), false, true);
     const gone = changes.map(({ key, sender }) => [key, sender]), set = empty();
     for (const { sender, key, value } of changes) if (value !== null) merge(set, { [key]: { [sender]: value } });
     this.change({ gone, set, t: time }, true);
@@ -1073,8 +1078,9 @@ export class Room extends Shares {
 // Connections, the session and calls.
 
 const RETRYABLE = ["unavailable", "overloaded", "rate_limited", "timeout"];
-const SILENCE_MS = 4500, LIVE_SILENCE_MS = 3000, PATIENT_MS = 10000, OPEN_MS = 5000;  // see docs/clients.md
-const SAY_OPEN_IDS = 32, CONNECTIONS = 32, ROOMS = 1024, HISTORY = 256, RESUME_BYTES = 3072, ID_BYTES = 22, INPUT_BYTES = 4096;
+const SILENCE_MS = 4500, LIVE_SILENCE_MS = 3000, SLOW_NETWORK_MS = 10000, OPEN_MS = 5000;  // see docs/clients.md
+const SAY_OPEN_IDS = 32, MAX_CONNECTIONS = 32, MAX_ROOMS = 1024, MAX_HISTORY = 256;
+const MAX_RESUME_BYTES = 3072, ID_BYTES = 22, MAX_INPUT_BYTES = 4096;
 const PADDING_S = 2;  // for this long after an input, the gateway may read the connection only once per tick
 const now = () => Date.now();
 const bytes = text => new TextEncoder().encode(text).length;
@@ -1084,29 +1090,29 @@ function some(map, test) {
   return false;
 }
 
-const isStale = room => room.stale, isLive = room => room.isIn && room.live;
+const isStale = room => room.stale, isLive = room => room.isMember && room.live;
 const joins = call => call.message.msg === "room.join", leaves = call => call.message.msg === "room.leave";
 const isMove = call => joins(call) || leaves(call);
-/** Whether a call names this room or its kind. */
+/** Whether the call addresses this room, by its name or by its kind. */
 const covers = (call, room) => room === call.room || `${room}`.startsWith(`${call.room}:`);
-/** Joins and leaves of a room do not overlap: each waits for the answer to the one before, as do other calls there. */
+/** Joins and leaves of a room are serialized, and other calls to that room wait behind them. */
 const waitsFor = (call, earlier) => isMove(call)
   ? covers(call, earlier.room) || covers(earlier, call.room) : call.room === earlier.room;
 
-const memory = {};  // for node, and for browsers that let the page store nothing
+const memory = {};  // the fallback where localStorage is missing or blocked
 
 /**
- * The login of the player that this browser keeps under a name: a key that it has made, and its user once that is known.
- * `user`: from now on it is this one.
+ * Returns the persistent guest login stored under `name`: a device key, generated on first use, and the user name once
+ * it is known. If `user` is given, it is stored for future logins.
  */
-function kept(name, user) {
+function storedLogin(name, user) {
   let store = memory;
   try { (store = globalThis.localStorage ?? memory)[name] ??= "{}"; } catch { store = memory; }
   const random = globalThis.crypto.getRandomValues(new Uint8Array(32));
   const key = btoa(String.fromCharCode(...random)).replace(/[+/=]/g, sign => ({ "+": "-", "/": "_" })[sign] ?? "");
-  const found = { token: `key-${key}`, ...JSON.parse(store[name] ?? "{}"), ...user && { user } };
-  store[name] = JSON.stringify(found);
-  return found;
+  const login = { token: `key-${key}`, ...JSON.parse(store[name] ?? "{}"), ...user && { user } };
+  store[name] = JSON.stringify(login);
+  return login;
 }
 
 /** A user's session with a cluster, through any of its gateways. */
@@ -1114,14 +1120,14 @@ export class Client extends Shares {
   #options; #urls; #socket; #timer; #failures = 0; #readySince = 0; #lastError;
   #token = ""; #nextId = 1; #calls = new Map(); #waiting = [];
   #hello = { keepalive_ms: 30000, limits: { message_bytes: 65536 } };
-  #silent = 0; #renewal; #newsAt; #stream; #opened; #error; #close;
+  #silentGateways = 0; #renewal; #lastTrafficAt; #stream; #opened; #error; #close;
   #closed = new Promise(done => { this.#close = done; });
   #refusal; #decoder; #clock = new Clock(); #helloAt; #warned = new Set();
   #requests = new Map(); #requestCount = 0;  // id → callback, for requests that end with their connection
-  #timerDueAt = Infinity; #silentAt; #silenceStepMs; #silenceLimitMs; #pings;  // see #watch
+  #timerDueAt = Infinity; #silentAt; #silenceStepMs; #silenceLimitMs; #pings;  // see #scheduleSilenceCheck
   #inputAt = -Infinity; #wakeBytes = 0; #needsPadding = false;
   #link = {
-    call: (method, fields, room) => this.#ask(method, fields, room),
+    call: (method, fields, room) => this.#startCall(method, fields, room),
     request: (message, done) => this.#request(message, done),
     sendInput: (frame, time) => this.#sendInput(frame, time),
     warnRejected: rejection => this.#warnRejected(rejection),
@@ -1143,12 +1149,15 @@ export class Client extends Shares {
 
   /** Log in. */
   async open(openMs = OPEN_MS * max(2, this.#urls.length)) {
-    const late = setTimeout(() => this.#end("unreachable", `no session at ${this.#urls}: ${this.#refusal || this.failure}`), openMs);
+    const openTimer = setTimeout(() =>
+      this.#end("unreachable", `no session at ${this.#urls}: ${this.#refusal || this.failure}`), openMs);
     this.#connect();
-    const { document } = globalThis, shown = () => { if (this.#isReady && this.#isLive) this.#watch(); };
-    document?.addEventListener("visibilitychange", shown);
-    this.#closed.then(() => document?.removeEventListener("visibilitychange", shown));
-    return new Promise((resolve, reject) => { this.#opened = { resolve, reject }; }).finally(() => clearTimeout(late));
+    const { document } = globalThis;
+    const onVisibilityChange = () => { if (this.#isReady && this.#isLive) this.#scheduleSilenceCheck(); };
+    document?.addEventListener("visibilitychange", onVisibilityChange);
+    this.#closed.then(() => document?.removeEventListener("visibilitychange", onVisibilityChange));
+    return new Promise((resolve, reject) => { this.#opened = { resolve, reject }; })
+      .finally(() => clearTimeout(openTimer));
   }
 
   /** Log out and close. */
@@ -1161,27 +1170,30 @@ export class Client extends Shares {
     return this.#closed;
   }
 
-  /** Call a method; returns the fields of its result. It runs once, even if connections break meanwhile. */
-  call(method, fields) { return this.#ask(method, fields); }
+  /** Calls a method and returns the fields of its result. It runs exactly once, even if connections drop. */
+  call(method, fields) { return this.#startCall(method, fields); }
 
-  /** Resolves to the result, or with `wantsRoom` to the room that a join has led to. `room`: the one to call in. */
-  #ask(method, fields, room, wantsRoom) {
+  /** Resolves to the result, or with `wantsRoom` to the joined room. `room`: the room that the call addresses. */
+  #startCall(method, fields, room, wantsRoom) {
     return new Promise((resolve, reject) => {
       const message = { ...fields };
       message.msg = `${method}`;
       message.id = undefined;
       if (room) message.room = room;
-      if (message.msg.startsWith("room.")) message.room = message.room?.normalize?.();  // events have this form
-      const text = this.#encode(message), until = now() + this.#options.patienceMs;
+      // Events use the normalized name.
+      if (message.msg.startsWith("room.")) message.room = message.room?.normalize?.();
+      const text = this.#encode(message), retryUntil = now() + this.#options.patienceMs;
       if (this.#error) throw forCall(this.#error);
-      const call = { message, text, room: message.room, wantsRoom, resolve, reject, until, sends: 0, tries: 0, id: 0 };
+      const call = {
+        message, text, room: message.room, wantsRoom, resolve, reject, retryUntil, sends: 0, connections: 0, id: 0,
+      };
       if (leaves(call)) this.#leave(call);
       this.#waiting.push(call);
       this.#startWaiting();
     });
   }
 
-  /** The gateway answers other invalid messages, but would end the connection after one that is too long. */
+  /** Checks the size locally: the gateway replies to other invalid messages, but disconnects after an oversized one. */
   #encode(message, limit = this.#hello.limits.message_bytes - ID_BYTES) {
     const text = JSON.stringify(message);
     if (text.length * 3 > limit && bytes(text) > limit)
@@ -1208,22 +1220,23 @@ export class Client extends Shares {
       this.#request({ msg: "time" }, reply => reply?.time && this.#clock.sample(sentAt, reply.time, localTime()));
   }
 
-  /** Join a room, or one of a kind that a plugin has declared; its last `history` events come first. */
+  /** Joins a room by name, or by kind through matchmaking. Its last `history` messages are replayed first. */
   async join(name, { history, ...fields } = {}) {
     for (;;) {
-      const room = await this.#ask("room.join", { ...fields, room: name, history }, undefined, true);
-      // if the program has left it since an earlier join returned it, the leave belongs to that one
-      if (room.gone === "left" && room.given) continue;
-      room.given = !room.gone;
+      const room = await this.#startCall("room.join", { ...fields, room: name, history }, undefined, true);
+      // If an earlier join returned the room and it was left since, that leave ended the earlier membership. This join
+      // needs a new one.
+      if (room.gone === "left" && room.wasReturned) continue;
+      room.wasReturned = !room.gone;
       return room;
     }
   }
 
-  /** A room that this client is in, or that a plugin will put its user into. */
+  /** Returns a room that the client is in, or that a plugin is about to add the user to. */
   room(name) {
     name = name.normalize();
     const isNew = !this.rooms.has(name), room = this.#room(name);
-    if (isNew) this.#expect(room);
+    if (isNew) this.#waitForMembership(room);
     return room;
   }
 
@@ -1233,12 +1246,12 @@ export class Client extends Shares {
     return this.rooms.get(name);
   }
 
-  /** If the user is not in the room, warns after some seconds and ends its events after minutes. */
-  async #expect(room) {
+  /** If the user is never added to the room, logs a warning, and eventually ends its event stream. */
+  async #waitForMembership(room) {
     const reason = `room ${room.name}: this client has not joined it, and no plugin has put its user there`;
     for (const wait of [5000, 595000]) {
       await new Promise(done => { room.timer = setTimeout(done, wait); });
-      if (room.isIn || room.gone) return;
+      if (room.isMember || room.gone) return;
       try { return await this.call("room.who", { room: room.name, limit: 1 }); }
       catch ({ error }) { if (error === "forbidden") console.warn(reason); }
     }
@@ -1258,9 +1271,9 @@ export class Client extends Shares {
     this.#options.onstate?.(state);
   }
 
-  #setTimer(ms, what, dueAt = Infinity) {
+  #setTimer(ms, callback, dueAt = Infinity) {
     clearTimeout(this.#timer);
-    this.#timer = setTimeout(what, ms);
+    this.#timer = setTimeout(callback, ms);
     this.#timerDueAt = dueAt;
   }
 
@@ -1268,22 +1281,22 @@ export class Client extends Shares {
     this.#setState("connecting");
     this.#lastError = undefined;
     const [url] = this.#urls, socket = new this.#options.WebSocket(url, "connserver.v1.json");
-    const mine = what => event => { if (socket === this.#socket) what(event); };
+    const ifCurrent = callback => event => { if (socket === this.#socket) callback(event); };
     this.#socket = socket;
     this.#decoder = new CompactDecoder(name => this.rooms.get(name)?.time || this.#clock.read(localTime()));
     socket.binaryType = "arraybuffer";
-    this.#watch();
-    socket.onopen = mine(async () => {
+    this.#scheduleSilenceCheck();
+    socket.onopen = ifCurrent(async () => {
       this.#setState("entering");
-      this.#watch();
+      this.#scheduleSilenceCheck();
       this.#helloAt = localTime();
       this.#send({ msg: "hello", protocol: 1, waiting_ms: 1000, padding: true, compact: !!this.#options.compact });
       await this.#sendLogin();
     });
-    socket.onmessage = mine(({ data }) => this.#received(data));
+    socket.onmessage = ifCurrent(({ data }) => this.#received(data));
     // in some browsers no close event follows if connecting fails
-    socket.onerror = mine(() => { if (this.state === "connecting") this.#lost(url); });
-    socket.onclose = mine(({ code, reason }) => this.#lost(`${url}: ${reason || code}`, 0, code));
+    socket.onerror = ifCurrent(() => { if (this.state === "connecting") this.#lost(url); });
+    socket.onclose = ifCurrent(({ code, reason }) => this.#lost(`${url}: ${reason || code}`, 0, code));
   }
 
   #disconnect() {
@@ -1295,20 +1308,20 @@ export class Client extends Shares {
     this.#requests.clear();
   }
 
-  /** A browser does not tell why it could not connect, but the gateway does. */
-  async #askWhy(url) {
+  /** Browsers hide why a WebSocket failed to connect, so ask the gateway over HTTP. */
+  async #fetchRefusal(url) {
     try {
       const reply = await fetch(new URL("refusal", url.replace(/^ws/, "http")));
       this.#refusal = (await reply.json()).refused;
       if (this.#refusal) console.error(this.#refusal);
-    } catch {}  // no gateway is there
+    } catch {}  // the gateway is unreachable
   }
 
-  /** The connection has ended or is given up: connect to the next gateway after a pause. */
+  /** Handles a lost or abandoned connection: backs off, then tries the next gateway. */
   #lost(reason, waitMs = 0, code) {
     if (this.#refusal === undefined && !this.oid && this.state === "connecting") {
       this.#refusal = "";
-      this.#askWhy(this.#urls[0]);
+      this.#fetchRefusal(this.#urls[0]);
     }
     this.failure = this.#lastError ?? reason;
     this.#disconnect();
@@ -1324,27 +1337,34 @@ export class Client extends Shares {
     this.#setTimer(max(waitMs, longest * Math.random()), () => this.#connect());
   }
 
-  /** Whether a large state can be on its way: a WebSocket shows nothing of a message before it is complete. */
+  /**
+   * Whether a large state may be downloading. That looks like silence, since a WebSocket reports only complete
+   * messages.
+   */
   get #isLoading() {
     return this.#isReady && (some(this.#calls, joins) || some(this.rooms, isStale));
   }
 
-  /** Whether seconds count in a room. In a hidden page they do not, so that a phone can sleep. */
+  /**
+   * Whether the shorter silence timeout of real-time rooms applies. Not in a hidden page, so that a phone can sleep.
+   */
   get #isLive() {
     return !globalThis.document?.hidden && some(this.rooms, isLive);
   }
 
-  /** The gateway is alive. If it is silent from now on, ping it twice, then try the next one. */
-  #watch(pings = 0) {
+  /** Schedules the next silence check. A gateway that stays silent is pinged twice, then abandoned for the next one. */
+  #scheduleSilenceCheck(pings = 0) {
     const { silenceMs } = this.#options, live = this.#isLive;
     const idle = this.#isReady && !this.#calls.size && !pings && !silenceMs && !live;
-    // if all gateways were silent, the network may be slow
-    const slow = this.#silent - (this.#isLoading && !silenceMs ? 0 : this.#urls.length);
-    const most = max(silenceMs ?? (live ? LIVE_SILENCE_MS : SILENCE_MS), slow < 0 ? 0 : PATIENT_MS * 2 ** min(slow, 3));
-    // the longer there were no news, the later it pings, until the gateway's keepalive comes before
-    const time = now(), ms = most / 3 + (idle && min(SILENCE_MS + time - this.#newsAt, this.#hello.keepalive_ms));
+    // if every gateway timed out, the network may be slow
+    const slow = this.#silentGateways - (this.#isLoading && !silenceMs ? 0 : this.#urls.length);
+    const limit = max(silenceMs ?? (live ? LIVE_SILENCE_MS : SILENCE_MS),
+      slow < 0 ? 0 : SLOW_NETWORK_MS * 2 ** min(slow, 3));
+    // an idle client delays the ping by the time it has been idle, up to the keepalive interval
+    const time = now();
+    const ms = limit / 3 + (idle && min(SILENCE_MS + time - this.#lastTrafficAt, this.#hello.keepalive_ms));
     this.#pings = pings;
-    this.#silenceLimitMs = most;
+    this.#silenceLimitMs = limit;
     this.#silenceStepMs = ms;
     this.#silentAt = time + ms;
     // This runs for every message, so a timer that is due earlier is left alone, and finds the new deadline when it fires.
@@ -1357,11 +1377,11 @@ export class Client extends Shares {
     this.#timerDueAt = Infinity;
     // pings are counted, not time: in a hidden tab this timer may be a minute late
     if (this.#pings > 1) {
-      this.#silent++;
+      this.#silentGateways++;
       return this.#lost(`no answer for ${this.#silenceLimitMs} ms`);
     }
     if (this.#isReady) this.#send({ msg: "ping" });
-    this.#watch(this.#pings + 1);
+    this.#scheduleSilenceCheck(this.#pings + 1);
   };
 
   #write(text) { if (this.#socket?.readyState === 1) this.#socket.send(text); }
@@ -1380,7 +1400,7 @@ export class Client extends Shares {
   }
 
   #sendInput(frame, time) {
-    this.#write(this.#encode(frame, min(INPUT_BYTES, this.#hello.limits.message_bytes)));
+    this.#write(this.#encode(frame, min(MAX_INPUT_BYTES, this.#hello.limits.message_bytes)));
     this.#inputAt = time;
   }
 
@@ -1411,12 +1431,12 @@ export class Client extends Shares {
     this.#calls.clear();
     this.#waiting = [];
     this.#setState("over");
-    const asked = error.why === "closed" ? undefined : error;
+    const streamError = error.why === "closed" ? undefined : error;
     for (const room of this.rooms.values()) {
       clearTimeout(room.timer);
-      room.stream.end(asked);
+      room.stream.end(streamError);
     }
-    this.#stream.end(asked);
+    this.#stream.end(streamError);
     this.#opened?.reject(error);
     this.#close();
   }
@@ -1427,34 +1447,35 @@ export class Client extends Shares {
     if (this.#token) {
       let size = 0;
       const rooms = [...this.rooms.values()].filter(room => {
-        room.held = [];
-        room.stale = room.isIn && room.key;
-        // before login messages are limited; for other rooms all events since the join are sent again
-        return room.isIn && room.last >= 0 && (size += bytes(room.name) + 40) <= RESUME_BYTES;
+        room.earlyEvents = [];
+        room.stale = room.isMember && room.key;
+        // Messages before login have a small size limit. Unlisted rooms are replayed from the join.
+        return room.isMember && room.last >= 0 && (size += bytes(room.name) + 40) <= MAX_RESUME_BYTES;
       }).map(({ name, last }) => ({ room: name, seq: last }));
       return this.#send({ msg: "session.resume", resume: this.#token, n: this.#stream.last, rooms });
     }
     const socket = this.#socket, { user, token, keep } = this.#options;
     try {
-      const login = keep ? { ...kept(keep), ...user && { user } } : { user, token: await (token?.call ? token() : token) };
+      const login = keep ? { ...storedLogin(keep), ...user && { user } }
+        : { user, token: await (token?.call ? token() : token) };
       if (socket !== this.#socket) return;
-      this.#watch();
+      this.#scheduleSilenceCheck();
       this.#send({ msg: "login", ...login });
     } catch (error) { this.#end(error); }
   }
 
-  /** Logs in again within the session, before the last login ends in `left` seconds. */
-  #renew(left, least = 0) {
-    const { keep, token = keep && (() => kept(keep).token) } = this.#options;
+  /** Schedules a renewal of the login, which expires in `remainingS` seconds. Jitter spreads clients out. */
+  #renew(remainingS, minDelayMs = 0) {
+    const { keep, token = keep && (() => storedLogin(keep).token) } = this.#options;
     clearTimeout(this.#renewal);
-    if (left >= 0 && !this.#error && (!token || token.call)) this.#renewal = setTimeout(async () => {
-      try { left = (await this.call("login", { user: this.user, token: await token?.() })).login_again_s; }
+    if (remainingS >= 0 && !this.#error && (!token || token.call)) this.#renewal = setTimeout(async () => {
+      try { remainingS = (await this.call("login", { user: this.user, token: await token?.() })).login_again_s; }
       catch (error) {
-        left = 0;
+        remainingS = 0;
         if (!this.#error) console.warn("no newer login:", error);
       }
-      this.#renew(left, 30000);
-    }, min(max(least, left * (700 + 100 * Math.random())), 2 ** 31 - 1));
+      this.#renew(remainingS, 30000);
+    }, min(max(minDelayMs, remainingS * (700 + 100 * Math.random())), 2 ** 31 - 1));
   }
 
   #loginReply(reply) {
@@ -1474,9 +1495,11 @@ export class Client extends Shares {
         call.reply = undefined;
         if (call.sends && !joins(call)) call.reject?.(new SessionOver("expired", error.reason, true));
       }
-      // rooms are joined again before the calls that go on
+      // rejoins go ahead of the calls that carry over
       this.#waiting.unshift(...rooms.filter(room => room.message)
-        .map(({ message, name: room }) => ({ message: { ...message, room, history: HISTORY }, room, until: Infinity })),
+        .map(({ message, name: room }) => ({
+          message: { ...message, room, history: MAX_HISTORY }, room, retryUntil: Infinity,
+        })),
       ...calls.filter(call => call.reject && (joins(call) || !call.sends)));
       this.#sendLogin();
     }
@@ -1485,13 +1508,13 @@ export class Client extends Shares {
   #sessionReady(reply) {
     const again = !this.#token && this.oid;
     ({ user: this.user, oid: this.oid, resume: this.#token } = reply);
-    if (this.#options.keep) kept(this.#options.keep, this.user);
+    if (this.#options.keep) storedLogin(this.#options.keep, this.user);
     this.#readySince = now();
     this.#renew(reply.login_again_s);
     this.#setState("ready");
     if (again) this.#stream.put({ kind: "LoggedInAgain" });
     for (const call of this.#inFlight) {
-      if (call.sends && ++call.tries > CONNECTIONS) {
+      if (call.sends && ++call.connections > MAX_CONNECTIONS) {
         this.#forget(call);
         this.#fail(call, new CallError({ error: "timeout", reason: "no reply", mayHaveRun: true }));
       } else this.#sendCall(call);
@@ -1521,14 +1544,14 @@ export class Client extends Shares {
 
   #begin(call) {
     call.id = this.#nextId++;
-    call.sends = call.tries = 0;
+    call.sends = call.connections = 0;
     this.#calls.set(call.id, call);
-    // the session keeps the last replies, and those of older calls if it knows that they are open
+    // the server caches recent replies, and older ones only for ids reported as pending
     if (this.#isReady && call.id % SAY_OPEN_IDS === 0) this.#send({ msg: "hello", open: [...this.#calls.keys()] });
     this.#sendCall(call);
   }
 
-  /** Carries out a join again whose answer is too old. */
+  /** Repeats a join under a new id, because its cached reply may be stale. */
   #repeat(call) {
     this.#calls.delete(call.id);
     this.#begin(call);
@@ -1539,22 +1562,23 @@ export class Client extends Shares {
     if (!this.#isReady) return;  // it is sent when the session is resumed
     clearTimeout(call.timer);
     call.sends++;
-    if (this.#calls.size < 2) this.#watch();
+    if (this.#calls.size < 2) this.#scheduleSilenceCheck();
     this.#sendText(`${(call.text ?? JSON.stringify(call.message)).slice(0, -1)},"id":${call.id}}`);
   }
 
   #forget(call) {
     clearTimeout(call.timer);
     this.#calls.delete(call.id);
-    if (!this.#isLoading) this.#silent = 0;
+    if (!this.#isLoading) this.#silentGateways = 0;
     this.#startWaiting();
   }
 
   #callReply(call, reply) {
     const error = reply.status === 0 ? undefined : errorOf(reply), wait = max(100, error?.retry_after_ms ?? 0);
-    if (error && call.sends < 2 && /^(rate_limit|overload)ed$/.test(error.error)) call.sends = 0;  // it has not run
+    // The only attempt was rejected.
+    if (error && call.sends < 2 && /^(rate_limit|overload)ed$/.test(error.error)) call.sends = 0;
     const isRetryable = RETRYABLE.includes(error?.error);
-    if (isRetryable && now() + wait <= call.until) call.timer = setTimeout(() => this.#sendCall(call), wait);
+    if (isRetryable && now() + wait <= call.retryUntil) call.timer = setTimeout(() => this.#sendCall(call), wait);
     else if (!error && joins(call)) this.#joined(call, reply);
     else {
       this.#forget(call);
@@ -1579,53 +1603,61 @@ export class Client extends Shares {
 
   // --- rooms ---
 
-  /** A join has led to a room. The program gets it when its state is there. */
+  /** Handles a successful join reply. The join completes once the room's initial state has arrived. */
   #joined(call, reply) {
     const { room: name = call.room, key } = reply;
-    const left = this.#unanswered.filter(one => leaves(one) && (one.room === call.room || one.found.name === name)).at(-1);
-    let room = left?.found ?? call.found;
+    const left = this.#unanswered
+      .filter(other => leaves(other) && (other.room === call.room || other.target.name === name)).at(-1);
+    let room = left?.target ?? call.target;
     if (room?.name !== name) room = this.#room(name);
-    if (left && !room.gone) (left.found = room).end("left");  // the program has left the kind before this room was found
-    if (call.reply && call.found !== room) call.found.message = undefined;  // it was removed from there
-    Object.assign(call, { found: room, reply });
+    if (left && !room.gone) (left.target = room).end("left");  // the kind was left before matchmaking chose this room
+    if (call.reply && call.target !== room) call.target.message = undefined;  // removed from the earlier room
+    Object.assign(call, { target: room, reply });
     room.message = call.message;
-    // This was kept for an earlier connection, and a plugin can have removed the user since: if no state comes, join again.
-    if (key && call.sends > 1 && !room.isIn && !room.gone) call.timer = setTimeout(() => this.#repeat(call), PATIENT_MS);
+    // This may be a cached reply from an earlier connection, and a plugin may have removed the user since. Join again
+    // if the state does not arrive.
+    if (key && call.sends > 1 && !room.isMember && !room.gone)
+      call.timer = setTimeout(() => this.#repeat(call), SLOW_NETWORK_MS);
     else if (!room.gone) room.joined(call.message, reply, call.sends < 2);
-    this.#settle(room);
+    this.#completeJoins(room);
   }
 
-  /** The program leaves a room, or the one found by this kind. Pending joins lead there, and are not retried. */
+  /**
+   * Ends the membership of a room, addressed by its name or by the kind that was joined. Pending joins resolve to the
+   * ended room, and are not retried.
+   */
   #leave(call) {
-    const { room: name } = call, found = [...this.rooms.values()].filter(room => room.message?.room === name).at(-1) ?? this.#room(name);
-    call.found = found;
-    found.end("left");
-    for (const one of this.#unanswered) if (joins(one) && covers(one, name)) one.until = 0;
-    this.#settle(found);
+    const { room: name } = call;
+    const target = [...this.rooms.values()].filter(room => room.message?.room === name).at(-1) ?? this.#room(name);
+    call.target = target;
+    target.end("left");
+    for (const other of this.#unanswered) if (joins(other) && covers(other, name)) other.retryUntil = 0;
+    this.#completeJoins(target);
   }
 
   #roomEvent(message) {
     const { msg, room: name } = message;
-    let room = this.rooms.get(name), led = [];
-    if (!room?.isIn) {
-      // it belongs to the membership that ends
-      if (this.#unanswered.some(call => leaves(call) && call.found.name === name) || !room && this.rooms.size >= ROOMS) return;
+    let room = this.rooms.get(name), pendingJoins = [];
+    if (!room?.isMember) {
+      // a late event of the membership that is being left
+      if (this.#unanswered.some(call => leaves(call) && call.target.name === name)
+        || !room && this.rooms.size >= MAX_ROOMS) return;
       room = this.#room(name);
-      led = this.#inFlight.filter(call => joins(call) && covers(call, name));
-      if (msg !== "room.shared" && led.some(({ room }) => room === name)) {
-        if (room.held.push(message) > 1024) room.held.shift();
+      pendingJoins = this.#inFlight.filter(call => joins(call) && covers(call, name));
+      if (msg !== "room.shared" && pendingJoins.some(({ room }) => room === name)) {
+        if (room.earlyEvents.push(message) > 1024) room.earlyEvents.shift();
         return;
       }
     }
-    room.received(message, max(0, ...led.map(call => call.message.history ?? 0)));
-    for (const call of led) if (!call.reply) call.found = room;
-    if (led.length || room.gone) this.#settle(room);
+    room.received(message, max(0, ...pendingJoins.map(call => call.message.history ?? 0)));
+    for (const call of pendingJoins) if (!call.reply) call.target = room;
+    if (pendingJoins.length || room.gone) this.#completeJoins(room);
   }
 
-  /** The state of a room is there, or it has ended: answers the joins that have led to it. */
-  #settle(room) {
+  /** Completes the joins that resolved to a room, if its state has arrived or the membership has ended. */
+  #completeJoins(room) {
     if (room.gone && this.rooms.get(room.name) === room) this.rooms.delete(room.name);
-    if (room.isIn || room.gone) for (const call of this.#inFlight) if (call.found === room && call.reply) {
+    if (room.isMember || room.gone) for (const call of this.#inFlight) if (call.target === room && call.reply) {
       this.#forget(call);
       this.#answer(call, call.reply, room);
     }
@@ -1642,8 +1674,8 @@ export class Client extends Shares {
     else if (message.msg === "room.rejected") this.#warnRejected(message);
     else if (message.room && message.msg.startsWith("room.")) this.#roomEvent(message);
     else if (message.msg !== "keepalive") this.#directEvent(message);
-    if (message.msg !== "ping" && message.msg !== "keepalive") this.#newsAt = now();
-    if (this.#socket && this.state !== "leaving") this.#watch();
+    if (message.msg !== "ping" && message.msg !== "keepalive") this.#lastTrafficAt = now();
+    if (this.#socket && this.state !== "leaving") this.#scheduleSilenceCheck();
   }
 
   #reply(reply) {

@@ -8,8 +8,9 @@ import { Stream } from "./stream.js";
 import { localTime, max, min } from "./values.js";
 
 const RETRYABLE = ["unavailable", "overloaded", "rate_limited", "timeout"];
-const SILENCE_MS = 4500, LIVE_SILENCE_MS = 3000, PATIENT_MS = 10000, OPEN_MS = 5000;  // see docs/clients.md
-const SAY_OPEN_IDS = 32, CONNECTIONS = 32, ROOMS = 1024, HISTORY = 256, RESUME_BYTES = 3072, ID_BYTES = 22, INPUT_BYTES = 4096;
+const SILENCE_MS = 4500, LIVE_SILENCE_MS = 3000, SLOW_NETWORK_MS = 10000, OPEN_MS = 5000;  // see docs/clients.md
+const SAY_OPEN_IDS = 32, MAX_CONNECTIONS = 32, MAX_ROOMS = 1024, MAX_HISTORY = 256;
+const MAX_RESUME_BYTES = 3072, ID_BYTES = 22, MAX_INPUT_BYTES = 4096;
 const PADDING_S = 2;  // for this long after an input, the gateway may read the connection only once per tick
 const now = () => Date.now();
 const bytes = text => new TextEncoder().encode(text).length;
@@ -19,7 +20,7 @@ function some(map, test) {
   return false;
 }
 
-const isStale = room => room.stale, isLive = room => room.isIn && room.live;
+const isStale = room => room.stale, isLive = room => room.isMember && room.live;
 const joins = call => call.message.msg === "room.join", leaves = call => call.message.msg === "room.leave";
 const isMove = call => joins(call) || leaves(call);
 /** Whether the call addresses this room, by its name or by its kind. */
@@ -34,14 +35,14 @@ const memory = {};  // the fallback where localStorage is missing or blocked
  * Returns the persistent guest login stored under `name`: a device key, generated on first use, and the user name once
  * it is known. If `user` is given, it is stored for future logins.
  */
-function kept(name, user) {
+function storedLogin(name, user) {
   let store = memory;
   try { (store = globalThis.localStorage ?? memory)[name] ??= "{}"; } catch { store = memory; }
   const random = globalThis.crypto.getRandomValues(new Uint8Array(32));
   const key = btoa(String.fromCharCode(...random)).replace(/[+/=]/g, sign => ({ "+": "-", "/": "_" })[sign] ?? "");
-  const found = { token: `key-${key}`, ...JSON.parse(store[name] ?? "{}"), ...user && { user } };
-  store[name] = JSON.stringify(found);
-  return found;
+  const login = { token: `key-${key}`, ...JSON.parse(store[name] ?? "{}"), ...user && { user } };
+  store[name] = JSON.stringify(login);
+  return login;
 }
 
 /** A user's session with a cluster, through any of its gateways. */
@@ -49,14 +50,14 @@ export class Client extends Shares {
   #options; #urls; #socket; #timer; #failures = 0; #readySince = 0; #lastError;
   #token = ""; #nextId = 1; #calls = new Map(); #waiting = [];
   #hello = { keepalive_ms: 30000, limits: { message_bytes: 65536 } };
-  #silent = 0; #renewal; #newsAt; #stream; #opened; #error; #close;
+  #silentGateways = 0; #renewal; #lastTrafficAt; #stream; #opened; #error; #close;
   #closed = new Promise(done => { this.#close = done; });
   #refusal; #decoder; #clock = new Clock(); #helloAt; #warned = new Set();
   #requests = new Map(); #requestCount = 0;  // id → callback, for requests that end with their connection
-  #timerDueAt = Infinity; #silentAt; #silenceStepMs; #silenceLimitMs; #pings;  // see #watch
+  #timerDueAt = Infinity; #silentAt; #silenceStepMs; #silenceLimitMs; #pings;  // see #scheduleSilenceCheck
   #inputAt = -Infinity; #wakeBytes = 0; #needsPadding = false;
   #link = {
-    call: (method, fields, room) => this.#ask(method, fields, room),
+    call: (method, fields, room) => this.#startCall(method, fields, room),
     request: (message, done) => this.#request(message, done),
     sendInput: (frame, time) => this.#sendInput(frame, time),
     warnRejected: rejection => this.#warnRejected(rejection),
@@ -78,12 +79,15 @@ export class Client extends Shares {
 
   /** Log in. */
   async open(openMs = OPEN_MS * max(2, this.#urls.length)) {
-    const late = setTimeout(() => this.#end("unreachable", `no session at ${this.#urls}: ${this.#refusal || this.failure}`), openMs);
+    const openTimer = setTimeout(() =>
+      this.#end("unreachable", `no session at ${this.#urls}: ${this.#refusal || this.failure}`), openMs);
     this.#connect();
-    const { document } = globalThis, shown = () => { if (this.#isReady && this.#isLive) this.#watch(); };
-    document?.addEventListener("visibilitychange", shown);
-    this.#closed.then(() => document?.removeEventListener("visibilitychange", shown));
-    return new Promise((resolve, reject) => { this.#opened = { resolve, reject }; }).finally(() => clearTimeout(late));
+    const { document } = globalThis;
+    const onVisibilityChange = () => { if (this.#isReady && this.#isLive) this.#scheduleSilenceCheck(); };
+    document?.addEventListener("visibilitychange", onVisibilityChange);
+    this.#closed.then(() => document?.removeEventListener("visibilitychange", onVisibilityChange));
+    return new Promise((resolve, reject) => { this.#opened = { resolve, reject }; })
+      .finally(() => clearTimeout(openTimer));
   }
 
   /** Log out and close. */
@@ -97,10 +101,10 @@ export class Client extends Shares {
   }
 
   /** Calls a method and returns the fields of its result. It runs exactly once, even if connections drop. */
-  call(method, fields) { return this.#ask(method, fields); }
+  call(method, fields) { return this.#startCall(method, fields); }
 
   /** Resolves to the result, or with `wantsRoom` to the joined room. `room`: the room that the call addresses. */
-  #ask(method, fields, room, wantsRoom) {
+  #startCall(method, fields, room, wantsRoom) {
     return new Promise((resolve, reject) => {
       const message = { ...fields };
       message.msg = `${method}`;
@@ -108,9 +112,11 @@ export class Client extends Shares {
       if (room) message.room = room;
       // Events use the normalized name.
       if (message.msg.startsWith("room.")) message.room = message.room?.normalize?.();
-      const text = this.#encode(message), until = now() + this.#options.patienceMs;
+      const text = this.#encode(message), retryUntil = now() + this.#options.patienceMs;
       if (this.#error) throw forCall(this.#error);
-      const call = { message, text, room: message.room, wantsRoom, resolve, reject, until, sends: 0, tries: 0, id: 0 };
+      const call = {
+        message, text, room: message.room, wantsRoom, resolve, reject, retryUntil, sends: 0, connections: 0, id: 0,
+      };
       if (leaves(call)) this.#leave(call);
       this.#waiting.push(call);
       this.#startWaiting();
@@ -147,11 +153,11 @@ export class Client extends Shares {
   /** Joins a room by name, or by kind through matchmaking. Its last `history` messages are replayed first. */
   async join(name, { history, ...fields } = {}) {
     for (;;) {
-      const room = await this.#ask("room.join", { ...fields, room: name, history }, undefined, true);
+      const room = await this.#startCall("room.join", { ...fields, room: name, history }, undefined, true);
       // If an earlier join returned the room and it was left since, that leave ended the earlier membership. This join
       // needs a new one.
-      if (room.gone === "left" && room.given) continue;
-      room.given = !room.gone;
+      if (room.gone === "left" && room.wasReturned) continue;
+      room.wasReturned = !room.gone;
       return room;
     }
   }
@@ -160,7 +166,7 @@ export class Client extends Shares {
   room(name) {
     name = name.normalize();
     const isNew = !this.rooms.has(name), room = this.#room(name);
-    if (isNew) this.#expect(room);
+    if (isNew) this.#waitForMembership(room);
     return room;
   }
 
@@ -171,11 +177,11 @@ export class Client extends Shares {
   }
 
   /** If the user is never added to the room, logs a warning, and eventually ends its event stream. */
-  async #expect(room) {
+  async #waitForMembership(room) {
     const reason = `room ${room.name}: this client has not joined it, and no plugin has put its user there`;
     for (const wait of [5000, 595000]) {
       await new Promise(done => { room.timer = setTimeout(done, wait); });
-      if (room.isIn || room.gone) return;
+      if (room.isMember || room.gone) return;
       try { return await this.call("room.who", { room: room.name, limit: 1 }); }
       catch ({ error }) { if (error === "forbidden") console.warn(reason); }
     }
@@ -195,9 +201,9 @@ export class Client extends Shares {
     this.#options.onstate?.(state);
   }
 
-  #setTimer(ms, what, dueAt = Infinity) {
+  #setTimer(ms, callback, dueAt = Infinity) {
     clearTimeout(this.#timer);
-    this.#timer = setTimeout(what, ms);
+    this.#timer = setTimeout(callback, ms);
     this.#timerDueAt = dueAt;
   }
 
@@ -205,22 +211,22 @@ export class Client extends Shares {
     this.#setState("connecting");
     this.#lastError = undefined;
     const [url] = this.#urls, socket = new this.#options.WebSocket(url, "connserver.v1.json");
-    const mine = what => event => { if (socket === this.#socket) what(event); };
+    const ifCurrent = callback => event => { if (socket === this.#socket) callback(event); };
     this.#socket = socket;
     this.#decoder = new CompactDecoder(name => this.rooms.get(name)?.time || this.#clock.read(localTime()));
     socket.binaryType = "arraybuffer";
-    this.#watch();
-    socket.onopen = mine(async () => {
+    this.#scheduleSilenceCheck();
+    socket.onopen = ifCurrent(async () => {
       this.#setState("entering");
-      this.#watch();
+      this.#scheduleSilenceCheck();
       this.#helloAt = localTime();
       this.#send({ msg: "hello", protocol: 1, waiting_ms: 1000, padding: true, compact: !!this.#options.compact });
       await this.#sendLogin();
     });
-    socket.onmessage = mine(({ data }) => this.#received(data));
+    socket.onmessage = ifCurrent(({ data }) => this.#received(data));
     // in some browsers no close event follows if connecting fails
-    socket.onerror = mine(() => { if (this.state === "connecting") this.#lost(url); });
-    socket.onclose = mine(({ code, reason }) => this.#lost(`${url}: ${reason || code}`, 0, code));
+    socket.onerror = ifCurrent(() => { if (this.state === "connecting") this.#lost(url); });
+    socket.onclose = ifCurrent(({ code, reason }) => this.#lost(`${url}: ${reason || code}`, 0, code));
   }
 
   #disconnect() {
@@ -233,7 +239,7 @@ export class Client extends Shares {
   }
 
   /** Browsers hide why a WebSocket failed to connect, so ask the gateway over HTTP. */
-  async #askWhy(url) {
+  async #fetchRefusal(url) {
     try {
       const reply = await fetch(new URL("refusal", url.replace(/^ws/, "http")));
       this.#refusal = (await reply.json()).refused;
@@ -245,7 +251,7 @@ export class Client extends Shares {
   #lost(reason, waitMs = 0, code) {
     if (this.#refusal === undefined && !this.oid && this.state === "connecting") {
       this.#refusal = "";
-      this.#askWhy(this.#urls[0]);
+      this.#fetchRefusal(this.#urls[0]);
     }
     this.failure = this.#lastError ?? reason;
     this.#disconnect();
@@ -277,16 +283,18 @@ export class Client extends Shares {
   }
 
   /** Schedules the next silence check. A gateway that stays silent is pinged twice, then abandoned for the next one. */
-  #watch(pings = 0) {
+  #scheduleSilenceCheck(pings = 0) {
     const { silenceMs } = this.#options, live = this.#isLive;
     const idle = this.#isReady && !this.#calls.size && !pings && !silenceMs && !live;
     // if every gateway timed out, the network may be slow
-    const slow = this.#silent - (this.#isLoading && !silenceMs ? 0 : this.#urls.length);
-    const most = max(silenceMs ?? (live ? LIVE_SILENCE_MS : SILENCE_MS), slow < 0 ? 0 : PATIENT_MS * 2 ** min(slow, 3));
+    const slow = this.#silentGateways - (this.#isLoading && !silenceMs ? 0 : this.#urls.length);
+    const limit = max(silenceMs ?? (live ? LIVE_SILENCE_MS : SILENCE_MS),
+      slow < 0 ? 0 : SLOW_NETWORK_MS * 2 ** min(slow, 3));
     // an idle client delays the ping by the time it has been idle, up to the keepalive interval
-    const time = now(), ms = most / 3 + (idle && min(SILENCE_MS + time - this.#newsAt, this.#hello.keepalive_ms));
+    const time = now();
+    const ms = limit / 3 + (idle && min(SILENCE_MS + time - this.#lastTrafficAt, this.#hello.keepalive_ms));
     this.#pings = pings;
-    this.#silenceLimitMs = most;
+    this.#silenceLimitMs = limit;
     this.#silenceStepMs = ms;
     this.#silentAt = time + ms;
     // This runs for every message, so a timer that is due earlier is left alone, and finds the new deadline when it fires.
@@ -299,11 +307,11 @@ export class Client extends Shares {
     this.#timerDueAt = Infinity;
     // pings are counted, not time: in a hidden tab this timer may be a minute late
     if (this.#pings > 1) {
-      this.#silent++;
+      this.#silentGateways++;
       return this.#lost(`no answer for ${this.#silenceLimitMs} ms`);
     }
     if (this.#isReady) this.#send({ msg: "ping" });
-    this.#watch(this.#pings + 1);
+    this.#scheduleSilenceCheck(this.#pings + 1);
   };
 
   #write(text) { if (this.#socket?.readyState === 1) this.#socket.send(text); }
@@ -322,7 +330,7 @@ export class Client extends Shares {
   }
 
   #sendInput(frame, time) {
-    this.#write(this.#encode(frame, min(INPUT_BYTES, this.#hello.limits.message_bytes)));
+    this.#write(this.#encode(frame, min(MAX_INPUT_BYTES, this.#hello.limits.message_bytes)));
     this.#inputAt = time;
   }
 
@@ -353,12 +361,12 @@ export class Client extends Shares {
     this.#calls.clear();
     this.#waiting = [];
     this.#setState("over");
-    const asked = error.why === "closed" ? undefined : error;
+    const streamError = error.why === "closed" ? undefined : error;
     for (const room of this.rooms.values()) {
       clearTimeout(room.timer);
-      room.stream.end(asked);
+      room.stream.end(streamError);
     }
-    this.#stream.end(asked);
+    this.#stream.end(streamError);
     this.#opened?.reject(error);
     this.#close();
   }
@@ -369,34 +377,35 @@ export class Client extends Shares {
     if (this.#token) {
       let size = 0;
       const rooms = [...this.rooms.values()].filter(room => {
-        room.held = [];
-        room.stale = room.isIn && room.key;
+        room.earlyEvents = [];
+        room.stale = room.isMember && room.key;
         // Messages before login have a small size limit. Unlisted rooms are replayed from the join.
-        return room.isIn && room.last >= 0 && (size += bytes(room.name) + 40) <= RESUME_BYTES;
+        return room.isMember && room.last >= 0 && (size += bytes(room.name) + 40) <= MAX_RESUME_BYTES;
       }).map(({ name, last }) => ({ room: name, seq: last }));
       return this.#send({ msg: "session.resume", resume: this.#token, n: this.#stream.last, rooms });
     }
     const socket = this.#socket, { user, token, keep } = this.#options;
     try {
-      const login = keep ? { ...kept(keep), ...user && { user } } : { user, token: await (token?.call ? token() : token) };
+      const login = keep ? { ...storedLogin(keep), ...user && { user } }
+        : { user, token: await (token?.call ? token() : token) };
       if (socket !== this.#socket) return;
-      this.#watch();
+      this.#scheduleSilenceCheck();
       this.#send({ msg: "login", ...login });
     } catch (error) { this.#end(error); }
   }
 
   /** Schedules a renewal of the login, which expires in `remainingS` seconds. Jitter spreads clients out. */
-  #renew(left, least = 0) {
-    const { keep, token = keep && (() => kept(keep).token) } = this.#options;
+  #renew(remainingS, minDelayMs = 0) {
+    const { keep, token = keep && (() => storedLogin(keep).token) } = this.#options;
     clearTimeout(this.#renewal);
-    if (left >= 0 && !this.#error && (!token || token.call)) this.#renewal = setTimeout(async () => {
-      try { left = (await this.call("login", { user: this.user, token: await token?.() })).login_again_s; }
+    if (remainingS >= 0 && !this.#error && (!token || token.call)) this.#renewal = setTimeout(async () => {
+      try { remainingS = (await this.call("login", { user: this.user, token: await token?.() })).login_again_s; }
       catch (error) {
-        left = 0;
+        remainingS = 0;
         if (!this.#error) console.warn("no newer login:", error);
       }
-      this.#renew(left, 30000);
-    }, min(max(least, left * (700 + 100 * Math.random())), 2 ** 31 - 1));
+      this.#renew(remainingS, 30000);
+    }, min(max(minDelayMs, remainingS * (700 + 100 * Math.random())), 2 ** 31 - 1));
   }
 
   #loginReply(reply) {
@@ -418,7 +427,9 @@ export class Client extends Shares {
       }
       // rejoins go ahead of the calls that carry over
       this.#waiting.unshift(...rooms.filter(room => room.message)
-        .map(({ message, name: room }) => ({ message: { ...message, room, history: HISTORY }, room, until: Infinity })),
+        .map(({ message, name: room }) => ({
+          message: { ...message, room, history: MAX_HISTORY }, room, retryUntil: Infinity,
+        })),
       ...calls.filter(call => call.reject && (joins(call) || !call.sends)));
       this.#sendLogin();
     }
@@ -427,13 +438,13 @@ export class Client extends Shares {
   #sessionReady(reply) {
     const again = !this.#token && this.oid;
     ({ user: this.user, oid: this.oid, resume: this.#token } = reply);
-    if (this.#options.keep) kept(this.#options.keep, this.user);
+    if (this.#options.keep) storedLogin(this.#options.keep, this.user);
     this.#readySince = now();
     this.#renew(reply.login_again_s);
     this.#setState("ready");
     if (again) this.#stream.put({ kind: "LoggedInAgain" });
     for (const call of this.#inFlight) {
-      if (call.sends && ++call.tries > CONNECTIONS) {
+      if (call.sends && ++call.connections > MAX_CONNECTIONS) {
         this.#forget(call);
         this.#fail(call, new CallError({ error: "timeout", reason: "no reply", mayHaveRun: true }));
       } else this.#sendCall(call);
@@ -463,7 +474,7 @@ export class Client extends Shares {
 
   #begin(call) {
     call.id = this.#nextId++;
-    call.sends = call.tries = 0;
+    call.sends = call.connections = 0;
     this.#calls.set(call.id, call);
     // the server caches recent replies, and older ones only for ids reported as pending
     if (this.#isReady && call.id % SAY_OPEN_IDS === 0) this.#send({ msg: "hello", open: [...this.#calls.keys()] });
@@ -481,14 +492,14 @@ export class Client extends Shares {
     if (!this.#isReady) return;  // it is sent when the session is resumed
     clearTimeout(call.timer);
     call.sends++;
-    if (this.#calls.size < 2) this.#watch();
+    if (this.#calls.size < 2) this.#scheduleSilenceCheck();
     this.#sendText(`${(call.text ?? JSON.stringify(call.message)).slice(0, -1)},"id":${call.id}}`);
   }
 
   #forget(call) {
     clearTimeout(call.timer);
     this.#calls.delete(call.id);
-    if (!this.#isLoading) this.#silent = 0;
+    if (!this.#isLoading) this.#silentGateways = 0;
     this.#startWaiting();
   }
 
@@ -497,7 +508,7 @@ export class Client extends Shares {
     // The only attempt was rejected.
     if (error && call.sends < 2 && /^(rate_limit|overload)ed$/.test(error.error)) call.sends = 0;
     const isRetryable = RETRYABLE.includes(error?.error);
-    if (isRetryable && now() + wait <= call.until) call.timer = setTimeout(() => this.#sendCall(call), wait);
+    if (isRetryable && now() + wait <= call.retryUntil) call.timer = setTimeout(() => this.#sendCall(call), wait);
     else if (!error && joins(call)) this.#joined(call, reply);
     else {
       this.#forget(call);
@@ -525,18 +536,20 @@ export class Client extends Shares {
   /** Handles a successful join reply. The join completes once the room's initial state has arrived. */
   #joined(call, reply) {
     const { room: name = call.room, key } = reply;
-    const left = this.#unanswered.filter(one => leaves(one) && (one.room === call.room || one.found.name === name)).at(-1);
-    let room = left?.found ?? call.found;
+    const left = this.#unanswered
+      .filter(other => leaves(other) && (other.room === call.room || other.target.name === name)).at(-1);
+    let room = left?.target ?? call.target;
     if (room?.name !== name) room = this.#room(name);
-    if (left && !room.gone) (left.found = room).end("left");  // the kind was left before matchmaking chose this room
-    if (call.reply && call.found !== room) call.found.message = undefined;  // removed from the room of an earlier reply
-    Object.assign(call, { found: room, reply });
+    if (left && !room.gone) (left.target = room).end("left");  // the kind was left before matchmaking chose this room
+    if (call.reply && call.target !== room) call.target.message = undefined;  // removed from the earlier room
+    Object.assign(call, { target: room, reply });
     room.message = call.message;
     // This may be a cached reply from an earlier connection, and a plugin may have removed the user since. Join again
     // if the state does not arrive.
-    if (key && call.sends > 1 && !room.isIn && !room.gone) call.timer = setTimeout(() => this.#repeat(call), PATIENT_MS);
+    if (key && call.sends > 1 && !room.isMember && !room.gone)
+      call.timer = setTimeout(() => this.#repeat(call), SLOW_NETWORK_MS);
     else if (!room.gone) room.joined(call.message, reply, call.sends < 2);
-    this.#settle(room);
+    this.#completeJoins(room);
   }
 
   /**
@@ -544,35 +557,37 @@ export class Client extends Shares {
    * ended room, and are not retried.
    */
   #leave(call) {
-    const { room: name } = call, found = [...this.rooms.values()].filter(room => room.message?.room === name).at(-1) ?? this.#room(name);
-    call.found = found;
-    found.end("left");
-    for (const one of this.#unanswered) if (joins(one) && covers(one, name)) one.until = 0;
-    this.#settle(found);
+    const { room: name } = call;
+    const target = [...this.rooms.values()].filter(room => room.message?.room === name).at(-1) ?? this.#room(name);
+    call.target = target;
+    target.end("left");
+    for (const other of this.#unanswered) if (joins(other) && covers(other, name)) other.retryUntil = 0;
+    this.#completeJoins(target);
   }
 
   #roomEvent(message) {
     const { msg, room: name } = message;
-    let room = this.rooms.get(name), led = [];
-    if (!room?.isIn) {
+    let room = this.rooms.get(name), pendingJoins = [];
+    if (!room?.isMember) {
       // a late event of the membership that is being left
-      if (this.#unanswered.some(call => leaves(call) && call.found.name === name) || !room && this.rooms.size >= ROOMS) return;
+      if (this.#unanswered.some(call => leaves(call) && call.target.name === name)
+        || !room && this.rooms.size >= MAX_ROOMS) return;
       room = this.#room(name);
-      led = this.#inFlight.filter(call => joins(call) && covers(call, name));
-      if (msg !== "room.shared" && led.some(({ room }) => room === name)) {
-        if (room.held.push(message) > 1024) room.held.shift();
+      pendingJoins = this.#inFlight.filter(call => joins(call) && covers(call, name));
+      if (msg !== "room.shared" && pendingJoins.some(({ room }) => room === name)) {
+        if (room.earlyEvents.push(message) > 1024) room.earlyEvents.shift();
         return;
       }
     }
-    room.received(message, max(0, ...led.map(call => call.message.history ?? 0)));
-    for (const call of led) if (!call.reply) call.found = room;
-    if (led.length || room.gone) this.#settle(room);
+    room.received(message, max(0, ...pendingJoins.map(call => call.message.history ?? 0)));
+    for (const call of pendingJoins) if (!call.reply) call.target = room;
+    if (pendingJoins.length || room.gone) this.#completeJoins(room);
   }
 
   /** Completes the joins that resolved to a room, if its state has arrived or the membership has ended. */
-  #settle(room) {
+  #completeJoins(room) {
     if (room.gone && this.rooms.get(room.name) === room) this.rooms.delete(room.name);
-    if (room.isIn || room.gone) for (const call of this.#inFlight) if (call.found === room && call.reply) {
+    if (room.isMember || room.gone) for (const call of this.#inFlight) if (call.target === room && call.reply) {
       this.#forget(call);
       this.#answer(call, call.reply, room);
     }
@@ -589,8 +604,8 @@ export class Client extends Shares {
     else if (message.msg === "room.rejected") this.#warnRejected(message);
     else if (message.room && message.msg.startsWith("room.")) this.#roomEvent(message);
     else if (message.msg !== "keepalive") this.#directEvent(message);
-    if (message.msg !== "ping" && message.msg !== "keepalive") this.#newsAt = now();
-    if (this.#socket && this.state !== "leaving") this.#watch();
+    if (message.msg !== "ping" && message.msg !== "keepalive") this.#lastTrafficAt = now();
+    if (this.#socket && this.state !== "leaving") this.#scheduleSilenceCheck();
   }
 
   #reply(reply) {

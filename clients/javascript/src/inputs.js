@@ -18,7 +18,7 @@ export class Inputs {
   send(method, args) {
     if (!isMap(args)) throw new TypeError(`the arguments of the input ${method} must be an object, such as { x: 1 }`);
     const room = this.#room, link = this.#link, isStream = this.#methods.includes(method);
-    if (!room.isIn || room.stale || !link.isReady() || !isStream && this.#inFlight >= FALLBACK_IN_FLIGHT) return 0;
+    if (!room.isMember || room.stale || !link.isReady() || !isStream && this.#inFlight >= FALLBACK_IN_FLIGHT) return 0;
     const { timeline } = room, now = localTime(), number = this.#number + 1;
     if (isStream) {
       const frame = [room.name, number, method, args];
@@ -55,7 +55,7 @@ export class Inputs {
   /** Whether acknowledgements have stopped, as in a failover. Further movement would only be taken back. */
   isStalled(now) {
     const room = this.#room, [oldest] = this.pending;
-    if (!room.isIn || room.stale || !this.#link.isReady()) return true;
+    if (!room.isMember || room.stale || !this.#link.isReady()) return true;
     return !!oldest && now - max(oldest.sentAt, this.#ackedAt) > STALL_S + room.timeline.step;
   }
 

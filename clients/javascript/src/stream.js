@@ -6,7 +6,7 @@ export class Stream {
   #queue = []; #changes = new Map(); #changed; #loss; #ended; #reader; #limit; #gap; #isRead;
 
   /** `gap`: the template of the event that reports a missing range. `last`: the highest number queued or reported. */
-  constructor(most, gap, last = 0) { this.#limit = most; this.#gap = gap; this.last = last; }
+  constructor(capacity, gap, last = 0) { this.#limit = capacity; this.#gap = gap; this.last = last; }
 
   /** Queues a numbered event unless it is a duplicate, first reporting any gap before it. */
   number(number, event) {

@@ -4,12 +4,14 @@ export const { abs, max, min } = Math;
 
 export const isMap = value => value && typeof value === "object" && !Array.isArray(value);
 export const empty = () => Object.create(null);  // no prototype, so keys such as "constructor" are safe
-export const at = (state, path) => path.reduce((found, name) => isMap(found) ? found[name] : undefined, state);
+export const at = (state, path) => path.reduce((value, name) => isMap(value) ? value[name] : undefined, state);
 
 export const copy = value => isMap(value) ? merge(empty(), value) : Array.isArray(value) ? value.map(copy) : value;
-export const same = (one, other) => one === other || !!one && !!other && typeof one === "object" && typeof other === "object"
-  && Array.isArray(one) === Array.isArray(other)
-  && Object.keys(one).length === Object.keys(other).length && Object.keys(one).every(name => same(one[name], other[name]));
+export const same = (value, other) => value === other
+  || !!value && !!other && typeof value === "object" && typeof other === "object"
+  && Array.isArray(value) === Array.isArray(other)
+  && Object.keys(value).length === Object.keys(other).length
+  && Object.keys(value).every(name => same(value[name], other[name]));
 
 /** Deep-merges changed values into a map, in place. */
 export function merge(into, changed) {

@@ -19,9 +19,9 @@ namespace ConnServer
         /// <summary>When to start or resend it.</summary>
         public long Due;
         /// <summary>The deadline for retries.</summary>
-        public long Until;
+        public long RetryUntil;
         /// <summary>The room that a join resolved to, or that a leave applies to.</summary>
-        public Room Found;
+        public Room Target;
         /// <summary>A join's reply, held until the room's state arrives.</summary>
         public Map Reply;
 
@@ -32,7 +32,7 @@ namespace ConnServer
         {
             Message = message;
             Room = message.GetText("room");
-            Until = until;
+            RetryUntil = until;
             text = Json.Write(message);
         }
 
@@ -44,7 +44,7 @@ namespace ConnServer
         /// <summary>Whether the call addresses this room, by its name or by its kind.</summary>
         public bool Covers(string name) => name == Room || name.StartsWith(Room + ":", StringComparison.Ordinal);
 
-        public bool LeadsTo(string name) => Found != null && Found.Name == name;
+        public bool LeadsTo(string name) => Target != null && Target.Name == name;
 
         /// <summary>Whether the call must wait for the reply to this earlier join or leave.</summary>
         public bool WaitsFor(Call earlier) =>

@@ -35,9 +35,9 @@ namespace ConnServer
         /// <summary>Silent checks since the last message.</summary>
         int checks;
         /// <summary>Gateways abandoned for silence since the last reply to a call.</summary>
-        int silent;
+        int silentGateways;
         /// <summary>When the last message other than a heartbeat arrived.</summary>
-        long newsAt;
+        long lastTrafficAt;
 
         void Step()
         {
@@ -69,12 +69,12 @@ namespace ConnServer
                     current.Fail("a wrong message: " + error.Message);
                     Log.Warn(Gateway + " has sent " + current.Failure);
                 }
-                Tell();
+                RunDeferred();
             }
             if (current != connection)
                 return;
             if (current.HasHeard())
-                Heard();
+                RecordActivity();
             if (current.Failure != null)
                 Lose(current.Failure, current.CloseCode);
             else if (now >= checkAt)
@@ -99,7 +99,7 @@ namespace ConnServer
             hasHadSession = false;
             session.Over = null;
             session.Events.Last = 0;
-            failures = silent = 0;
+            failures = silentGateways = 0;
             openUntil = now + (OpenS > 0 ? (long)(OpenS * 1000) : OpenMs * Math.Max(2, gateways.Length));
             opening = new TaskCompletionSource<bool>();
             var opened = opening.Task;
@@ -115,14 +115,14 @@ namespace ConnServer
         void Connect()
         {
             SetState(ClientState.Connecting);
-            Heard();
+            RecordActivity();
             connection = new Connection(OpenSocket(Gateway), LastTimeOf);
         }
 
         void Enter()
         {
             SetState(ClientState.Entering);
-            Heard();
+            RecordActivity();
             helloAt = Clock();
             connection.Send(new Map
             {
@@ -171,7 +171,7 @@ namespace ConnServer
         /// <summary>
         /// The silence timeout. It is raised once every gateway has timed out, as the network may be slow.
         /// </summary>
-        long CurrentSilenceMs() => silent >= gateways.Length ? PatientMs : IsLive() ? LiveSilenceMs : SilenceMs;
+        long CurrentSilenceMs() => silentGateways >= gateways.Length ? PatientMs : IsLive() ? LiveSilenceMs : SilenceMs;
 
         bool IsLive()
         {
@@ -187,12 +187,12 @@ namespace ConnServer
         /// Records activity, and schedules the next silence check. An idle client delays it by the time it has been
         /// idle, up to the keepalive interval.
         /// </summary>
-        void Heard()
+        void RecordActivity()
         {
             bool isIdle = State == ClientState.Ready && !IsLive() && session.Calls.All.Count == 0;
             checks = 0;
             checkAt = now + CurrentSilenceMs() / Checks
-                + (isIdle ? Math.Min(SilenceMs + now - newsAt, keepaliveMs) : 0);
+                + (isIdle ? Math.Min(SilenceMs + now - lastTrafficAt, keepaliveMs) : 0);
         }
 
         /// <summary>
@@ -205,7 +205,7 @@ namespace ConnServer
             checkAt = now + silence / Checks;
             if (++checks == Checks)
             {
-                silent++;
+                silentGateways++;
                 Lose("no answer for " + silence / 1000.0 + " s");
             }
             else if (State == ClientState.Ready)
@@ -225,9 +225,9 @@ namespace ConnServer
             {
                 var opened = opening;
                 opening = null;
-                Told.Enqueue(() => opened.TrySetException(error));
+                Deferred.Enqueue(() => opened.TrySetException(error));
             }
-            Told.Enqueue(() => Ended?.Invoke(error));
+            Deferred.Enqueue(() => Ended?.Invoke(error));
         }
     }
 }

@@ -20,7 +20,7 @@ namespace ConnServer
         bool hasHadSession;
 
         /// <summary>The gateway's limit on the size of a message.</summary>
-        internal long MostBytes { get; private set; } = 65536;
+        internal long MaxBytes { get; private set; } = 65536;
         /// <summary>Whether the cluster runs under <c>cs-cluster dev</c>.</summary>
         internal bool IsDev { get; private set; }
 
@@ -53,16 +53,16 @@ namespace ConnServer
 
         void UseToken()
         {
-            var given = awaitedToken;
+            var task = awaitedToken;
             awaitedToken = null;
-            if (given.Status == TaskStatus.RanToCompletion)
+            if (task.Status == TaskStatus.RanToCompletion)
             {
-                withToken(given.Result);
+                withToken(task.Result);
                 return;
             }
-            var error = given.IsCanceled ? new TaskCanceledException(given) : given.Exception.GetBaseException();
+            var error = task.IsCanceled ? new TaskCanceledException(task) : task.Exception.GetBaseException();
             if (State == ClientState.Ready)
-                PlanRenewal(0, RenewAgainMs);
+                ScheduleRenewal(0, RenewAgainMs);
             else
                 End(error);
         }
@@ -70,7 +70,7 @@ namespace ConnServer
         void HelloReply(Map reply)
         {
             keepaliveMs = reply.GetInteger("keepalive_ms", keepaliveMs);
-            MostBytes = reply.GetMap("limits").GetInteger("message_bytes", MostBytes);
+            MaxBytes = reply.GetMap("limits").GetInteger("message_bytes", MaxBytes);
             if (double.IsNaN(helloAt))  // it answers a later hello, which only lists the open calls
                 return;
             IsDev = reply.GetFlag("dev");
@@ -115,15 +115,15 @@ namespace ConnServer
             session.Token = reply.GetText("resume");
             hasHadSession = true;
             readySince = now;
-            PlanRenewal(reply.GetNumber("login_again_s", -1), 0);
+            ScheduleRenewal(reply.GetNumber("login_again_s", -1), 0);
             SetState(ClientState.Ready);
             if (isNew)
-                Told.Enqueue(() => LoggedInAgain?.Invoke());
+                Deferred.Enqueue(() => LoggedInAgain?.Invoke());
             if (opening != null)
             {
                 var opened = opening;
                 opening = null;
-                Told.Enqueue(() => opened.TrySetResult(true));
+                Deferred.Enqueue(() => opened.TrySetResult(true));
             }
             session.Resumed();
         }
@@ -131,11 +131,11 @@ namespace ConnServer
         /// <summary>
         /// Schedules the renewal of a login that expires in this many seconds, or never if that is negative.
         /// </summary>
-        void PlanRenewal(double leftS, long leastMs)
+        void ScheduleRenewal(double remainingS, long minDelayMs)
         {
-            renewAt = leftS < 0 || !renews
+            renewAt = remainingS < 0 || !renews
                 ? Calls.Never
-                : ticks + Math.Max(leastMs, (long)(leftS * 1000 * (0.7 + 0.1 * random.NextDouble())));
+                : ticks + Math.Max(minDelayMs, (long)(remainingS * 1000 * (0.7 + 0.1 * random.NextDouble())));
         }
 
         /// <summary>Renews the login without leaving the session, which takes on the new token's roles.</summary>
@@ -150,12 +150,12 @@ namespace ConnServer
                 try
                 {
                     var reply = await Call("login", fields);
-                    PlanRenewal(reply.GetNumber("login_again_s", -1), RenewAgainMs);
+                    ScheduleRenewal(reply.GetNumber("login_again_s", -1), RenewAgainMs);
                 }
                 catch (CallError error)
                 {
                     Log.Warn("no newer login: " + error.Message);
-                    PlanRenewal(0, RenewAgainMs);
+                    ScheduleRenewal(0, RenewAgainMs);
                 }
                 catch (ConnServerError)  // reported through `Ended`
                 {
@@ -169,7 +169,7 @@ namespace ConnServer
         {
             var message = (Map)Map.Copy((fields ?? new Map()).With("msg", method));
             var call = new Call(message, now + (long)(PatienceS * 1000));
-            if (Encoding.UTF8.GetByteCount(call.Text) > MostBytes)
+            if (Encoding.UTF8.GetByteCount(call.Text) > MaxBytes)
             {
                 session.Fail(call, new CallError("too_large", method + ": the message is too long"));
                 return call;
@@ -190,7 +190,7 @@ namespace ConnServer
                 // the server caches recent replies, and older ones only for ids reported as pending
                 if (call.Sends == 0 && call.Id % Calls.SayOpenEveryIds == 0)
                 {
-                    var open = session.Calls.InFlight().ConvertAll(one => (object)(double)one.Id);
+                    var open = session.Calls.InFlight().ConvertAll(pending => (object)(double)pending.Id);
                     connection.Send(new Map { ["msg"] = "hello", ["open"] = open });
                 }
                 call.Sends++;
@@ -218,7 +218,7 @@ namespace ConnServer
             else if (name != "keepalive")
                 ReceiveEvent(name, message);
             if (name != "keepalive" && name != "ping")
-                newsAt = now;
+                lastTrafficAt = now;
         }
 
         void ReceiveEvent(string name, Map message)
@@ -241,7 +241,7 @@ namespace ConnServer
             {
                 if (State != ClientState.Ready)
                     return;
-                silent = 0;
+                silentGateways = 0;
                 session.Answered(call, reply, now);
             }
             else if (name == "hello")

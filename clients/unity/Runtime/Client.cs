@@ -75,7 +75,7 @@ namespace ConnServer
                 throw new ArgumentException("a client needs the address of a gateway");
             this.gateways = (string[])gateways.Clone();
             session = new Session(
-                this, new Events(Told, () => EventReceived != null, lost => EventsMissed?.Invoke(lost)));
+                this, new Events(Deferred, () => EventReceived != null, lost => EventsMissed?.Invoke(lost)));
         }
 
         // --- for the application ---
@@ -114,13 +114,13 @@ namespace ConnServer
             {
                 var call = Begin("room.join", (fields ?? new Map()).With("room", room));
                 await call.Done.Task;
-                var found = call.Found;
+                var target = call.Target;
                 // If an earlier join returned the room and it was left since, that leave ended the earlier membership.
                 // This join needs a new one.
-                if (found.Gone == "left" && found.IsGiven)
+                if (target.EndReason == "left" && target.WasReturned)
                     continue;
-                found.IsGiven = found.Gone == null;
-                return found;
+                target.WasReturned = target.EndReason == null;
+                return target;
             }
         }
 
@@ -128,7 +128,7 @@ namespace ConnServer
         public Room Room(string name)
         {
             var room = session.Room(name);
-            if (!room.IsIn && room.CheckAt == Calls.Never)
+            if (!room.IsMember && room.CheckAt == Calls.Never)
                 room.CheckAt = now + AbsentMs;
             return room;
         }
@@ -153,17 +153,17 @@ namespace ConnServer
                 checkAt = Math.Min(checkAt, now + CurrentSilenceMs() / Checks);
             if (State != ClientState.Closed)
                 Step();
-            session.Events.PassOn();
+            session.Events.ScheduleDelivery();
             foreach (var room in session.ByName.Values)
             {
-                room.Events.PassOn();
+                room.Events.ScheduleDelivery();
                 if (now >= room.CheckAt)
                 {
                     room.CheckAt = Calls.Never - 1;
                     WarnIfAbsent(room);
                 }
             }
-            Tell();
+            RunDeferred();
         }
 
         static long Ticks() => Stopwatch.GetTimestamp() / (Stopwatch.Frequency / 1000);
@@ -172,21 +172,21 @@ namespace ConnServer
         /// Runs the deferred handler calls. Handlers may call any method. If one throws, the rest run in the next
         /// frame.
         /// </summary>
-        void Tell()
+        void RunDeferred()
         {
-            while (Told.Count > 0)
-                Told.Dequeue()();
+            while (Deferred.Count > 0)
+                Deferred.Dequeue()();
         }
 
         void SetState(ClientState to)
         {
             State = to;
-            Told.Enqueue(() => StateChanged?.Invoke(to));
+            Deferred.Enqueue(() => StateChanged?.Invoke(to));
         }
 
         async void WarnIfAbsent(Room room)
         {
-            if (State != ClientState.Ready || room.IsIn || room.Gone != null)
+            if (State != ClientState.Ready || room.IsMember || room.EndReason != null)
                 return;
             try
             {

@@ -165,7 +165,7 @@ namespace ConnServer
 
         void Skip(int depth)
         {
-            if (depth > Json.MostLevels)
+            if (depth > Json.MaxDepth)
                 throw Malformed();
             if (IsMap() || IsList())
             {

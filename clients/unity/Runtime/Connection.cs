@@ -14,7 +14,7 @@ namespace ConnServer
     {
         public const int UnreadBytes = 1 << 18;
         /// <summary>The size limit of a reassembled message.</summary>
-        public const int MostBytes = 16 << 20;
+        public const int MaxBytes = 16 << 20;
         const string Protocol = "connserver.v1.json";
         /// <summary>For how long after an input the gateway may read this socket only once per tick.</summary>
         const double PaddingS = 2;
@@ -149,8 +149,8 @@ namespace ConnServer
                         break;
                     case '+':
                         parts.Write(frame, 1, frame.Length - 1);
-                        if (parts.Length > MostBytes)
-                            Fail("a message of more than " + MostBytes + " bytes");
+                        if (parts.Length > MaxBytes)
+                            Fail("a message of more than " + MaxBytes + " bytes");
                         break;
                     case '=':
                         parts.Write(frame, 1, frame.Length - 1);

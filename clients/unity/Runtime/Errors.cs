@@ -41,10 +41,10 @@ namespace ConnServer
         internal static CallError Of(Map reply, bool mayHaveRun = false)
         {
             string error = reply.GetText("error"), reason = reply.GetText("reason");
-            CallError made = error == "refused" ? new Refused(reason) : new CallError(error, reason, mayHaveRun);
-            made.Code = reply.GetText("code");
-            made.RetryAfterMs = reply.GetInteger("retry_after_ms");
-            return made;
+            CallError result = error == "refused" ? new Refused(reason) : new CallError(error, reason, mayHaveRun);
+            result.Code = reply.GetText("code");
+            result.RetryAfterMs = reply.GetInteger("retry_after_ms");
+            return result;
         }
     }
 

@@ -12,37 +12,37 @@ namespace ConnServer
         /// <summary>The highest number queued or reported as missing.</summary>
         public long Last;
 
-        readonly Queue<Action> told;
+        readonly Queue<Action> deferred;
         readonly Func<bool> hasHandler;
         readonly Action<EventsLost> missed;
-        readonly LinkedList<Kept> kept = new LinkedList<Kept>();
+        readonly LinkedList<BufferedEvent> buffered = new LinkedList<BufferedEvent>();
 
-        sealed class Kept
+        sealed class BufferedEvent
         {
             public long First, Last;
-            public Action Tell;
+            public Action Deliver;
         }
 
-        public Events(Queue<Action> told, Func<bool> hasHandler, Action<EventsLost> missed, long last = 0)
+        public Events(Queue<Action> deferred, Func<bool> hasHandler, Action<EventsLost> missed, long last = 0)
         {
-            this.told = told;
+            this.deferred = deferred;
             this.hasHandler = hasHandler;
             this.missed = missed;
             Last = last;
         }
 
         /// <summary>Queues a numbered event unless it is a duplicate, first reporting any gap before it.</summary>
-        public void Add(long number, Action tell)
+        public void Add(long number, Action deliver)
         {
             if (number <= Last)
                 return;
             Skip(0, number - 1, "skipped");
             Last = number;
-            Keep(number, number, tell);
+            Buffer(number, number, deliver);
         }
 
         /// <summary>Queues an unnumbered event.</summary>
-        public void Add(Action tell) => Keep(0, 0, tell);
+        public void Add(Action deliver) => Buffer(0, 0, deliver);
 
         /// <summary>Reports a range of events as missing, except those already queued.</summary>
         public void Skip(long first, long last, string cause)
@@ -51,40 +51,40 @@ namespace ConnServer
             if (first > last)
                 return;
             Last = last;
-            Keep(first, last, () => missed(new EventsLost(first, last, cause)));
+            Buffer(first, last, () => missed(new EventsLost(first, last, cause)));
         }
 
         /// <summary>Schedules delivery of the buffered events, if there is a handler.</summary>
-        public void PassOn()
+        public void ScheduleDelivery()
         {
-            if (kept.Count > 0 && hasHandler())
-                told.Enqueue(Tell);
+            if (buffered.Count > 0 && hasHandler())
+                deferred.Enqueue(Deliver);
         }
 
-        void Keep(long first, long last, Action tell)
+        void Buffer(long first, long last, Action deliver)
         {
-            kept.AddLast(new Kept { First = first, Last = last, Tell = tell });
-            if (kept.Count > UnreadEvents)
+            buffered.AddLast(new BufferedEvent { First = first, Last = last, Deliver = deliver });
+            if (buffered.Count > UnreadEvents)
             {
-                Kept lost = Take(), also = Take();
+                BufferedEvent lost = Take(), also = Take();
                 long from = lost.First > 0 ? lost.First : also.First, to = also.Last;
                 Action report = () => missed(new EventsLost(from, to, "overflow"));
-                kept.AddFirst(new Kept { First = from, Last = to, Tell = report });
+                buffered.AddFirst(new BufferedEvent { First = from, Last = to, Deliver = report });
             }
-            told.Enqueue(Tell);
+            deferred.Enqueue(Deliver);
         }
 
-        Kept Take()
+        BufferedEvent Take()
         {
-            var first = kept.First.Value;
-            kept.RemoveFirst();
+            var first = buffered.First.Value;
+            buffered.RemoveFirst();
             return first;
         }
 
-        void Tell()
+        void Deliver()
         {
-            while (kept.Count > 0 && hasHandler())
-                Take().Tell();
+            while (buffered.Count > 0 && hasHandler())
+                Take().Deliver();
         }
     }
 }

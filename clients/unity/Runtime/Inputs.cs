@@ -52,7 +52,7 @@ namespace ConnServer
             this.client = client;
         }
 
-        bool CanSend => room.IsIn && client.State == ClientState.Ready && client.Connection == connection;
+        bool CanSend => room.IsMember && client.State == ClientState.Ready && client.Connection == connection;
 
         /// <summary>Returns the input's number, or 0 if it was dropped.</summary>
         public long Send(string method, Map args)
@@ -65,7 +65,7 @@ namespace ConnServer
             var values = (Map)Map.Copy(args ?? new Map());
             double now = Shares.Clock();
             string text = Frame(lastNumber + 1, method, values, now);
-            long limit = Math.Min(InputBytes, client.MostBytes - CallOverheadBytes);
+            long limit = Math.Min(InputBytes, client.MaxBytes - CallOverheadBytes);
             if (Encoding.UTF8.GetByteCount(text) > limit)
                 throw new ArgumentException($"input {method} exceeds the limit of {limit} bytes; use Call instead");
             long number = ++lastNumber;
@@ -122,7 +122,7 @@ namespace ConnServer
             }
             catch (Exception error)  // from the game's Step, and not to be mistaken for a malformed message
             {
-                client.Told.Enqueue(ExceptionDispatchInfo.Capture(error).Throw);
+                client.Deferred.Enqueue(ExceptionDispatchInfo.Capture(error).Throw);
             }
         }
 

@@ -8,7 +8,7 @@ namespace ConnServer
     /// <summary>Reads and writes JSON with the types that <see cref="Map"/> names.</summary>
     internal static class Json
     {
-        public const int MostLevels = 256;
+        public const int MaxDepth = 256;
 
         /// <summary>Writes a value that <see cref="Map.Copy"/> has returned.</summary>
         public static string Write(object value)
@@ -160,7 +160,7 @@ namespace ConnServer
             /// <summary>Reads into a map or a list.</summary>
             object Items(Map map, List<object> list, char end)
             {
-                if (++levels > MostLevels)
+                if (++levels > MaxDepth)
                     throw Wrong();
                 at++;
                 for (bool isFirst = true; Next() != end; isFirst = false)

@@ -15,9 +15,9 @@ namespace ConnServer
             {
                 try
                 {
-                    var kept = Json.Read(text);
-                    if (kept.GetText("token") != "")
-                        return kept;
+                    var stored = Json.Read(text);
+                    if (stored.GetText("token") != "")
+                        return stored;
                 }
                 catch (FormatException)
                 {

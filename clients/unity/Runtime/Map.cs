@@ -65,7 +65,7 @@ namespace ConnServer
         /// <exception cref="ArgumentException">The value cannot be encoded as JSON.</exception>
         internal static object Copy(object value, int level = 0)
         {
-            if (level > Json.MostLevels)
+            if (level > Json.MaxDepth)
                 throw new ArgumentException("a value that contains itself cannot be sent");
             if (value == null || value is string || value is bool)
                 return value;

@@ -82,8 +82,8 @@ namespace ConnServer
                     return;
                 }
                 frame.Write(part.Array, 0, read.Count);
-                if (frame.Length > Connection.MostBytes)
-                    throw new InvalidDataException("a message of more than " + Connection.MostBytes + " bytes");
+                if (frame.Length > Connection.MaxBytes)
+                    throw new InvalidDataException("a message of more than " + Connection.MaxBytes + " bytes");
                 if (!read.EndOfMessage)
                     continue;
                 received.Enqueue(frame.ToArray());

@@ -11,7 +11,7 @@ namespace ConnServer
     /// </remarks>
     public sealed class Room : Shares
     {
-        const int MostHeld = 1024;
+        const int MaxEarlyEvents = 1024;
 
         /// <summary>
         /// A member has sent a message to the room. Messages arrive once and in order, including those sent while this
@@ -29,11 +29,11 @@ namespace ConnServer
         public readonly string Name;
 
         /// <summary>A member, with the full state if the room has one.</summary>
-        internal bool IsIn;
+        internal bool IsMember;
         /// <summary>A join has returned it to the application.</summary>
-        internal bool IsGiven;
+        internal bool WasReturned;
         /// <summary>Why the membership has ended; null if it has not.</summary>
-        internal string Gone;
+        internal string EndReason;
         /// <summary>The join request, for rejoining after a new login; null if a plugin added the user.</summary>
         internal Map Join;
         internal bool IsLive;
@@ -42,21 +42,21 @@ namespace ConnServer
         internal readonly Events Events;
         internal readonly Inputs Inputs;
         /// <summary>Events received on this connection before the join reply.</summary>
-        internal readonly List<Map> Held = new List<Map>();
+        internal readonly List<Map> EarlyEvents = new List<Map>();
 
         readonly Client client;
         /// <summary>The fields of <see cref="Shares.Shared"/> that hold volatile values.</summary>
         readonly HashSet<string> volatileKeys = new HashSet<string>();
         /// <summary>The seq when the membership began; earlier events are not a gap.</summary>
-        long began = Calls.Never;
+        long startSeq = Calls.Never;
         bool hasState;
         bool hasToldEnd;
 
-        internal Room(string name, Client client) : base(client.Told)
+        internal Room(string name, Client client) : base(client.Deferred)
         {
             Name = name;
             this.client = client;
-            Events = new Events(Told, () => MessageReceived != null, lost => EventsMissed?.Invoke(lost), -1);
+            Events = new Events(Deferred, () => MessageReceived != null, lost => EventsMissed?.Invoke(lost), -1);
             Inputs = new Inputs(this, client);
         }
 
@@ -101,7 +101,7 @@ namespace ConnServer
             {
                 return await client.Call(method, (fields ?? new Map()).With("room", Name));
             }
-            catch (CallError error) when (error.Error == "forbidden" && Gone != null)
+            catch (CallError error) when (error.Error == "forbidden" && EndReason != null)
             {
                 throw new CallError(error.Error, NoMember);
             }
@@ -135,12 +135,12 @@ namespace ConnServer
 
         public async Task Leave()
         {
-            if (Gone != null)  // don't end a newer membership of the same room
+            if (EndReason != null)  // don't end a newer membership of the same room
                 throw new CallError("not_found", NoMember);
             await Call("room.leave");
         }
 
-        string NoMember => "no longer a member of " + Name + ": " + Gone;
+        string NoMember => "no longer a member of " + Name + ": " + EndReason;
 
         /// <summary>
         /// Applies a join reply. <paramref name="isFresh"/>: the join was sent only once, so buffered events predate
@@ -154,9 +154,9 @@ namespace ConnServer
                 Key = reply.GetText("key");
                 return;
             }
-            IsIn = true;
-            var held = Held.ToArray();
-            Held.Clear();
+            IsMember = true;
+            var held = EarlyEvents.ToArray();
+            EarlyEvents.Clear();
             foreach (var message in held)
             {
                 if (!isFresh)
@@ -166,9 +166,9 @@ namespace ConnServer
 
         internal void Hold(Map message)
         {
-            Held.Add(message);
-            if (Held.Count > MostHeld)
-                Held.RemoveAt(0);
+            EarlyEvents.Add(message);
+            if (EarlyEvents.Count > MaxEarlyEvents)
+                EarlyEvents.RemoveAt(0);
         }
 
         /// <param name="history">The largest that a pending join of this room has requested.</param>
@@ -180,7 +180,7 @@ namespace ConnServer
                 case "room.shared":
                     if (message.GetFlag("all"))
                         BeginState(message, seq, history);
-                    else if (!IsIn)
+                    else if (!IsMember)
                         return;
                     Inputs.StateReceived(message, Change(message));
                     break;
@@ -202,7 +202,7 @@ namespace ConnServer
                     End(message.GetText("reason"));
                     return;
             }
-            IsIn = true;
+            IsMember = true;
         }
 
         /// <summary>Handles the arrival of the room's full state.</summary>
@@ -211,7 +211,7 @@ namespace ConnServer
             if (seq < Events.Last)
                 Events.Last = -1;  // the room was recreated
             Begin(seq, history);
-            Held.Clear();
+            EarlyEvents.Clear();
             Key = message.Get("key") as string ?? Key;
             IsLive = message.GetFlag("live");
             TickHz = message.GetNumber("tick_hz");
@@ -223,8 +223,8 @@ namespace ConnServer
 
         void ReceiveMessage(Map message, long seq)
         {
-            Events.Last = Math.Max(Events.Last, Math.Min(seq - 1, began));
-            began = Math.Min(seq, began);
+            Events.Last = Math.Max(Events.Last, Math.Min(seq - 1, startSeq));
+            startSeq = Math.Min(seq, startSeq);
             var received = new RoomMessage(
                 message.GetText("from"), message.Without("msg", "room", "seq", "from"), seq);
             Events.Add(seq, () => MessageReceived?.Invoke(received));
@@ -232,9 +232,9 @@ namespace ConnServer
 
         internal void End(string why)
         {
-            IsIn = false;
-            if (Gone == null)
-                Gone = why == "" ? "removed" : why;
+            IsMember = false;
+            if (EndReason == null)
+                EndReason = why == "" ? "removed" : why;
         }
 
         /// <summary>
@@ -242,23 +242,23 @@ namespace ConnServer
         /// </summary>
         internal void ForgetSession()
         {
-            IsIn = false;
-            Held.Clear();
+            IsMember = false;
+            EarlyEvents.Clear();
             if (!hasState)
                 SetValues(new List<object>(), 0, true);
             if (Join != null)
                 return;
-            began = Calls.Never;  // a plugin may add the user again later
+            startSeq = Calls.Never;  // a plugin may add the user again later
             if (!hasState)  // otherwise the full state reveals a recreated room
                 Events.Last = -1;
         }
 
-        internal void TellEnd()
+        internal void RaiseLeft()
         {
             if (hasToldEnd)
                 return;
             hasToldEnd = true;
-            Told.Enqueue(() => Left?.Invoke(Gone));
+            Deferred.Enqueue(() => Left?.Invoke(EndReason));
         }
 
         /// <summary>
@@ -267,10 +267,10 @@ namespace ConnServer
         /// </summary>
         void Begin(long seq, long history)
         {
-            if (Events.Last < 0 || (seq < Events.Last && !IsIn))  // a lower seq means a recreated room
+            if (Events.Last < 0 || (seq < Events.Last && !IsMember))  // a lower seq means a recreated room
             {
                 Events.Last = Math.Max(0, seq - history);
-                began = seq;
+                startSeq = seq;
             }
         }
 
@@ -279,7 +279,7 @@ namespace ConnServer
         /// </summary>
         void SetValues(List<object> changes, double sent, bool isWhole)
         {
-            var fresh = new Map();
+            var updated = new Map();
             var gone = new List<object>();
             if (isWhole)
             {
@@ -289,19 +289,19 @@ namespace ConnServer
                         gone.Add(new List<object> { key, sender });
                 }
             }
-            foreach (object one in changes)
+            foreach (object item in changes)
             {
-                var change = (Map)one;
+                var change = (Map)item;
                 string key = change.GetText("key"), sender = change.GetText("from");
                 gone.Add(new List<object> { key, sender });
                 if (change.Get("value") == null)
                     continue;
-                if (!(fresh.Get(key) is Map values))
-                    fresh[key] = values = new Map();
+                if (!(updated.Get(key) is Map values))
+                    updated[key] = values = new Map();
                 values[sender] = change["value"];
                 volatileKeys.Add(key);
             }
-            Change(new Map { ["gone"] = gone, ["set"] = fresh, ["t"] = sent }, isVolatile: true);
+            Change(new Map { ["gone"] = gone, ["set"] = updated, ["t"] = sent }, isVolatile: true);
         }
     }
 }

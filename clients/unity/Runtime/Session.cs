@@ -46,8 +46,8 @@ namespace ConnServer
             int size = 0;
             foreach (var room in ByName.Values)
             {
-                room.Held.Clear();
-                if (!room.IsIn || room.Events.Last < 0)
+                room.EarlyEvents.Clear();
+                if (!room.IsMember || room.Events.Last < 0)
                     continue;
                 size += Encoding.UTF8.GetByteCount(room.Name) + 40;
                 if (size <= ResumeBytes)  // unlisted rooms are replayed from the join
@@ -113,7 +113,7 @@ namespace ConnServer
             foreach (var room in ByName.Values)
             {
                 room.End("lost");
-                room.TellEnd();
+                room.RaiseLeft();
             }
             ByName.Clear();
         }
@@ -139,13 +139,13 @@ namespace ConnServer
                 if (ByName.TryGetValue(call.Room, out var lost))
                 {
                     lost.End("lost");
-                    Settle(lost);
+                    CompleteJoins(lost);
                 }
                 return;
             }
             if (call.Sends > 0 && error is SessionOver over)
                 error = new SessionOver(over.Why, over.Reason, true);
-            client.Told.Enqueue(() => call.Done.TrySetException(error));
+            client.Deferred.Enqueue(() => call.Done.TrySetException(error));
         }
 
         public void Answered(Call call, Map reply, long now)
@@ -156,7 +156,7 @@ namespace ConnServer
                 long at = now + Math.Max(RetryMs, reply.GetInteger("retry_after_ms"));
                 if (call.Sends == 1 && (error == "overloaded" || error == "rate_limited"))
                     call.Sends = 0;  // the only attempt was rejected
-                if (at <= call.Until)
+                if (at <= call.RetryUntil)
                 {
                     call.Due = at;  // with the same id
                     return;
@@ -178,7 +178,7 @@ namespace ConnServer
         {
             var result = reply.Without("msg", "id", "status");
             if (!call.IsOwn)
-                client.Told.Enqueue(() => call.Done.TrySetResult(result));
+                client.Deferred.Enqueue(() => call.Done.TrySetResult(result));
         }
 
         // --- rooms ---
@@ -198,31 +198,31 @@ namespace ConnServer
             string name = reply.Get("room") as string ?? call.Room;
             Call leave = Calls.All.FindLast(
                 one => one.IsLeave && (one.Room == call.Room || one.LeadsTo(name)));
-            var found = leave == null ? call.Found : leave.Found;
-            if (found == null || found.Name != name)
-                found = Room(name);
-            if (leave != null && found.Gone == null)  // the kind was left before matchmaking chose this room
+            var target = leave == null ? call.Target : leave.Target;
+            if (target == null || target.Name != name)
+                target = Room(name);
+            if (leave != null && target.EndReason == null)  // the kind was left before matchmaking chose this room
             {
-                found.End("left");
-                leave.Found = found;
+                target.End("left");
+                leave.Target = target;
             }
-            if (call.Found != null && call.Found != found && call.Reply != null)
-                call.Found.Join = null;  // removed from the room of an earlier reply
-            call.Found = found;
+            if (call.Target != null && call.Target != target && call.Reply != null)
+                call.Target.Join = null;  // removed from the room of an earlier reply
+            call.Target = target;
             call.Reply = reply;
-            found.Join = call.Message;
-            if (reply.GetText("key") != "" && call.Sends > 1 && !found.IsIn && found.Gone == null)
+            target.Join = call.Message;
+            if (reply.GetText("key") != "" && call.Sends > 1 && !target.IsMember && target.EndReason == null)
             {
                 // This may be a cached reply from an earlier connection, and a plugin may have removed the user since.
                 // Join again if the state does not arrive.
                 call.Id = 0;
                 call.Due = now + PatientMs;
             }
-            else if (found.Gone == null)
+            else if (target.EndReason == null)
             {
-                found.Joined(call.Message, reply, call.Sends == 1);
+                target.Joined(call.Message, reply, call.Sends == 1);
             }
-            Settle(found);
+            CompleteJoins(target);
         }
 
         /// <summary>
@@ -234,28 +234,28 @@ namespace ConnServer
             foreach (var room in ByName.Values)
             {
                 if (room.Join != null && room.Join.GetText("room") == leave.Room)
-                    leave.Found = room;
+                    leave.Target = room;
             }
-            if (leave.Found == null)
-                leave.Found = Room(leave.Room);
-            leave.Found.End("left");
+            if (leave.Target == null)
+                leave.Target = Room(leave.Room);
+            leave.Target.End("left");
             foreach (var call in Calls.All)
             {
                 if (call.IsJoin && call.Covers(leave.Room))
-                    call.Until = 0;
+                    call.RetryUntil = 0;
             }
-            Settle(leave.Found);
+            CompleteJoins(leave.Target);
         }
 
         public void RoomEvent(Map message)
         {
             string name = message.GetText("room");
             bool isKnown = ByName.TryGetValue(name, out var room);
-            if (isKnown && room.IsIn)
+            if (isKnown && room.IsMember)
             {
                 room.Receive(message);
-                if (room.Gone != null)
-                    Settle(room);
+                if (room.EndReason != null)
+                    CompleteJoins(room);
             }
             else if (isKnown || ByName.Count < Rooms)
             {
@@ -269,7 +269,7 @@ namespace ConnServer
                 return;  // a late event of the membership that is being left
             var room = Room(name);
             var joins = Calls.All.FindAll(
-                call => call.IsJoin && (call.Id > 0 || call.Found != null) && call.Covers(name));
+                call => call.IsJoin && (call.Id > 0 || call.Target != null) && call.Covers(name));
             if (message.GetText("msg") != "room.shared" && joins.Exists(call => call.Room == name))
             {
                 room.Hold(message);
@@ -282,25 +282,25 @@ namespace ConnServer
             foreach (var call in joins)  // any of these may have resolved to this room
             {
                 if (call.Reply == null)
-                    call.Found = room;
+                    call.Target = room;
             }
-            if (joins.Count > 0 || room.Gone != null)
-                Settle(room);
+            if (joins.Count > 0 || room.EndReason != null)
+                CompleteJoins(room);
         }
 
         /// <summary>
         /// Completes the joins that resolved to a room, if its state has arrived or the membership has ended.
         /// </summary>
-        void Settle(Room room)
+        void CompleteJoins(Room room)
         {
-            if (room.Gone != null && ByName.TryGetValue(room.Name, out var known) && known == room)
+            if (room.EndReason != null && ByName.TryGetValue(room.Name, out var known) && known == room)
                 ByName.Remove(room.Name);
-            if (!room.IsIn && room.Gone == null)
+            if (!room.IsMember && room.EndReason == null)
                 return;
             bool isAwaited = false;
             foreach (var call in Calls.All.ToArray())
             {
-                if (!call.IsJoin || call.Found != room)
+                if (!call.IsJoin || call.Target != room)
                     continue;
                 if (call.Reply == null)
                 {
@@ -310,10 +310,10 @@ namespace ConnServer
                 Calls.All.Remove(call);
                 Succeed(call, call.Reply);
             }
-            if (room.Gone == null || isAwaited)
+            if (room.EndReason == null || isAwaited)
                 return;
-            client.Told.Enqueue(room.Events.PassOn);  // handlers are attached once the join returns
-            room.TellEnd();
+            client.Deferred.Enqueue(room.Events.ScheduleDelivery);  // handlers are attached once the join returns
+            room.RaiseLeft();
         }
     }
 }

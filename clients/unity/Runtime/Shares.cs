@@ -11,7 +11,7 @@ namespace ConnServer
         internal static Func<double> Clock = () => Stopwatch.GetTimestamp() / (double)Stopwatch.Frequency;
 
         /// <summary>Handler calls, deferred until the current message has been handled.</summary>
-        internal readonly Queue<Action> Told;
+        internal readonly Queue<Action> Deferred;
 
         internal readonly Timeline Timeline = new Timeline();
 
@@ -25,9 +25,9 @@ namespace ConnServer
         /// </summary>
         Action<SharedChange> handlersOfAllFields;
 
-        internal Shares(Queue<Action> told)
+        internal Shares(Queue<Action> deferred)
         {
-            Told = told;
+            Deferred = deferred;
         }
 
         /// <summary>An entry has changed. After a reconnect, only the differences are reported.</summary>
@@ -68,7 +68,7 @@ namespace ConnServer
             foreach (var place in PlacesOf(field))
             {
                 var change = new SharedChange(field, place.Key, Map.Copy(At(place)), null, 0);
-                Told.Enqueue(() => tell(change));
+                Deferred.Enqueue(() => tell(change));
             }
             return () =>
             {
@@ -142,7 +142,7 @@ namespace ConnServer
                 if (Map.IsSame(At(place), entry.Value))
                     continue;
                 var change = new SharedChange(place.Field, place.Key, Map.Copy(At(place)), entry.Value, sent);
-                Told.Enqueue(() => handlers?.Invoke(change));
+                Deferred.Enqueue(() => handlers?.Invoke(change));
             }
         }
 
@@ -233,9 +233,9 @@ namespace ConnServer
         }
 
         /// <summary>Deep-merges changed values into a map, in place.</summary>
-        static void Merge(Map into, Map fresh)
+        static void Merge(Map into, Map updated)
         {
-            foreach (var field in fresh)
+            foreach (var field in updated)
             {
                 if (!(field.Value is Map values))
                 {

@@ -74,7 +74,7 @@ class Call:
 	var sends := 0
 	var connections := 0  # connections lost while it was in flight
 	var due := 0  # when to start or resend it
-	var found: ConnServerRoom  # the room that a join resolved to, or that a leave applies to
+	var target: ConnServerRoom  # the room that a join resolved to, or that a leave applies to
 	var reply := {}  # a join's reply, held until the room's state arrives
 
 	func _init(of_message: Dictionary, retried_until: int) -> void:
@@ -96,7 +96,7 @@ class Call:
 		return name == room or name.begins_with(room + ":")
 
 	func leads_to(name: String) -> bool:
-		return found != null and found.name == name
+		return target != null and target.name == name
 
 	## Whether the call must wait for the reply to this earlier join or leave.
 	func waits_for(earlier: Call) -> bool:

@@ -125,17 +125,17 @@ func join(room_name: String, fields := {}) -> ConnServerRoom:
 		var call := _call("room.join", fields.merged({room = room_name}, true))
 		var reply: ConnServerReply = await call.done
 		if reply.error:
-			var failed := ConnServerRoom.new(room_name, self, _session.told)
+			var failed := ConnServerRoom.new(room_name, self, _session.deferred)
 			failed.error = reply.error
 			failed.reason = reply.reason
 			failed.code = reply.code
-			failed._gone = reply.error
+			failed._end_reason = reply.error
 			return failed
 		# If an earlier join returned the room and it was left since, that leave ended the earlier
 		# membership. This join needs a new one.
-		if call.found._gone != "left" or not call.found._is_given:
-			call.found._is_given = not call.found._gone
-			return call.found
+		if call.target._end_reason != "left" or not call.target._was_returned:
+			call.target._was_returned = not call.target._end_reason
+			return call.target
 	return null
 
 
@@ -170,10 +170,10 @@ func close() -> void:
 
 func _process(_delta: float) -> void:
 	_link.step()
-	_session.events.pass_on()
-	for one: ConnServerRoom in _session.rooms.values():
-		one._events.pass_on()
-	_session.tell()
+	_session.events.deliver()
+	for each_room: ConnServerRoom in _session.rooms.values():
+		each_room._events.deliver()
+	_session.emit_deferred()
 
 
 func _call(method: String, fields: Dictionary) -> Session.Calls.Call:
@@ -203,7 +203,7 @@ static func _check(method: String, fields: Dictionary, max_bytes: int) -> ConnSe
 
 func _warn_if_absent(of: ConnServerRoom) -> void:
 	await get_tree().create_timer(5).timeout
-	if state == State.READY and not of._is_in and not of._gone:
+	if state == State.READY and not of._is_member and not of._end_reason:
 		var reply := await call_method("room.who", {room = of.name, limit = 1})
 		if reply.error == "forbidden":
 			push_warning(

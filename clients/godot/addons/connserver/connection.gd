@@ -143,27 +143,27 @@ static func url_of(address: String) -> String:
 static func refusal(url: String, parent: Node) -> String:
 	var request := HTTPRequest.new()
 	parent.add_child(request)
-	var told: Variant
+	var body: Variant
 	if request.request("http%s/refusal" % url.trim_prefix("ws").trim_suffix("/")) == OK:
 		var answer: Array = await request.request_completed
 		if answer[1] == 200:
-			told = JSON.parse_string(answer[3].get_string_from_utf8())
+			body = JSON.parse_string(answer[3].get_string_from_utf8())
 	request.queue_free()
-	return str(told.get("refused", "")) if told is Dictionary else ""
+	return str(body.get("refused", "")) if body is Dictionary else ""
 
 
 ## Returns why the value cannot be encoded as JSON; empty if it can.
 static func unsendable(value: Variant) -> String:
 	if value is Dictionary:
 		for key: Variant in value:
-			var found := unsendable(value[key])
-			if found:
-				return "%s: %s" % [key, found]
+			var problem := unsendable(value[key])
+			if problem:
+				return "%s: %s" % [key, problem]
 	elif value is Array:
-		for one: Variant in value:
-			var found := unsendable(one)
-			if found:
-				return found
+		for item: Variant in value:
+			var problem := unsendable(item)
+			if problem:
+				return problem
 	elif value is Vector2 or value is Vector3:
 		return "a vector cannot be sent; write {x = at.x, y = at.y}"
 	elif value is float and not is_finite(value):

@@ -9,14 +9,14 @@ var last: int  # the highest number queued or reported as missing
 
 var _received: Signal
 var _missed: Signal
-var _told: Array[Callable]
-var _kept: Array[Array] = []  # [first number, last number, the signal, its arguments]
+var _deferred: Array[Callable]
+var _buffered: Array[Array] = []  # [first number, last number, the signal, its arguments]
 
 
-func _init(received: Signal, missed: Signal, told: Array[Callable], from := 0) -> void:
+func _init(received: Signal, missed: Signal, deferred: Array[Callable], from := 0) -> void:
 	_received = received
 	_missed = missed
-	_told = told
+	_deferred = deferred
 	last = from
 
 
@@ -41,17 +41,17 @@ func put(arguments: Array, first := 0, until := 0) -> void:
 
 
 func _keep(event: Array) -> void:
-	_kept.append(event)
-	if _kept.size() > UNREAD_EVENTS:
-		var lost: Array = _kept.pop_front()
-		var also: Array = _kept.pop_front()
+	_buffered.append(event)
+	if _buffered.size() > UNREAD_EVENTS:
+		var lost: Array = _buffered.pop_front()
+		var also: Array = _buffered.pop_front()
 		var first: int = lost[0] if lost[0] else also[0]
-		_kept.push_front([first, also[1], _missed, [first, also[1], "overflow"]])
-	_told.append(pass_on)
+		_buffered.push_front([first, also[1], _missed, [first, also[1], "overflow"]])
+	_deferred.append(deliver)
 
 
 ## Emits the events, as long as something is connected.
-func pass_on() -> void:
-	while _kept and _received.get_connections():
-		var event: Array = _kept.pop_front()
+func deliver() -> void:
+	while _buffered and _received.get_connections():
+		var event: Array = _buffered.pop_front()
 		event[2].emit.callv(event[3])

@@ -52,7 +52,7 @@ func open(login: Login, for_ms: int) -> Session.Calls.Call:
 	_session.over = null
 	_failures = 0
 	silence.gateways = _client.gateways.size()
-	silence.given_up = 0
+	silence.abandoned = 0
 	_open_until = now + for_ms
 	_opening = Session.Calls.Call.new({msg = "login"}, 0)
 	_connect()
@@ -102,7 +102,7 @@ func _serve(connection: Connection) -> void:
 		if not message:
 			break
 		_received(message)
-		_session.tell()
+		_session.emit_deferred()
 	if connection != _connection:
 		return
 	if connection.has_heard:
@@ -153,7 +153,7 @@ func _set_state(to: State) -> void:
 	state = to
 	if to != State.READY:
 		_session.disconnected()
-	_session.told.append(_client.state_changed.emit.bind(to))
+	_session.deferred.append(_client.state_changed.emit.bind(to))
 
 
 # --- connections ---
@@ -213,15 +213,15 @@ func _ask_why(url: String) -> void:
 
 func _heard() -> void:
 	var is_live := _session.rooms.values().any(
-		func(one: ConnServerRoom) -> bool: return one._is_live
+		func(each_room: ConnServerRoom) -> bool: return each_room._is_live
 	)
 	silence.heard(now, is_live, state == State.READY and not _session.calls.all)
 
 
 func _check_silence() -> void:
-	var given_up := silence.check(now)
-	if given_up:
-		_lost(given_up)
+	var abandoned := silence.check(now)
+	if abandoned:
+		_lost(abandoned)
 	elif state == State.READY:
 		_connection.send({msg = "ping"})
 
@@ -235,9 +235,9 @@ func _end(error: String, reason: String) -> void:
 	_set_state(State.CLOSED)
 	_session.end(error, reason)
 	if _opening:
-		_session.told.append(_opening.done.emit.bind(_session.over))
+		_session.deferred.append(_opening.done.emit.bind(_session.over))
 		_opening = null
-	_session.told.append(_client.ended.emit.bind(error, reason))
+	_session.deferred.append(_client.ended.emit.bind(error, reason))
 
 
 # --- sessions ---
@@ -275,9 +275,9 @@ func _session_ready(reply: Dictionary) -> void:
 	_login.accepted(user, reply.get("login_again_s", -1))
 	_set_state(State.READY)
 	if is_new:
-		_session.told.append(_client.logged_in_again.emit)
+		_session.deferred.append(_client.logged_in_again.emit)
 	if _opening:
-		_session.told.append(_opening.done.emit.bind(ConnServerReply.new(reply)))
+		_session.deferred.append(_opening.done.emit.bind(ConnServerReply.new(reply)))
 		_opening = null
 	_session.resumed()
 
@@ -291,8 +291,8 @@ func _renew() -> void:
 		return
 	if reply.error:
 		push_warning("no newer login: %s" % reply)
-	var left_s: float = 0.0 if reply.error else reply.result.get("login_again_s", -1.0)
-	_login.accepted(user, left_s, Login.AGAIN_S)
+	var remaining_s: float = 0.0 if reply.error else reply.result.get("login_again_s", -1.0)
+	_login.accepted(user, remaining_s, Login.AGAIN_S)
 
 
 # --- received messages ---
@@ -320,7 +320,7 @@ func _received(message: Dictionary) -> void:
 		else:
 			_session.events.put([msg, message, 0])
 	if msg != "keepalive" and msg != "ping":
-		silence.news_at = now
+		silence.last_traffic_at = now
 
 
 func _reply(reply: Dictionary) -> void:
@@ -329,7 +329,7 @@ func _reply(reply: Dictionary) -> void:
 	)
 	if call:
 		if state == State.READY:
-			silence.given_up = 0
+			silence.abandoned = 0
 			_session.answered(call, reply, now)
 	elif reply.get("id") in _clock_requests:
 		_sample_clock(reply.id, reply.get("time", 0.0))

@@ -33,21 +33,22 @@ func request() -> Dictionary:
 
 ## Records a successful login that expires in [param remaining_s] seconds, or never if that is
 ## negative.
-func accepted(user: String, left_s: float, least_s := 0.0) -> void:
+func accepted(user: String, remaining_s: float, min_delay_s := 0.0) -> void:
 	if _file:
 		_fields.user = user
 		_write()
 	again_at = NEVER
-	if left_s >= 0 and (not _token or _token is Callable):
-		again_at = Time.get_ticks_msec() + int(1000 * maxf(least_s, left_s * randf_range(0.7, 0.8)))
+	if remaining_s >= 0 and (not _token or _token is Callable):
+		var delay_s := maxf(min_delay_s, remaining_s * randf_range(0.7, 0.8))
+		again_at = Time.get_ticks_msec() + int(1000 * delay_s)
 
 
 ## Returns the stored device key, and the user name once it is known.
 func _read() -> Dictionary:
 	if FileAccess.file_exists(_file):
-		var found: Variant = JSON.parse_string(FileAccess.get_file_as_string(_file))
-		if found is Dictionary and found.get("token") is String:
-			return found
+		var stored: Variant = JSON.parse_string(FileAccess.get_file_as_string(_file))
+		if stored is Dictionary and stored.get("token") is String:
+			return stored
 		mistake = "%s was not written by `keep`: choose another file" % _file
 		return {}
 	var key := Marshalls.raw_to_base64(Crypto.new().generate_random_bytes(32)).trim_suffix("=")

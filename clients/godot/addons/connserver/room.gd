@@ -57,31 +57,31 @@ var send_hz := 0.0
 var _inputs: Inputs
 var _events: Events
 var _client: ConnServerClient
-var _is_in := false  # a member, with the full state if the room has one
-var _is_given := false  # a join has returned it to the application
-var _gone := ""  # why the membership has ended
-var _has_told_end := false
-var _join := {}  # the join request, for rejoining after a new login
-var _began := NEVER  # the seq when the membership began; earlier events are not a gap
-var _held: Array[Dictionary] = []  # events received on this connection before the join reply
+var _is_member := false  # a member, with the full state if the room has one
+var _was_returned := false  # a join has returned it to the application
+var _end_reason := ""  # why the membership has ended
+var _has_emitted_left := false
+var _join_request := {}  # the join request, for rejoining after a new login
+var _start_seq := NEVER  # the seq when the membership began; earlier events are not a gap
+var _early_events: Array[Dictionary] = []  # received on this connection before the join reply
 var _is_live := false
 var _has_state := false
 var _volatile := {}  # the fields of `shared` that hold volatile values, as keys
 
 
-func _init(room_name: String, client: ConnServerClient, told: Array[Callable]) -> void:
-	super(told)
+func _init(room_name: String, client: ConnServerClient, deferred: Array[Callable]) -> void:
+	super(deferred)
 	name = room_name
 	_client = client
 	_inputs = Inputs.new(name, _timeline)
-	_events = Events.new(message_received, events_missed, told, -1)
+	_events = Events.new(message_received, events_missed, deferred, -1)
 
 
 ## Calls a room method. It runs exactly once, even if connections drop in the meantime.
 func call_method(method: String, fields := {}) -> ConnServerReply:
 	var reply := await _client.call_method(method, fields.merged({room = name}, true))
-	if reply.error == "forbidden" and _gone:
-		reply.reason = "no longer a member of %s: %s" % [name, _gone]
+	if reply.error == "forbidden" and _end_reason:
+		reply.reason = "no longer a member of %s: %s" % [name, _end_reason]
 	return reply
 
 
@@ -145,8 +145,10 @@ func who() -> ConnServerReply:
 
 
 func leave() -> ConnServerReply:
-	if _gone:  # don't end a newer membership of the same room
-		return ConnServerReply.failed("not_found", "no longer a member of %s: %s" % [name, _gone])
+	if _end_reason:  # don't end a newer membership of the same room
+		return ConnServerReply.failed(
+			"not_found", "no longer a member of %s: %s" % [name, _end_reason]
+		)
 	return await call_method("room.leave")
 
 
@@ -160,9 +162,9 @@ func _joined(join: Dictionary, reply: Dictionary, is_fresh: bool) -> void:
 	if reply.get("key"):  # shared state: the membership starts with the full state
 		key = reply.key
 		return
-	_is_in = true
-	var held := _held
-	_held = []
+	_is_member = true
+	var held := _early_events
+	_early_events = []
 	for message in held:
 		if not is_fresh:
 			_received(message)
@@ -171,15 +173,15 @@ func _joined(join: Dictionary, reply: Dictionary, is_fresh: bool) -> void:
 ## Positions the stream at the start of a membership, allowing for up to [param history] replayed
 ## events.
 func _begin(at: int, history: int) -> void:
-	if _events.last < 0 or (at < _events.last and not _is_in):  # a lower seq means a recreated room
+	if _events.last < 0 or (at < _events.last and not _is_member):  # lower seq: a recreated room
 		_events.last = maxi(0, at - history)
-		_began = at
+		_start_seq = at
 
 
 func _hold(message: Dictionary) -> void:
-	_held.append(message)
-	if _held.size() > MOST_HELD:
-		_held.pop_front()
+	_early_events.append(message)
+	if _early_events.size() > MOST_HELD:
+		_early_events.pop_front()
 
 
 ## Handles a room event. [param history]: the largest that a pending join of this room has
@@ -192,7 +194,7 @@ func _received(message: Dictionary, history := 0) -> void:
 				if number < _events.last:
 					_events.last = -1  # the room was recreated
 				_begin(number, history)
-				_held.clear()
+				_early_events.clear()
 				key = message.get("key", key)
 				_is_live = message.get("live", false)
 				_has_state = true
@@ -200,12 +202,12 @@ func _received(message: Dictionary, history := 0) -> void:
 				send_hz = message.get("send_hz", 0.0)
 				if send_hz:
 					_timeline.set_rates(send_hz, tick_hz)
-			elif not _is_in:
+			elif not _is_member:
 				return
 			_inputs.state_received(message, _change(message))
 		"room.message" when number > maxi(0, _events.last):
-			_events.last = maxi(_events.last, mini(number - 1, _began))
-			_began = mini(number, _began)
+			_events.last = maxi(_events.last, mini(number - 1, _start_seq))
+			_start_seq = mini(number, _start_seq)
 			var fields := message.duplicate()
 			for field in ["msg", "room", "seq", "from"]:
 				fields.erase(field)
@@ -218,13 +220,13 @@ func _received(message: Dictionary, history := 0) -> void:
 			_set_values(message.changes, message.get("t", 0.0), message.get("all", false))
 		"room.left":
 			return _end(message.reason)
-	_is_in = true
+	_is_member = true
 
 
 ## Applies changes to volatile values. With [param is_whole], values that are not listed are
 ## removed.
 func _set_values(changes: Array, sent := 0.0, is_whole := false) -> void:
-	var fresh := {}
+	var updated := {}
 	var gone := []
 	if is_whole:
 		gone = _places(shared).filter(func(place: Array) -> bool: return place[0] in _volatile)
@@ -232,29 +234,29 @@ func _set_values(changes: Array, sent := 0.0, is_whole := false) -> void:
 		_volatile[change.key] = true
 		gone.append([change.key, change.from])
 		if change.get("value") != null:
-			fresh.get_or_add(change.key, {})[change.from] = change.value
-	_change({gone = gone, set = fresh, t = sent}, true)
+			updated.get_or_add(change.key, {})[change.from] = change.value
+	_change({gone = gone, set = updated, t = sent}, true)
 
 
 func _end(why: String) -> void:
-	_is_in = false
+	_is_member = false
 	_inputs.disconnected()
-	if not _gone:
-		_gone = why if why else "removed"
+	if not _end_reason:
+		_end_reason = why if why else "removed"
 
 
 ## Resets the room after the session has expired. It is rejoined if the application had joined it.
 func _forget_session() -> void:
-	_is_in = false
-	_held.clear()
+	_is_member = false
+	_early_events.clear()
 	_set_values([], 0.0, true)
-	if not _join:  # a plugin may add the user again later
-		_began = NEVER
+	if not _join_request:  # a plugin may add the user again later
+		_start_seq = NEVER
 		if not _has_state:  # otherwise the full state reveals a recreated room
 			_events.last = -1
 
 
-func _tell_end() -> void:
-	if not _has_told_end:
-		_has_told_end = true
-		_told.append(left.emit.bind(_gone))
+func _emit_left() -> void:
+	if not _has_emitted_left:
+		_has_emitted_left = true
+		_deferred.append(left.emit.bind(_end_reason))

@@ -23,24 +23,24 @@ var over: ConnServerReply
 var rooms := {}
 var calls := Calls.new()
 var events: Events
-var told: Array[Callable] = []  # signal emissions, deferred until a message is handled
-var own := ConnServerShared.new(told)
+var deferred: Array[Callable] = []  # signal emissions, deferred until a message is handled
+var own := ConnServerShared.new(deferred)
 
 var _client: ConnServerClient
 
 
 func _init(client: ConnServerClient) -> void:
 	_client = client
-	events = Events.new(client.event_received, client.events_missed, told)
+	events = Events.new(client.event_received, client.events_missed, deferred)
 
 
 ## Emits the deferred signals. Their handlers may call any method.
-func tell() -> void:
-	while told:
-		var now_told := told.duplicate()
-		told.clear()
-		for one in now_told:
-			one.call()
+func emit_deferred() -> void:
+	while deferred:
+		var batch := deferred.duplicate()
+		deferred.clear()
+		for emission in batch:
+			emission.call()
 
 
 # --- connections ---
@@ -55,12 +55,12 @@ func disconnected() -> void:
 func resume() -> Dictionary:
 	var listed := []
 	var size := 0
-	for one: ConnServerRoom in rooms.values():
-		one._held.clear()
-		if one._is_in and one._events.last >= 0:
-			size += one.name.to_utf8_buffer().size() + 40
+	for each_room: ConnServerRoom in rooms.values():
+		each_room._early_events.clear()
+		if each_room._is_member and each_room._events.last >= 0:
+			size += each_room.name.to_utf8_buffer().size() + 40
 			if size <= RESUME_BYTES:  # unlisted rooms are replayed from the join
-				listed.append({room = one.name, seq = one._events.last})
+				listed.append({room = each_room.name, seq = each_room._events.last})
 	return {msg = "session.resume", resume = token, n = events.last, rooms = listed}
 
 
@@ -88,11 +88,12 @@ func expired(reason: String) -> void:
 	token = ""
 	events.last = 0
 	var unanswered := calls.take_all()
-	for one: ConnServerRoom in rooms.values():
-		one._forget_session()
-		if one._join:
+	for each_room: ConnServerRoom in rooms.values():
+		each_room._forget_session()
+		if each_room._join_request:
 			var again := Calls.Call.new(
-				one._join.merged({room = one.name, history = HISTORY}, true), Calls.NEVER
+				each_room._join_request.merged({room = each_room.name, history = HISTORY}, true),
+				Calls.NEVER
 			)
 			again.is_own = true
 			calls.all.append(again)
@@ -108,9 +109,9 @@ func end(error: String, reason: String) -> void:
 	for call in calls.take_all():
 		if not call.is_own:
 			finish(call, over)
-	for one: ConnServerRoom in rooms.values():
-		one._end(error)
-		one._tell_end()
+	for each_room: ConnServerRoom in rooms.values():
+		each_room._end(error)
+		each_room._emit_left()
 	rooms.clear()
 
 
@@ -135,11 +136,11 @@ func finish(call: Calls.Call, reply: ConnServerReply) -> void:
 			lost.error = reply.error
 			lost.reason = reply.reason
 			lost._end("lost")
-			_settle(lost)
+			_complete_joins(lost)
 		return
 	if call.sends and reply.error.begins_with("session_"):
 		reply = ConnServerReply.failed(reply.error, reply.reason, true)
-	told.append(call.done.emit.bind(reply))
+	deferred.append(call.done.emit.bind(reply))
 
 
 func answered(call: Calls.Call, reply: Dictionary, now: int) -> void:
@@ -171,7 +172,7 @@ func input_answered(reply: Dictionary) -> void:
 
 func room(name: String) -> ConnServerRoom:
 	if not name in rooms:
-		rooms[name] = ConnServerRoom.new(name, _client, told)
+		rooms[name] = ConnServerRoom.new(name, _client, deferred)
 	return rooms[name]
 
 
@@ -179,92 +180,92 @@ func room(name: String) -> ConnServerRoom:
 func _joined(call: Calls.Call, reply: Dictionary, now: int) -> void:
 	var name: String = reply.get("room", call.room)
 	var leaves := calls.all.filter(
-		func(one: Calls.Call) -> bool:
-			return one.is_leave() and (one.room == call.room or one.leads_to(name))
+		func(other: Calls.Call) -> bool:
+			return other.is_leave() and (other.room == call.room or other.leads_to(name))
 	)
-	var found: ConnServerRoom = leaves[-1].found if leaves else call.found
-	if not found or found.name != name:
-		found = room(name)
-	if leaves and not found._gone:  # the kind was left before matchmaking chose this room
-		found._end("left")
-		leaves[-1].found = found
-	if call.found and call.found != found and call.reply:
-		call.found._join = {}  # removed from the room of an earlier reply
-	call.found = found
+	var target: ConnServerRoom = leaves[-1].target if leaves else call.target
+	if not target or target.name != name:
+		target = room(name)
+	if leaves and not target._end_reason:  # the kind was left before matchmaking chose this room
+		target._end("left")
+		leaves[-1].target = target
+	if call.target and call.target != target and call.reply:
+		call.target._join_request = {}  # removed from the room of an earlier reply
+	call.target = target
 	call.reply = reply
-	found._join = call.message
-	if reply.get("key") and call.sends > 1 and not found._is_in and not found._gone:
+	target._join_request = call.message
+	if reply.get("key") and call.sends > 1 and not target._is_member and not target._end_reason:
 		# This may be a cached reply from an earlier connection, and a plugin may have removed the
 		# user since. Join again if the state does not arrive.
 		call.id = 0
 		call.due = now + PATIENT_MS
-	elif not found._gone:
-		found._joined(call.message, reply, call.sends == 1)
-	_settle(found)
+	elif not target._end_reason:
+		target._joined(call.message, reply, call.sends == 1)
+	_complete_joins(target)
 
 
 ## Ends the membership of a room, addressed by its name or by the kind that was joined. Pending
 ## joins resolve to the ended room, and are not retried.
 func _leave(leave: Calls.Call) -> void:
-	var found := rooms.values().filter(
-		func(one: ConnServerRoom) -> bool: return one._join.get("room") == leave.room
+	var target := rooms.values().filter(
+		func(joined: ConnServerRoom) -> bool: return joined._join_request.get("room") == leave.room
 	)
-	leave.found = found[-1] if found else room(leave.room)
-	leave.found._end("left")
+	leave.target = target[-1] if target else room(leave.room)
+	leave.target._end("left")
 	for call in calls.all:
 		if call.is_join() and call.covers(leave.room):
 			call.until = 0
-	_settle(leave.found)
+	_complete_joins(leave.target)
 
 
 func room_event(message: Dictionary) -> void:
 	var name: String = message.room
-	var found: ConnServerRoom = rooms.get(name)
+	var target: ConnServerRoom = rooms.get(name)
 	var joins := []
-	if not found or not found._is_in:
+	if not target or not target._is_member:
 		if calls.all.any(
 			func(call: Calls.Call) -> bool: return call.is_leave() and call.leads_to(name)
 		):
 			return  # a late event of the membership that is being left
-		if not found and rooms.size() >= ROOMS:
+		if not target and rooms.size() >= ROOMS:
 			return
-		found = room(name)
+		target = room(name)
 		joins = calls.all.filter(
 			func(call: Calls.Call) -> bool: return (
-				call.is_join() and (call.id or call.found) and call.covers(name)
+				call.is_join() and (call.id or call.target) and call.covers(name)
 			)
 		)
 		if (
 			message.msg != "room.shared"
 			and joins.any(func(call: Calls.Call) -> bool: return call.room == name)
 		):
-			return found._hold(message)
+			return target._hold(message)
 	var history := 0
 	for call: Calls.Call in joins:
 		history = maxi(history, int(call.message.get("history", 0)))
-	found._received(message, history)
+	target._received(message, history)
 	for call: Calls.Call in joins:  # any of these may have resolved to this room
 		if not call.reply:
-			call.found = found
-	if joins or found._gone:
-		_settle(found)
+			call.target = target
+	if joins or target._end_reason:
+		_complete_joins(target)
 
 
 ## Completes the joins that resolved to a room, if its state has arrived or the membership has
 ## ended.
-func _settle(found: ConnServerRoom) -> void:
-	if found._gone and rooms.get(found.name) == found:
-		rooms.erase(found.name)
-	if not found._is_in and not found._gone:
+func _complete_joins(target: ConnServerRoom) -> void:
+	if target._end_reason and rooms.get(target.name) == target:
+		rooms.erase(target.name)
+	if not target._is_member and not target._end_reason:
 		return
 	var is_awaited := false
 	for call in calls.all.duplicate():
-		if call.is_join() and call.found == found:
+		if call.is_join() and call.target == target:
 			if call.reply:
 				calls.all.erase(call)
 				finish(call, ConnServerReply.new(call.reply))
 			else:
 				is_awaited = true
-	if found._gone and not is_awaited:  # handlers are attached once the join returns
-		told.append(found._events.pass_on)
-		found._tell_end()
+	if target._end_reason and not is_awaited:  # handlers are attached once the join returns
+		deferred.append(target._events.deliver)
+		target._emit_left()

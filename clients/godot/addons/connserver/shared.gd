@@ -24,13 +24,13 @@ var render_time: float:
 	get:
 		return _timeline.read(clock.call()) if _timeline.time else 0.0
 
-var _told: Array[Callable]  # signal emissions, deferred until a message is handled
+var _deferred: Array[Callable]  # signal emissions, deferred until a message is handled
 var _smoothers := {}
 var _timeline := Timeline.new()
 
 
-func _init(told: Array[Callable]) -> void:
-	_told = told
+func _init(deferred: Array[Callable]) -> void:
+	_deferred = deferred
 
 
 ## Calls [param tell] with the key, value and old value of each entry of a field, immediately and on
@@ -79,16 +79,16 @@ func _change(message: Dictionary, is_volatile := false) -> Timeline.Timing:
 	var timing := _timeline.receive(
 		message.get("t", 0.0), clock.call(), is_whole, is_volatile, replaces_fields
 	)
-	var fresh: Dictionary = message.get("set", {})
+	var updated: Dictionary = message.get("set", {})
 	var splices: Array = message.get("splice", [])
 	if is_whole:
 		gone = _places(shared)
 	var before := {}
 	if _smoothers or changed.get_connections():
 		for place: Array in (
-			_places(fresh)
+			_places(updated)
 			+ _touched(gone)
-			+ _touched(splices.map(func(one: Array) -> Array: return one[0]))
+			+ _touched(splices.map(func(splice: Array) -> Array: return splice[0]))
 		):
 			before[place] = _copy(_at(shared, place))
 	for path: Array in gone:
@@ -96,7 +96,7 @@ func _change(message: Dictionary, is_volatile := false) -> Timeline.Timing:
 		var holder: Variant = _at(shared, names.slice(0, -1))
 		if holder is Dictionary:
 			holder.erase(names[-1])
-	_merge(shared, fresh)
+	_merge(shared, updated)
 	for splice: Array in splices:
 		var list: Variant = _at(shared, splice[0])
 		if list is Array:
@@ -112,55 +112,55 @@ func _change(message: Dictionary, is_volatile := false) -> Timeline.Timing:
 			continue
 		if place[0] in _smoothers and place[1] != null:
 			_smoothers[place[0]].change(place[1], _copy(value))
-		_told.append(changed.emit.bind(place[0], place[1], value, before[place]))
+		_deferred.append(changed.emit.bind(place[0], place[1], value, before[place]))
 	return timing
 
 
 ## The entries that these paths may affect.
 func _touched(paths: Array) -> Array:
-	var found := []
+	var entries := []
 	for path: Array in paths:
 		if path.size() > 1:
-			found.append([path[0], path[1]])
+			entries.append([path[0], path[1]])
 		elif path[0] in shared:
-			found.append_array(_places({path[0]: shared[path[0]]}))
-	return found
+			entries.append_array(_places({path[0]: shared[path[0]]}))
+	return entries
 
 
 ## Every map entry of a state as [field, key], and every other field as [field, null].
 static func _places(state: Dictionary) -> Array:
-	var found := []
+	var entries := []
 	for field: String in state:
 		if state[field] is Dictionary:
 			for key: String in state[field]:
-				found.append([field, key])
+				entries.append([field, key])
 		else:
-			found.append([field, null])
-	return found
+			entries.append([field, null])
+	return entries
 
 
 static func _at(state: Dictionary, path: Array) -> Variant:
-	var found: Variant = state
+	var value: Variant = state
 	for name: Variant in path:
 		if name != null:
-			found = found.get(name) if found is Dictionary else null
-	return found
+			value = value.get(name) if value is Dictionary else null
+	return value
 
 
 ## Deep-merges changed values into a map, in place.
-static func _merge(into: Dictionary, fresh: Dictionary) -> void:
-	for name: String in fresh:
-		if fresh[name] is Dictionary:
+static func _merge(into: Dictionary, updated: Dictionary) -> void:
+	for name: String in updated:
+		if updated[name] is Dictionary:
 			if not into.get(name) is Dictionary:
 				into[name] = {}
-			_merge(into[name], fresh[name])
+			_merge(into[name], updated[name])
 		else:
-			into[name] = _copy(fresh[name])
+			into[name] = _copy(updated[name])
 
 
 static func _copy(value: Variant) -> Variant:
 	return value.duplicate(true) if value is Dictionary or value is Array else value
 
 
-static func _is_same(one: Variant, other: Variant) -> bool:
-	return typeof(one) == typeof(other) and one == other
+static func _is_same(value: Variant, other: Variant) -> bool:
+	return typeof(value) == typeof(other) and value == other

@@ -9,9 +9,9 @@ const CHECKS := 3  # silent checks before failing over; the earlier ones send a 
 var gateways := 1
 var keepalive_ms := 30000
 ## Gateways abandoned for silence since the last reply to a call.
-var given_up := 0
+var abandoned := 0
 ## When the last message other than a heartbeat arrived.
-var news_at := 0
+var last_traffic_at := 0
 
 var _limit := SILENCE_MS
 var _check_at := 0
@@ -23,12 +23,12 @@ var _checks := 0  # silent checks since the last message
 ## that the client has been idle, up to the keepalive interval.
 func heard(now: int, is_live: bool, is_idle: bool) -> void:
 	_limit = LIVE_SILENCE_MS if is_live else SILENCE_MS
-	if given_up >= gateways:  # if every gateway timed out, the network may be slow
+	if abandoned >= gateways:  # if every gateway timed out, the network may be slow
 		_limit = PATIENT_MS
 	_checks = 0
 	_check_at = now + _limit / CHECKS
 	if is_idle and not is_live:
-		_check_at += mini(SILENCE_MS + now - news_at, keepalive_ms)
+		_check_at += mini(SILENCE_MS + now - last_traffic_at, keepalive_ms)
 
 
 ## Brings the next check forward, because a reply is pending or the connection may be dead.
@@ -47,5 +47,5 @@ func check(now: int) -> String:
 	_check_at = now + _limit / CHECKS
 	if _checks < CHECKS:
 		return ""
-	given_up += 1
+	abandoned += 1
 	return "no answer for %s s" % (_limit / 1000.0)
