@@ -1,9 +1,9 @@
-"""Write connserver/storage/postgresql.lock: the packages with which the embedded PostgreSQL is fetched.
+"""Write connserver/storage/postgresql.lock, which pins the packages of the embedded PostgreSQL.
 
     .venv/bin/python scripts/lock_postgresql.py
 
-They are the newest ones of conda-forge. A platform for which its index has none is left out; machines of it
-choose the packages themselves. Run the tests before you commit the new file.
+It pins the newest conda-forge packages. A platform that has none in the index is left out, and resolves its
+packages at install time. Run the tests before you commit the new file.
 """
 
 from __future__ import annotations

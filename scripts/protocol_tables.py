@@ -29,7 +29,7 @@ COLUMNS = {
 
 
 def page(text: str) -> str:
-    """The page with present tables."""
+    """The page with up-to-date tables."""
     for name, columns in COLUMNS.items():
         lines = [f"| {' | '.join(columns.values())} |", "|---" * len(columns) + "|"]
         for row in SPECIFICATION[name.replace(" ", "_")]:

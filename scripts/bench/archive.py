@@ -1,11 +1,10 @@
-"""Measures what PostgreSQL needs to store changed objects, with one partition group and with several.
+"""Measures PostgreSQL's cost of storing changed objects, with one partition group and with several.
 
     python scripts/bench/archive.py [--objects 100000] [--writes 100]
 
 An archiver writes 500 changed objects at a time. With several groups the changes go to `newer` first, and
-every fifth write ends a round, which moves them to `objects`. Prints for each changed object the CPU time of
-PostgreSQL and the bytes of its write-ahead log, and the longest move. `history.py` measures what the history
-costs the worker.
+every fifth write ends a round, which moves them to `objects`. Prints PostgreSQL's CPU time and WAL bytes per
+changed object, and the longest move. `history.py` measures the worker's cost of history.
 """
 
 from __future__ import annotations
@@ -36,12 +35,12 @@ from partition.archive.outcomes import Write
 CHANGES = 500
 WRITES_PER_ROUND = 5
 FIRST = 2 * WRITES_PER_ROUND + 1
-"""The first write that counts: the objects themselves have been moved before."""
+"""The first measured write. Earlier ones move the initial objects."""
 BYTES = 320
 
 
 def causes_of(images: list[Image]) -> list[Cause]:
-    """A call for each image, which has changed a number in it."""
+    """For each image, a call that changed one of its numbers."""
     return [
         Cause(uuid4().bytes, 0, time.time(), image.oid, "player", "trade.buy", [],
               [Patch(image.oid, BYTES, 1 << 31, [100], [1], [b"x"])])
@@ -50,7 +49,7 @@ def causes_of(images: list[Image]) -> list[Cause]:
 
 
 def measure(dsn: str, groups: int, objects: int, writes: int, *, history: bool = False) -> str:
-    """Write to the archive of a new cluster with so many groups; returns the figures."""
+    """Write to the archive of a new cluster with the given number of groups, and return the figures."""
     ensure_schema(dsn, f"bench{groups}", groups)
     connection = ArchiveAccess(dsn, "c" * 16, has_log=True).connect("bench", sql.WHOLE_BOUNDS)
     dice, spent, longest = random.Random(1), 0.0, 0.0
@@ -95,7 +94,7 @@ def measure(dsn: str, groups: int, objects: int, writes: int, *, history: bool =
 
 
 def main() -> None:
-    """Measure both."""
+    """Measure with one group and with several."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("--objects", type=int, default=100_000)
     parser.add_argument("--writes", type=int, default=100)

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Measures what the encryption between machines costs: CPU time per message, of both ends together.
+"""Measures the CPU time per message that encryption between machines costs, summed over both ends.
 
     .venv/bin/python scripts/bench/encryption.py [--messages 20000]
 
@@ -20,7 +20,7 @@ from connserver.transport.sockets import Sent, Socket
 
 BURST = 50
 RUNS = 7
-"""The least of so many is printed, because other programs only add to it."""
+"""The minimum of this many runs is printed, because other load can only add to it."""
 SIZES = {"100 B": 100, "10 KB": 10_000}
 
 

@@ -1,12 +1,13 @@
-"""The least that Python processes need to answer: they pass bytes on and back, and do nothing else.
+"""A lower bound for Python's cost: processes that only forward bytes, arranged like a cluster.
 
     python scripts/bench/floor.py PORT
 
-The first process has the clients' WebSockets, the second one answers, as a gateway and a worker do, with the
-same event loop and a Unix socket between them. A stored change also goes through a third process, which
-writes it to a file and sends it to two more that do the same; it is answered when the first of them has.
-Nothing is decoded, checked, counted or kept. It answers only what `cs-cluster bench` sends for the loads echo
-and commits, in frames masked with zeros. `scripts/bench/table --only ws,floor,one` measures it.
+Like a gateway and a worker, the first process holds the clients' WebSockets and the second one replies, with
+the same event loop and a Unix socket between them. A stored change also goes through a third process, which
+writes it to a file and sends it to two replicas that do the same; the reply is sent once either has
+acknowledged. Nothing is decoded, validated, counted or retained. It handles only what `cs-cluster bench`
+sends for the loads echo and commits, in frames masked with zeros. `scripts/bench/table --only ws,floor,one`
+measures it.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ from typing import Any
 import uvloop
 
 HEAD = struct.Struct("<II")
-"""Between the processes: number of the client, length of the text."""
+"""The header of messages between the processes: client number and payload length."""
 SWITCHED = (
     b"HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n"
     b"Sec-WebSocket-Accept: x\r\n\r\n"
@@ -59,7 +60,7 @@ class Peer(asyncio.Protocol):
         self.unread = data[at:]
 
     def received(self, number: int, text: bytes) -> None:
-        """A message has arrived."""
+        """Handle one message."""
         raise NotImplementedError
 
 
@@ -107,7 +108,7 @@ class Copy(Peer):
 
 
 class Acknowledged(Peer):
-    """The third process's connection to another copy. The first answer to a change counts."""
+    """The third process's connection to a replica. The first acknowledgement commits a change."""
 
     log: Copy
 
@@ -124,7 +125,7 @@ class Acknowledged(Peer):
 
 
 class Replies(Peer):
-    """The end in the first process: passes the answers to the clients."""
+    """The gateway's end of the socket: forwards replies to the clients."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -168,14 +169,14 @@ Connect = Callable[[Peer, socket.socket], Awaitable[object]]
 
 
 async def gateway(connect: Connect, pipe: socket.socket, port: int) -> None:
-    """The first process."""
+    """Run the gateway process."""
     replies = Replies()
     await connect(replies, pipe)
     await asyncio.get_running_loop().create_server(lambda: Client(replies), "127.0.0.1", port)
 
 
 async def worker(connect: Connect, pipe: socket.socket, log: socket.socket) -> None:
-    """The second one."""
+    """Run the worker process."""
     committed = Committed()
     committed.worker = Worker(committed)
     await connect(committed, log)
@@ -183,7 +184,7 @@ async def worker(connect: Connect, pipe: socket.socket, log: socket.socket) -> N
 
 
 async def log(connect: Connect, pipe: socket.socket, others: list[socket.socket]) -> None:
-    """The third one, or with no `others` one of the last two."""
+    """Run the log process or, without `others`, one of its two replicas."""
     waiting: set[bytes] = set()
     peers = [Acknowledged(waiting) for _ in others]
     copy = Copy(list(peers))

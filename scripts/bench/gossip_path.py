@@ -34,7 +34,7 @@ GROUP = 0
 
 
 class Bench:
-    """Three gossip processes, whose bytes are passed on at once."""
+    """Three gossip processes, connected in memory without delay."""
 
     def __init__(self, size: int) -> None:
         self._mesh: Mesh = serving()

@@ -55,7 +55,7 @@ def measure(repeat: int, *, history: bool) -> tuple[float, float]:
 
 
 def main() -> None:
-    """Print both."""
+    """Print the cost without and with history."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("--repeat", type=int, default=5_000)
     options = parser.parse_args()

@@ -140,7 +140,7 @@ class World:
                 self._backup.receive(image)
 
     def measure(self, method: str, rounds: int) -> float:
-        """The least µs of CPU time for a call."""
+        """The minimum CPU time of a call, in µs."""
         fields = [
             {"name": f"user-{at}", "at": at}
             for at in (random.Random(number).randrange(self._count) for number in range(rounds))

@@ -1,9 +1,9 @@
 #!/usr/bin/env python3
-"""Fills a leaderboard with the scores of many players, on three nodes of this machine, and checks all places.
+"""Fills a leaderboard with many players' scores on three local nodes, and verifies every rank.
 
     .venv/bin/python scripts/bench/leaderboard.py [--players 100000]
 
-Prints how many scores a second were entered, and how long a client waits for the best ten.
+Prints the scores submitted per second, and the latency of reading the top ten.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from tests.integration.cluster import new_cluster
 
 PLACES = 1000
 TOGETHER = 50
-"""Scores that one call enters, as at the end of several matches."""
+"""Scores submitted per call, as at the end of several matches."""
 CALLERS = 4
 ASKED = 100
 
@@ -42,7 +42,7 @@ def enter(ctx: Context, me: Object, players: list[int]) -> None:
 
 
 async def measure(port: int, players: int) -> None:
-    """Enter the scores, and compare the board with what it must be."""
+    """Submit the scores, and compare the board with the expected ranking."""
     async with Client(f"127.0.0.1:{port}", user="bench", patience_s=60) as me:
         begun = time.monotonic()
         starts = iter(range(0, players, TOGETHER))
@@ -68,7 +68,7 @@ async def measure(port: int, players: int) -> None:
 
 
 def main() -> None:
-    """Measure with a cluster of its own."""
+    """Measure on a temporary cluster."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("--players", type=int, default=100_000)
     players = parser.parse_args().players

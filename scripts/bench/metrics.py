@@ -38,7 +38,7 @@ def lowest(action: Callable[[], object]) -> float:
 
 
 def worker(group: int, methods: int) -> list[Sample]:
-    """What a primary worker answers, in size."""
+    """A metrics reply of the size that a primary worker sends."""
     found: list[Sample] = []
     for name, metric in METRICS.items():
         value = Histogram(name).value() if metric.bounds else 1.0

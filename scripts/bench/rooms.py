@@ -1,8 +1,8 @@
-"""What rooms cost as they grow: the worker's CPU time for each operation, in this process, without sockets.
+"""Measures how rooms scale: the worker's CPU time per operation, in this process, without sockets.
 
     python scripts/bench/rooms.py [NAME …]
 
-Each row has the cost at two sizes. If it follows what changes, both are nearly the same.
+Each row shows the cost at two sizes. If the cost depends only on what changes, the two are nearly equal.
 """
 
 from __future__ import annotations
@@ -86,7 +86,7 @@ def go(ctx: Context, me: Object, x: float, y: float) -> None:
 
 @plugin.room("duel", members=(2, 2))
 class Duel(RoomObject):
-    """For two."""
+    """A room for two players."""
 
 
 def world() -> TestWorld:
@@ -95,7 +95,7 @@ def world() -> TestWorld:
 
 
 def cost(action: Callable[[], Any], times: int) -> float:
-    """Microseconds of CPU time for each of so many times."""
+    """The mean CPU time per repetition, in microseconds."""
     deliver, Cluster._deliver = Cluster._deliver, lambda self, outputs: None  # type: ignore[method-assign]
     started = time.process_time()
     try:
@@ -114,7 +114,7 @@ def ask(client: Any, msg: str, **fields: Any) -> None:
 
 
 def members(made: TestWorld, room: str, count: int) -> list[Any]:
-    """So many clients in a room."""
+    """Create a room with the given number of clients."""
     clients = [made.login(f"u{number}") for number in range(count)]
     cost(lambda: [ask(client, "room.join", room=room) for client in clients], 1)
     return clients
@@ -154,7 +154,7 @@ def private(size: int) -> float:
 
 
 def views(size: int) -> float:
-    """All members move on a large field, and get what is near: for each of them."""
+    """All members move on a large field and receive their area of interest. The cost is per member."""
     made = world()
     clients = members(made, "field", size)
     side = int(size**0.5) + 1
@@ -176,12 +176,12 @@ def views(size: int) -> float:
 
 
 def near(size: int) -> float:
-    """One of the members on a field moves, and those near it get that."""
+    """One member moves on a field, and nearby members receive the change."""
     return one_moves(size, "field", "field.go", room="field")
 
 
 def values(size: int) -> float:
-    """The same with a volatile value for each member of a room without an object."""
+    """One member changes its volatile value in a room without an object, and nearby members receive it."""
     return one_moves(size, "meadow", "meadow.go")
 
 
@@ -204,7 +204,7 @@ def one_moves(size: int, at: str, method: str, **fields: str) -> float:
 
 
 def search(size: int) -> float:
-    """Users look for a duel while so many others wait in rooms of their own."""
+    """Users ask for a duel while many others wait in rooms of their own."""
     made = world()
     for number in range(size):
         ask(made.login(f"u{number}"), "room.join", room=f"duel:{number}")

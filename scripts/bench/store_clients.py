@@ -1,4 +1,4 @@
-"""The clients with which `scripts/bench/table` changes etcd and NATS JetStream. Needs grpcio and nats-py.
+"""The clients with which `scripts/bench/table` loads etcd and NATS JetStream. Needs grpcio and nats-py.
 
     python scripts/bench/store_clients.py etcd PORTS CLIENTS PER_SECOND SECONDS BYTES
 
@@ -82,7 +82,7 @@ async def nats_client(port: int, number: int) -> Change:
 
 
 async def load(name: str, ports: list[int], clients: int, rate: float, seconds: float, size: int) -> None:
-    """Change at a fixed rate (0: as fast as possible), and print the latencies."""
+    """Write at a fixed rate (0: as fast as possible), and print the latencies."""
     leader, connect = (etcd_leader, etcd_client) if name == "etcd" else (nats_leader, nats_client)
     port = await leader(ports)
     changes = [await connect(port, number) for number in range(clients)]

@@ -24,7 +24,7 @@ CHANGE_BYTES = 300
 
 
 def commands(name: str, folder: Path, ports: list[int]) -> list[list[str]]:
-    """How to start each server. The ports for each other follow those for clients."""
+    """The command line of each server. Peer ports follow the client ports."""
     peers = [port + NODES for port in ports]
     if name == "nats":
         routes = ",".join(f"nats://127.0.0.1:{peer}" for peer in peers)
@@ -50,7 +50,7 @@ def commands(name: str, folder: Path, ports: list[int]) -> list[list[str]]:
 
 @contextlib.contextmanager
 def started(name: str, folder: Path, port: int) -> Iterator[ServerProcesses]:
-    """The three servers, and the libraries of their clients in an environment of its own."""
+    """Start the three servers, and install their client libraries in a separate environment."""
     if shutil.which(PROGRAMS[name]) is None:
         sys.exit(f"{PROGRAMS[name]} is not installed; on Debian: apt-get install {name}-server")
     subprocess.run([sys.executable, "-m", "venv", str(folder / "clients")], check=True)
@@ -70,7 +70,7 @@ def started(name: str, folder: Path, port: int) -> Iterator[ServerProcesses]:
 
 
 def run(name: str, folder: Path, processes: ServerProcesses, job: Job, seconds: float) -> Result:
-    """Change at the rate of the job; without one, as fast as the servers answer."""
+    """Write at the job's rate or, without one, as fast as the servers reply."""
     port = job.addresses[0][1]
     command = [str(folder / "clients/bin/python"), str(Path(__file__).with_name("store_clients.py")), name]
     command += [",".join(str(port + at) for at in range(NODES))]
